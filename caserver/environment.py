@@ -136,6 +136,7 @@ class InlineWorkers:
 
 
 @cache
+@cache  # an upgrade may replace the installed files while this process runs
 def release() -> str:
     """Return the installed version of caserver; ``unknown`` if it runs from source without installation."""
     from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - loads slowly, and seldom needed

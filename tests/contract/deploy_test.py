@@ -18,6 +18,7 @@ from caserver.api.routes import ROUTES
 from caserver.cli import main
 from caserver.client import ClientSettings
 from caserver.config.listener_tls import dns_names
+from caserver.environment import release
 from caserver.workload.settings import read_settings
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -191,3 +192,9 @@ def test_every_command_exists(secrets: Path, capsys: pytest.CaptureFixture[str])
 
     assert len(commands) > 10
     assert [each for each in commands if main([*each, "-h"], {}) != 0] == []
+
+
+def test_images_have_the_version_of_the_package() -> None:
+    text = MANUAL + "".join(file.read_text() for file in KUBERNETES.glob("*.yaml"))
+
+    assert set(re.findall(r"(?:caserver:|newTag: )(\d+\.\S+)", text)) == {release()}
