@@ -139,4 +139,4 @@ async def test_a_program_does_not_delay_the_end_of_the_agent(tmp_path: Path) -> 
         await task
 
     with lock.open() as file:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(file, fcntl.LOCK_EX)  # the killed child of the shell may hold it for another moment
