@@ -12,6 +12,8 @@ from typing import Annotated, Generic, Protocol, TypeVar
 
 import msgspec
 
+from caserver.internode.releases import Release
+
 State = TypeVar("State")
 Command_contra = TypeVar("Command_contra", contravariant=True)
 State_co = TypeVar("State_co", covariant=True)
@@ -99,6 +101,10 @@ class Leadership:
     # Why a new cluster cannot elect its first leader, and the remedy.
     obstacle: str | None = field(default=None, compare=False)
     keys: Mapping[str, KeyReport] = field(default_factory=dict, compare=False)  # of this server and of connected peers
+    releases: Mapping[str, Release] = field(
+        default_factory=dict, compare=False
+    )  # of this server; of peers as last heard
+    excluded: str = ""  # why no majority can work with the release of this server
 
 
 class Disk(Protocol):

@@ -4,7 +4,9 @@ Step 8 of a leaf: apply the command. Step 4 of a rotation: activate the new root
 
 It is pure, deterministic and total: no clock, no randomness, no exception for a command that the codec can read. A
 refused command returns the same state object. An applied one raises ``index`` by one; a restore raises it above every
-index of both states.
+index of both states, and the level of a new cluster leaves it at 0.
+
+Servers of different releases must compute the same bytes. So any change of behaviour depends on ``state.level``.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from caserver.state.commands import (
     Initialize,
     IssueLeaves,
     PruneRoots,
+    RaiseLevel,
     Reason,
     RecordSerials,
     Refused,
@@ -65,7 +68,7 @@ from caserver.state.trust_apply import apply_trust, distrusted
 Step = tuple[CAState, Result]
 
 
-def apply(state: CAState, command: Command) -> Step:
+def apply(state: CAState, command: Command) -> Step:  # noqa: PLR0911 - one for each kind of command
     """Return the state after ``command``, and the result."""
     match command:
         case IssueLeaves():
@@ -78,6 +81,8 @@ def apply(state: CAState, command: Command) -> Step:
             return prune_roots(state, command)
         case EndCleanup():
             return end_cleanup(state, command)
+        case RaiseLevel():
+            return raise_level(state, command)
         case RestoreChunk() | RestoreCommit() | RestoreAbort():
             return apply_restore(state, command)
         case _ if isinstance(command, ACLCommand):
@@ -116,6 +121,15 @@ def _apply_change(
             return apply_trust(state, command)
         case _:
             assert_never(command)
+
+
+def raise_level(state: CAState, command: RaiseLevel) -> Step:
+    """Raise the cluster level."""
+    if command.to <= state.level:
+        return state, Refused(Reason.INVALID, f"the cluster is at level {state.level}")
+    # An empty state keeps its index: the first configuration has index 1 at every level, and scripts use ``cas=1``.
+    index = state.next_index if state.index else state.index
+    return replace(state, index=index, raised_to=command.to), Applied(index)
 
 
 def initialize(state: CAState, command: Initialize) -> Step:

@@ -2,7 +2,9 @@
 
 A command is its version, its name and its members. A state is a sequence of lines, so that it can be written and read
 in steps of a few milliseconds. Equal values have equal bytes on every server. Bytes that cannot be read raise
-``Corrupt``. When a declaration changes, raise the version here: no older version is read.
+``Corrupt``.
+
+Each cluster level has a version of its own. So a release that meets data of a later level reports the version, not damage.
 """
 
 from __future__ import annotations
@@ -19,8 +21,9 @@ from msgspec.json import Decoder, Encoder
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
+from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.acl import Policy, Token, tokens_by_hash
-from caserver.state.commands import Command
+from caserver.state.commands import Command, RaiseLevel
 from caserver.state.ledger import with_batches
 from caserver.state.login import Host
 from caserver.state.model import CAState, Index, LeafBatch, Ledger, LedgerHour, Restoring, RootID
@@ -28,11 +31,10 @@ from caserver.state.value import Value
 
 T = TypeVar("T")
 
-_COMMAND_VERSION = b"6 "  # begins every command
-_STATE_VERSION = 7
+_COMMAND_BASE, _STATE_BASE = 5, 6  # a version is its base plus the level
+_VERSION_DIGITS = 4  # at most
 _ITEMS_PER_LINE = 1000  # about a millisecond of work
 _OTHER_VERSION = "run the caserver version that wrote it"
-_INCOMPLETE = "the snapshot is cut short; remove this server's data directory and let it rejoin the others"
 
 
 class Line(Value, frozen=True, array_like=True, tag=True):
@@ -109,41 +111,52 @@ _LINES: Decoder[Line] = Decoder(
 
 def encode_command(command: Command) -> bytes:
     """Return the bytes of a command; ValueError if no server could read them."""
+    level = command.to if isinstance(command, RaiseLevel) else command.level
     try:
-        body = _encode(command)
-        _decode(_COMMANDS, body)
+        data = b"%d %b" % (_COMMAND_BASE + level, _encode(command))
+        decode_command(data)
     except (ValueError, Corrupt) as exc:
         raise ValueError(f"{type(command).__name__} cannot be replicated: {exc}") from exc
-    return _COMMAND_VERSION + body
+    return data
 
 
 def decode_command(data: bytes) -> Command:
     """Return the command in ``data``; Corrupt if it is damaged or of another version."""
-    if not data.startswith(_COMMAND_VERSION):
-        raise Corrupt(f"a log entry does not have version {_COMMAND_VERSION.decode()}of commands; {_OTHER_VERSION}")
-    return _decode(_COMMANDS, data[len(_COMMAND_VERSION) :])
+    head, _, body = data.partition(b" ")
+    version = int(head) if head.isdigit() and len(head) <= _VERSION_DIGITS else 0
+    _require_readable("a log entry", version - _COMMAND_BASE, HIGHEST_LEVEL)
+    return _decode(_COMMANDS, body)
 
 
 def encode_state(state: CAState) -> Iterator[bytes]:
     """Yield the bytes of ``state``, one line at a time; each takes about a millisecond."""
-    yield _encode(Format(_STATE_VERSION)) + b"\n"
+    yield _encode(Format(_STATE_BASE + state.level)) + b"\n"
     for line in _lines(state):
         yield _encode(line) + b"\n"
 
 
 def decode_state(data: bytes) -> CAState:
     """Return the state in ``data``; Corrupt if it is damaged, incomplete or of another version."""
+    if first := data[: data.find(b"\n") + 1]:  # before the end is checked: another version may end differently
+        with_lines(CAState(), [first])
     if not data.endswith(b"\n") or not data[data.rfind(b"\n", 0, -1) + 1 :].startswith(b'["Rest"'):
-        raise Corrupt(_INCOMPLETE)
+        raise Corrupt("the snapshot is cut short")
     # One line at a time, because all of them would need as much memory again.
     return with_lines(CAState(), BytesIO(data))
 
 
-def with_lines(state: CAState, lines: Iterable[bytes]) -> CAState:
-    """Return a partly read state with some more lines of its encoding; Corrupt if they cannot be read."""
+def with_lines(state: CAState, lines: Iterable[bytes], *, level: int = HIGHEST_LEVEL) -> CAState:
+    """Return a partly read state with some more lines of its encoding; Corrupt if they cannot be read at ``level``."""
     for data in lines:
-        state = _with_line(state, _decode(_LINES, data))
+        state = _with_line(state, _decode(_LINES, data), level)
     return state
+
+
+def _require_readable(what: str, level: int, highest: int) -> None:
+    if level < FIRST_LEVEL:
+        raise Corrupt(f"{what} has a format that no cluster level has; {_OTHER_VERSION}")
+    if level > highest:
+        raise Corrupt(f"{what} has cluster level {level}, but the highest level here is {highest}; {_OTHER_VERSION}")
 
 
 def _lines(state: CAState) -> Iterator[Line]:
@@ -202,11 +215,10 @@ def _slices(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
         yield some
 
 
-def _with_line(state: CAState, line: Line) -> CAState:
+def _with_line(state: CAState, line: Line, level: int) -> CAState:
     match line:
         case Format(version=version):
-            if version != _STATE_VERSION:
-                raise Corrupt(f"the snapshot has version {version}, not {_STATE_VERSION}; {_OTHER_VERSION}")
+            _require_readable("the snapshot", version - _STATE_BASE, level)
         case Policies(policies=policies):
             found = state.acl.policies.update({each.id: each for each in policies})
             return replace(state, acl=replace(state.acl, policies=found))
@@ -222,6 +234,7 @@ def _with_line(state: CAState, line: Line) -> CAState:
         case Restore(restoring=restoring):
             return CAState(restoring=replace(restoring, state=state))
         case Rest(state=rest):
+            _require_readable("the snapshot", rest.level, level)
             acl, ledger = state.acl, state.ledger
             return replace(
                 rest,

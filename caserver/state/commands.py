@@ -10,8 +10,10 @@ is refused.
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import ClassVar
 
 from caserver.internode.keyring import Sealed
+from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLMode, Policy, Token
 from caserver.state.login import AuthMethod, BindingRule, Host
 from caserver.state.model import (
@@ -28,6 +30,15 @@ from caserver.state.value import Value
 
 class _Command(Value, frozen=True, array_like=True, tag=True):
     """A command; its stored form begins with its name."""
+
+    level: ClassVar[int] = FIRST_LEVEL  # ``state.log.submit`` refuses the command in a cluster below this level
+
+
+class RaiseLevel(_Command, frozen=True):
+    """Raise the cluster level. Only a server that knows the new level can read this command."""
+
+    at: int
+    to: int
 
 
 class Initialize(_Command, frozen=True):
@@ -328,6 +339,7 @@ ACLCommand = (
 
 Command = (
     Initialize
+    | RaiseLevel
     | BeginChange
     | ActivateRoot
     | SetConfiguration

@@ -9,6 +9,7 @@ from caserver.errors import CommitFailed, CommitUnknown, Conflict
 from caserver.raft.ports import Committed, Leadership, NotCommitted, Outcome, OutcomeUnknown
 from caserver.raft.status import RaftStatus
 from caserver.state.commands import Command, Refused, Result
+from caserver.state.levels import require_level
 from caserver.state.model import CAState
 
 Selected = TypeVar("Selected")
@@ -52,8 +53,10 @@ class Raft(Protocol):
 async def submit(log: Log, command: Command) -> Result:
     """Replicate a command and return the answer of the state: Applied or Refused.
 
-    Raises CommitFailed if the command was not committed, CommitUnknown if it may have been.
+    Raises CommitFailed if the command was not committed, CommitUnknown if it may have been, and Conflict if it needs a
+    higher cluster level.
     """
+    require_level(log.state, log.leadership, command.level, type(command).__name__)
     match await log.propose(command):
         case Committed(result=result):
             return result

@@ -9,8 +9,10 @@ from __future__ import annotations
 from typing import NewType
 
 from immutables import Map
+from msgspec import UNSET, UnsetType
 
 from caserver.internode.keyring import Sealed
+from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLState
 from caserver.state.value import Value
 
@@ -205,6 +207,13 @@ class CAState(Value, frozen=True):
     acl: ACLState = ACLState()
     restoring: Restoring | None = None
     denied: Map[str, int] = Map()  # service that gets no new leaf -> instant of the denial
+    # Members of later levels are UNSET below their level, so they add no bytes there.
+    raised_to: int | UnsetType = UNSET
+
+    @property
+    def level(self) -> int:
+        """The cluster level; it never decreases."""
+        return FIRST_LEVEL if self.raised_to is UNSET else self.raised_to
 
     @property
     def trust_domain(self) -> str | None:

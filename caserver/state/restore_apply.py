@@ -71,7 +71,7 @@ def restore_chunk(state: CAState, command: RestoreChunk) -> Step:
         return state, restoring
     try:
         *lines, tail = (restoring.tail + command.piece).encode("latin-1").split(b"\n")
-        read = with_lines(restoring.state, lines)
+        read = with_lines(restoring.state, lines, level=state.level)  # every release must refuse the same pieces
     except (Corrupt, UnicodeEncodeError) as exc:
         return state, Refused(Reason.INVALID, f"piece {command.number} cannot be read: {exc}")
     following = replace(
@@ -134,6 +134,7 @@ def _restored(state: CAState, restored: CAState, command: RestoreCommit) -> Step
         first_cluster_id=state.first_cluster_id or restored.cluster_id,
         index=index,
         restored_index=index,
+        raised_to=state.raised_to,
         # The new epoch stops signatures that were decided on before the restore.
         ca_epoch=epoch,
         epoch_given=epoch,

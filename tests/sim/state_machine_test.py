@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from caserver.state.codec import decode_command
-from caserver.state.commands import ActivateRoot, Applied, BeginChange, Command, PruneRoots, Refused
+from caserver.state.commands import ActivateRoot, Applied, BeginChange, Command, PruneRoots, RaiseLevel, Refused
 from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
@@ -88,7 +88,8 @@ class Machines(RuleBasedStateMachine):
             assert after is before
             return
         assert isinstance(result, Applied)
-        assert result.index == after.index == before.index + 1
+        is_first_level = isinstance(command, RaiseLevel) and not before.index
+        assert result.index == after.index == (0 if is_first_level else before.index + 1)
         assert after.ca_epoch >= before.ca_epoch
         assert after.roots_index in (before.roots_index, after.index)
         if not before.roots:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from caserver.internode.keyring import Sealed
+from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.apply import apply
 from caserver.state.codec import encode_state
 from caserver.state.commands import (
@@ -23,6 +24,7 @@ from caserver.state.commands import (
     Initialize,
     IssueLeaves,
     PruneRoots,
+    RaiseLevel,
     RecordSerials,
     Reseal,
     RestoreAbort,
@@ -214,6 +216,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     ),
     st.builds(DistrustRoot, request_ids, instants, root_ids),
     st.builds(SetDenied, request_ids, instants, texts, st.booleans()),
+    st.builds(RaiseLevel, instants, st.integers(FIRST_LEVEL, HIGHEST_LEVEL)),
     st.builds(ExpireLeaves, instants),
     st.builds(Reseal, instants, indexes, tuples(st.tuples(texts, seals))),
     *acl_states.COMMANDS,
