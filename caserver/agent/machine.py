@@ -17,6 +17,7 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, ThreadWorkers, Workers, within
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
+from caserver.node import frames
 from caserver.providers.builtin import builtin_factory
 from caserver.providers.ports import Providers
 from caserver.providers.vault.factory import POOL_SIZE, vault_factory
@@ -68,6 +69,7 @@ async def start_log(
         multiplier=config.raft_multiplier,
         data_dir=config.data_dir,
         rejoin=config.rejoin,
+        frames=frames.VERSION,
     )
     log: RaftLog = RaftThread(
         settings,
@@ -76,6 +78,7 @@ async def start_log(
         clock=clock,
         entropy=entropy,
         cluster_id=lambda state: state.first_cluster_id,
+        level=lambda state: state.level,
         seals=Seals(keys_in_command, keys_in_state, erases),
     )
 

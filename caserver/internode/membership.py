@@ -1,7 +1,7 @@
 """Cluster membership: the hello that opens every link, and the checks that refuse servers of another cluster.
 
 Membership is static. Two servers connect only if their lists of names, their generation and their cluster ID are equal:
-otherwise two leaders could be elected. Addresses do not matter.
+otherwise two leaders could be elected. Addresses do not matter. Their releases may differ, if both know the cluster level.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ import msgspec
 
 from caserver.environment import release
 from caserver.errors import Corrupt
+from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL, UNKNOWN, Release, both_releases
 
-PROTOCOL = 3  # of the messages between servers; raised when an older server could misread them
+PROTOCOL = 3  # of the messages between servers at the first level
+FIRST_FRAMES = 6  # version of the forwarded requests of a server that announces none
 FIRST_GENERATION = "0"  # later ones are made by `caserver operator recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
@@ -32,6 +34,9 @@ class Hello(msgspec.Struct, frozen=True):
     generation: _Text | None = None  # None: a learner that lost its data and has not met its cluster yet
     cluster_id: _Text | None = None  # None until the CA is initialized
     release: _Text | None = None  # of caserver; for operators to read
+    level: int = FIRST_LEVEL  # the highest that the sender knows
+    cluster_level: int = FIRST_LEVEL  # in the sender's state
+    frames: int = FIRST_FRAMES  # version of its forwarded requests
 
     def encode(self) -> bytes:
         """Return the bytes of this hello."""
@@ -80,6 +85,10 @@ class Membership:
         self._generation = generation
         self._cluster_id = cluster_id
         self._learned = learned
+        self._heard: dict[str, Hello] = {}  # the latest hello of each peer
+        self.release = Release(release(), HIGHEST_LEVEL)
+        self.cluster_level = FIRST_LEVEL
+        self.frames = FIRST_FRAMES
 
     @property
     def generation(self) -> str | None:
@@ -103,21 +112,22 @@ class Membership:
     def hello(self, node: str, *, to: str) -> Hello:
         """Return the hello of this server ``node`` for the server ``to``."""
         return Hello(
-            protocol=PROTOCOL,
+            protocol=_protocol(self.cluster_level),
             node=node,
             to=to,
             names=self.digest,
             generation=self._generation,
             cluster_id=self._cluster_id,
-            release=release(),
+            release=self.release.version,
+            level=self.release.level,
+            cluster_level=self.cluster_level,
+            frames=self.frames,
         )
 
     def check(self, hello: Hello) -> str | None:
         """Return why the sender of ``hello`` belongs to another cluster, or None if it belongs to this one."""
-        if hello.protocol != PROTOCOL:
-            return (
-                f"it speaks protocol {hello.protocol}, this server {PROTOCOL}: run the same release of caserver on both"
-            )
+        if conflict := self._conflict(hello):
+            return conflict
         if hello.names != self.digest:
             return (
                 f"its list of servers (digest {hello.names[:12]}) differs from this server's (digest {self.digest[:12]}): set "
@@ -136,12 +146,52 @@ class Membership:
             )
         return None
 
+    def _conflict(self, hello: Hello) -> str:
+        """Return why the release of the sender and this one cannot work together; empty if they can."""
+        same = "run the same release of caserver on both"
+        if hello.cluster_level > self.release.level:
+            cause = (
+                f"the cluster is at level {hello.cluster_level}, which this server does not know: upgrade this server"
+            )
+        elif hello.protocol != _protocol(hello.cluster_level):
+            cause = f"it speaks protocol {hello.protocol}, this server {_protocol(hello.cluster_level)}: {same}"
+        elif hello.level < self.cluster_level:
+            cause = (
+                f"the cluster is at level {self.cluster_level}, which {hello.node} does not know: upgrade {hello.node}"
+            )
+        elif hello.frames != self.frames:
+            cause = f"it forwards requests in version {hello.frames}, this server in {self.frames}: {same}"
+        else:
+            return ""
+        return f"{both_releases(hello.node, hello.release)}; {cause}"
+
+    def hear(self, hello: Hello) -> None:
+        """Note the release of an authenticated peer, also of one that ``check`` refuses."""
+        self._heard[hello.node] = hello
+
+    def lose(self, peer: str) -> None:
+        """Forget the conflict with a peer that no longer answers."""
+        if peer in self._heard and self._conflict(self._heard[peer]):
+            del self._heard[peer]
+
+    def releases(self, node: str) -> dict[str, Release]:
+        """Return the release of this server ``node``, and the latest one that each peer announced."""
+        return {node: self.release} | {
+            name: Release(each.release or UNKNOWN, each.level, self._conflict(each))
+            for name, each in self._heard.items()
+        }
+
     def meet(self, hello: Hello) -> None:
         """Adopt the generation of an accepted peer, if this server has none."""
         if self._generation is None and hello.generation is not None:
             if self._learned is not None:
                 self._learned(hello.generation)
             self._generation = hello.generation
+
+
+def _protocol(cluster_level: int) -> int:
+    """Return the protocol of a level. It rises with the level, because release 0.1.0 checks no other version."""
+    return PROTOCOL + cluster_level - FIRST_LEVEL
 
 
 def _differ(theirs: str | None, ours: str | None) -> bool:

@@ -14,7 +14,7 @@ must stop: its memory cannot be trusted any more, its files can.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -22,6 +22,7 @@ from msgspec import Struct
 
 from caserver.environment import Clock, Entropy
 from caserver.errors import Corrupt
+from caserver.internode.releases import Release, both_releases
 from caserver.raft import messages
 from caserver.raft.compaction import Compaction
 from caserver.raft.elections import Elections, ElectionTimer, Timing
@@ -37,7 +38,7 @@ from caserver.raft.messages import (
     TimeoutNow,
     VoteRequest,
 )
-from caserver.raft.peers import Outbox, PeerView
+from caserver.raft.peers import Outbox, PeerView, is_majority
 from caserver.raft.ports import (
     Committed,
     Leadership,
@@ -99,6 +100,7 @@ class Engine:
         origin: int = FIRST_INDEX,
         snapshot_every: int = SNAPSHOT_EVERY,
         seals: Seals[Any] | None = None,
+        releases: Callable[[], Mapping[str, Release]] = dict,
     ) -> None:
         """``peers`` are the others; ``journal`` agrees with ``snapshot``; ``rejoin`` makes a server without a log a learner.
 
@@ -106,6 +108,7 @@ class Engine:
         """
         bind_monotonic(clock.monotonic)
         self._node, self._machine, self._journal, self._clock, self._timing = node, machine, journal, clock, timing
+        self._releases = releases
         self._queue: deque[Proposal] = deque()
         self._transfer: _Transfer | None = None
         self._transferred_term = 0  # term in which a peer was asked to take over; it may still do so late
@@ -177,8 +180,15 @@ class Engine:
             if peer == self._core.leader():
                 raise Corrupt(
                     f"after entry {report.snapshot_index} the state of this server differs from that of the leader {peer}: "
-                    "stop this server, move its data directory away and start it with -rejoin"
+                    + self._remedy_for_difference(peer)
                 )
+
+    def _remedy_for_difference(self, leader: str) -> str:
+        releases = self._releases()
+        if leader in releases and releases[leader] != releases[self._node]:
+            both = both_releases(leader, releases[leader].version)
+            return f"{both}; keep the data directory, and run the same release on both"
+        return "stop this server, move its data directory away and start it with -rejoin"
 
     def link(self, peer: str, *, up: bool) -> None:
         """The link on which this server sends to ``peer`` came up or went down."""
@@ -376,6 +386,8 @@ class Engine:
         further, nearer = members.clock_offsets()
         keys = {peer: view.keys for peer, view in self._peers.items() if view.keys is not None}
         sure = self._transfer is None and self._transferred_term != term  # no peer was asked to take over
+        releases = self._releases()
+        conflicts = {name: each.conflict for name, each in releases.items() if each.conflict}
         return Leadership(
             node=self._node,
             leader=leader,
@@ -389,6 +401,8 @@ class Engine:
             peers={peer: view.linked for peer, view in self._peers.items()},
             obstacle=members.obstacle(),
             keys=keys if members.keys is None else keys | {self._node: members.keys},
+            releases=releases,
+            excluded="" if is_majority(self._peers.keys() - conflicts, self._peers) else min(conflicts.values()),
         )
 
     def status(self) -> RaftStatus:

@@ -22,7 +22,8 @@ from caserver.environment import Clock, Entropy, InlineWorkers, ThreadWorkers, r
 from caserver.errors import NotLeader, Unavailable
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
-from caserver.internode.membership import Membership
+from caserver.internode.membership import FIRST_FRAMES, Membership
+from caserver.internode.releases import FIRST_LEVEL
 from caserver.raft.elections import Timing
 from caserver.raft.engine import SNAPSHOT_EVERY, Engine, Proposal
 from caserver.raft.links.streams import Address, Streams
@@ -58,6 +59,7 @@ class RaftSettings(Struct, frozen=True):
     data_dir: Path | None = None  # None: memory only
     rejoin: bool = False  # the log of this server is lost; it catches up from the others
     snapshot_every: int = SNAPSHOT_EVERY
+    frames: int = FIRST_FRAMES  # version of forwarded requests; peers with another one are refused
 
     @property
     def others(self) -> list[str]:
@@ -88,11 +90,12 @@ class RaftThread(Generic[Command, State, Result]):
         clock: Clock,
         entropy: Entropy,
         cluster_id: Callable[[State], str | None] = lambda _: None,
+        level: Callable[[State], int] = lambda _: FIRST_LEVEL,
         seals: Seals[State] | None = None,
     ) -> None:
-        """``cluster_id`` reads the unique ID of this cluster from a state; None until the CA is initialized."""
+        """``cluster_id`` and ``level`` read those of the cluster from a state; the ID is None until the CA is initialized."""
         self._settings, self._machine, self._keyring = settings, machine, keyring
-        self._clock, self._entropy, self._cluster_id = clock, entropy, cluster_id
+        self._clock, self._entropy, self._cluster_id, self._level = clock, entropy, cluster_id, level
         self._seals: Seals[State] = seals or Seals()
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -224,8 +227,11 @@ class RaftThread(Generic[Command, State, Result]):
         streams = self._streams
         if streams is None:
             return status
-        releases = streams.releases
-        peers = {name: replace(peer, release=releases.get(name, "")) for name, peer in status.peers.items()}
+        releases = status.leadership.releases
+        peers = {
+            name: replace(peer, release=releases[name].version) if peer.connected else peer
+            for name, peer in status.peers.items()
+        }
         return replace(status, peers=peers, links=dict(streams.counts))
 
     def _is_over(self) -> bool:
@@ -294,6 +300,7 @@ class RaftThread(Generic[Command, State, Result]):
         self, log: ReplicatedLog[Command, State, Result], data: DataDir, ready: asyncio.Future[None]
     ) -> None:
         settings, membership = self._settings, data.membership(on_fault=log.fail)
+        membership.frames = settings.frames
         streams = self._make_streams(log, membership)
         journal, snapshot = data.load(on_fault=log.fail)
         network = streams or _NoNetwork()
@@ -313,6 +320,7 @@ class RaftThread(Generic[Command, State, Result]):
             origin=data.marker.origin,
             snapshot_every=settings.snapshot_every,
             seals=self._seals,
+            releases=partial(membership.releases, settings.node),
         )
         stored = StoredKeys(engine, journal, self._machine, keyring=self._keyring, seals=self._seals)
         stored.require_held()
@@ -320,6 +328,7 @@ class RaftThread(Generic[Command, State, Result]):
 
         def bind() -> None:
             bind_cluster(self._cluster_id(self._machine.state), data, membership, streams)
+            bind_level(self._level(self._machine.state), membership, streams)
 
         log.start(engine, network, before_change=bind)
         if log.failed.done():  # its first tick writes the journal anew; no peer may hear of this server if that fails
@@ -398,3 +407,11 @@ def bind_cluster(cluster_id: str | None, data: DataDir, membership: Membership, 
     membership.adopt(cluster_id)
     if network is not None:
         network.recheck()
+
+
+def bind_level(level: int, membership: Membership, network: Streams | None) -> None:
+    """Refuse peers that do not know the cluster level, once that level is applied."""
+    if level != membership.cluster_level:
+        membership.cluster_level = level
+        if network is not None:
+            network.recheck()

@@ -9,6 +9,7 @@ from typing import Any
 
 from caserver.errors import Corrupt
 from caserver.internode.keyring import Keyring
+from caserver.internode.releases import Release
 from caserver.raft import messages
 from caserver.raft.elections import Timing
 from caserver.raft.engine import Engine, Proposal
@@ -144,6 +145,7 @@ class Node:
             origin=lab.origin,
             snapshot_every=lab.snapshot_every,
             seals=Seals(erased=lab.erased),
+            releases=lambda: lab.releases,
         )
 
     @property
@@ -192,6 +194,7 @@ class Lab:
         self.origin, self.erased, self.lists, self.generation = origin, erased, lists or {}, generation
         self.names, self.snapshot_every, self.make_machine = names, snapshot_every, machine
         self.clock, self.wire, self.lives = ManualClock(elapsed=1000.0), Wire(), 0
+        self.releases: dict[str, Release] = {}
         self.clocks = {name: SkewedClock(self.clock) for name in names}
         self.nodes = {name: Node(self, name) for name in names}
         if formed:

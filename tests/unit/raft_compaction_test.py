@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from caserver.errors import Corrupt
+from caserver.internode.releases import Release
 from caserver.raft.ports import NotCommitted, OutcomeUnknown
 from caserver.raft.storage.journal import JOURNAL_FILE
 from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE
@@ -100,15 +101,19 @@ def test_a_damaged_snapshot_from_the_leader_replaces_nothing():
     assert disk.read("snapshot") is None
 
 
-def test_a_follower_whose_state_differs_from_the_leaders_stops():
+@pytest.mark.parametrize(
+    ("leader", "remedy"), [("1.0", "stop this server, move its data"), ("2.0", "A runs caserver 2.0, .*keep the data")]
+)
+def test_a_follower_whose_state_differs_from_the_leaders_stops(leader: str, remedy: str):
     lab = Lab("ABC", snapshot_every=20)
+    lab.releases = {"A": Release(leader, 1), "B": Release("1.0", 1)}
     lab.elect("A")
     committed(lab, "A", 16)
     lab["B"].machine.state = ("other", *lab["B"].machine.state[1:])
     committed(lab, "A", 10, prefix="m")
     for name in "BCA":
         lab[name].compact()
-    with pytest.raises(Corrupt, match="differs from that of the leader A"):
+    with pytest.raises(Corrupt, match=f"differs from that of the leader A: {remedy}"):
         lab.run(2)
 
 

@@ -158,13 +158,8 @@ class Streams:
         transport.write(data)
         return True
 
-    @property
-    def releases(self) -> Mapping[str, str]:
-        """The release of caserver on each linked peer."""
-        return {peer: link.hello.release for peer, link in self._outbound.items() if link.hello.release}
-
     def recheck(self) -> None:
-        """Drop links to servers of another cluster; to be called after ``Membership.adopt``."""
+        """Drop links that the membership refuses now, because the ID or the level of the cluster has changed."""
         for link in [*self._outbound.values(), *self._inbound.values()]:
             reason = self._membership.check(link.hello)
             if reason is not None:
@@ -198,6 +193,7 @@ class Streams:
                 continue
             except (OSError, EOFError, ValueError) as exc:
                 self._notice("peer_unreachable", peer, address=self._shown(peer), error=_sentence(exc))
+                self._membership.lose(peer)
                 attempt += 1
             else:
                 attempt = 0
@@ -326,7 +322,7 @@ class Streams:
         except OSError:
             return
         except Malformed as exc:
-            self._notice("message_refused", link.peer, reason=_sentence(exc))
+            self._notice("message_refused", link.peer, reason=_sentence(exc), peer_release=link.hello.release)
 
     # -- both
 
@@ -349,7 +345,10 @@ class Streams:
             raise _Refused(hello.node, f"its certificate names {name}, and there is no `peer` of that name here")
         if dialled not in {None, peer}:
             raise _Refused(peer, f"server {peer} answers there: correct the `peer` addresses")
-        reason = self._mistake(hello, peer) or self._membership.check(hello)
+        reason = self._mistake(hello, peer)
+        if reason is None:
+            self._membership.hear(hello)
+            reason = self._membership.check(hello)
         if reason is not None:
             raise _Refused(peer, reason)
         self._membership.meet(hello)
