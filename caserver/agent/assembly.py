@@ -202,6 +202,7 @@ def assemble(
         certificate=certificate,
         problems=lambda: (*problems(), *upkeep.problems),
         expiries=expiries,
+        misunderstanding=lambda: leader.misunderstanding,
     )
     servers = _servers(config)
     backups = Backups(

@@ -43,10 +43,12 @@ class Health:
         certificate: Callable[[], Validity | None],
         problems: Callable[[], Sequence[Problem]],
         expiries: Callable[[], Sequence[Expiry]],
+        misunderstanding: Callable[[], str] = str,
     ) -> None:
         """``key_ids`` name the cluster secrets of this server, ``certificate`` is that of its HTTPS listeners.
 
         ``problems`` returns what the other parts of the server report, ``expiries`` what expires.
+        ``misunderstanding`` returns why requests to the leader are unreadable, if they are.
         """
         self._log = log
         self._raft = raft
@@ -55,6 +57,7 @@ class Health:
         self._certificate = certificate
         self._problems = problems
         self._expiries = expiries
+        self._misunderstanding = misunderstanding
         self._leaderless_since: float | None = float("-inf")  # monotonic; None while a leader is known
 
     async def watch_leader(self) -> None:
@@ -92,8 +95,10 @@ class Health:
 
     def readiness(self) -> Readiness:
         """Whether this server can serve now, and its problems, the worst first."""
-        ready = True
-        found: list[Problem] = []
+        leadership, misunderstanding = self._log.leadership, self._misunderstanding()
+        ready = not (leadership.excluded or misunderstanding)
+        conflicts = sorted(each.conflict for each in leadership.releases.values())
+        found = [("IncompatibleRelease", reason) for reason in (misunderstanding, *conflicts) if reason]
         silent_for = self._raft.silent_for
         if silent_for > STALLED_AFTER:
             ready = False

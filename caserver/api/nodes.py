@@ -11,13 +11,16 @@ from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.freshness import block, fresh_state, metadata
 from caserver.api.server_documents import Check, Member, Node, Server
 from caserver.errors import InvalidQuery, InvalidRequest
+from caserver.state.levels import running_releases
 
 
 async def get_members(node: NodeView, call: Call) -> Reply:
     """Return the servers as members, alive or failed. With ``?wan`` their names end with the datacenter."""
     wan = call.options.flags.get("wan", "") != ""
     found = await _readable(node, call)
-    return json_reply(node, call, [Member.of(each, node.cluster, wan=wan) for each in found])
+    releases, level = running_releases(node.log.leadership), node.log.state.level
+    members = [Member.of(each, node.cluster, wan=wan).running(releases.get(each.name), level) for each in found]
+    return json_reply(node, call, members)
 
 
 async def get_nodes(node: NodeView, call: Call) -> Reply:

@@ -40,6 +40,11 @@ from caserver.state.acl import ACLState
 
 PIECE_DEADLINE = 120.0  # seconds for a client to read one piece of a long answer
 _NO_PLAN = Plan()
+# A server whose release the others refuse has an outdated state. It only helps to find that fault.
+_SERVED_WHILE_EXCLUDED = (
+    *("/ui", "/openapi.json", "/v1/status/", "/v1/operator/"),
+    *("/v1/agent/self", "/v1/agent/members", "/v1/agent/metrics", "/v1/agent/reload"),
+)
 _log = structlog.get_logger("caserver.api")
 
 
@@ -133,6 +138,9 @@ class Responder:
         plan = request.plan
         if not isinstance(plan, Plan):
             plan = request.plan = plan_of(connection, request, self._hosts, self._restrictions)
+        excluded = self._node.log.leadership.excluded
+        if excluded and plan.refusal is None and not plan.path.startswith(_SERVED_WHILE_EXCLUDED):
+            return Plan(plan.endpoint, plan.route, refusal=self._failed(Unavailable(excluded), plan.route))
         return plan
 
     # -- reads without a task

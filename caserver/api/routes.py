@@ -30,6 +30,7 @@ from caserver.api import (
     snapshot,
     spiffe_bundle,
     ui,
+    upgrade,
 )
 from caserver.api.acl_routes import ACL_ROUTES
 from caserver.api.agent_documents import AgentSelf, Authorization, AuthorizeRequest, Reloaded
@@ -320,6 +321,22 @@ ROUTES: tuple[Route, ...] = (
             protected=True,
         )
         for method in ("PUT", "POST")
+    ),
+    Route(
+        "GET",
+        "/v1/operator/upgrade",
+        upgrade.get_upgrade,
+        OPERATOR_READ,
+        answer=upgrade.UpgradeStatus,
+        parameters=FRESHNESS,
+    ),
+    Route(
+        "PUT",
+        "/v1/operator/upgrade/finish",
+        upgrade.finish_upgrade,
+        OPERATOR_WRITE,
+        answer=upgrade.UpgradeStatus,
+        protected=True,
     ),
     Route("GET", "/v1/operator/keyring", operator.get_keyring, OPERATOR_READ, answer=Keyring, parameters=FRESHNESS),
     Route(

@@ -8,15 +8,16 @@ from __future__ import annotations
 import uuid
 from collections.abc import Mapping
 from datetime import datetime
-from functools import cache
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct, field
+from msgspec.structs import replace
 
 from caserver.api.documents import Count, Document, Expiry, instant
 from caserver.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.environment import release
 from caserver.fields import format_go_duration
+from caserver.internode.releases import UNKNOWN, Release
 from caserver.operations.cluster import RecentEvent, ServersRead
 from caserver.state.acl import ANONYMOUS_ID, ACLState
 from caserver.state.key_change import KeyringStatus
@@ -54,10 +55,9 @@ def node_id(name: str, datacenter: str) -> str:
     return str(uuid.uuid5(uuid.NAMESPACE_DNS, f"{name}.node.{datacenter}.consul"))
 
 
-@cache
-def revision() -> str:
-    """Return our release, in the place of Consul's commit."""
-    return f"caserver-{release()}"
+def revision(version: str = "") -> str:
+    """Return a release, by default ours, in the place of Consul's commit."""
+    return f"caserver-{version or release()}"
 
 
 def contact_text(seconds: float) -> str:
@@ -271,6 +271,13 @@ class Member(Document, frozen=True):
         }
         name = f"{server.name}.{cluster.datacenter}" if wan else server.name
         return cls(name=name, addr=host, port=port, tags=tags, status=ALIVE if server.connected else FAILED)
+
+    def running(self, found: Release | None, level: int) -> Member:
+        """Return the member with tags for its release, which is None while it is absent, and for the cluster level."""
+        tags = {"build": f"{CONSUL_VERSION}:{revision(found.version if found else UNKNOWN)}", "level": str(level)}
+        if found is not None:
+            tags["level_max"] = str(found.level)
+        return replace(self, tags=dict(sorted((self.tags | tags).items())))
 
 
 class Node(Document, frozen=True):

@@ -28,6 +28,7 @@ from caserver.state.commands import (
     ExpireLeaves,
     IssueLeaves,
     LoginCommand,
+    RaiseLevel,
     RecordSerials,
     RestoreAbort,
     RestoreChunk,
@@ -106,6 +107,8 @@ def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str
             return _policy(state.acl.policies.get(_subject(command)["policy"]))
         case SetDenied(service=service):
             return {"denied": service in state.denied}
+        case RaiseLevel():
+            return {"level": state.level}
         case SetACLMode():
             return {"mode": state.acl.mode and str(state.acl.mode)}
         case ACLInitialize() | RestoreCommit():

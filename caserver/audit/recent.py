@@ -21,7 +21,7 @@ SETTINGS_MAX = 3  # names of changed settings in an entry
 _PREPARES = {"BeginChange"}  # a further change with the outcome follows
 _WORD_END = re.compile(r"(?<=[a-z])(?=[A-Z])")
 # Members of a change that its operation implies.
-_IMPLIED = {"roots", "active_root", "signing_key", "tokens", "policies"}
+_IMPLIED = {"roots", "active_root", "signing_key", "tokens", "policies", "level"}
 
 
 class RecentEvents:

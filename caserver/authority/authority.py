@@ -37,6 +37,7 @@ from caserver.authority.resealing import Resealing
 from caserver.authority.restoration import Restoration
 from caserver.authority.rotation import Rotation
 from caserver.authority.tokens import Tokens
+from caserver.authority.upgrade import finish_upgrade
 from caserver.environment import Clock, Entropy, Workers, first
 from caserver.errors import (
     CaserverError,
@@ -73,6 +74,7 @@ from caserver.operations.cluster import (
     AbortRestore,
     AdmitRestore,
     CommitRestore,
+    FinishUpgrade,
     ReadAt,
     ReadIndex,
     RestoreProgress,
@@ -189,6 +191,7 @@ class Authority:
         }
         self.handlers: Handlers = {
             ReadIndex: self._read_index,
+            FinishUpgrade: partial(finish_upgrade, log, clock),
             **{request: partial(self._require_connect, handler) for request, handler in connect.items()},
         }
 

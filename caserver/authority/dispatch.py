@@ -1,8 +1,8 @@
 """Step 4 of a leaf: dispatch the request. Every request to the leader passes through here.
 
 ``execute`` checks that this server leads, unless every server executes the request, and that the caller has the
-permission from the table in ``operations``. Then it calls the handler, a method of ``Authority``, ``Tokens`` or
-``ClusterServers``.
+permission from the table in ``operations``, and the cluster the level. Then it calls the handler, a method of
+``Authority``, ``Tokens`` or ``ClusterServers``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, NotLeader
 from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignForClients, SignLeaves
 from caserver.operations.request import Answer, Request
-from caserver.operations.table import Handlers, operation_of
+from caserver.operations.table import Handlers, operation_of, require_level_of
 from caserver.state.log import Log
 
 
@@ -39,6 +39,7 @@ class Dispatcher:
             if not (operation.anywhere or self._log.leadership.is_leader):
                 raise NotLeader("this server is not the leader")
             admit(self._gate, caller, operation.permission, operation=type(request).__name__)
+            require_level_of(request, self._log)
             answer = await self._handlers[type(request)](caller, request)
         except CaserverError as exc:
             if isinstance(request, SignLeaves | SignForClients):

@@ -1,4 +1,4 @@
-"""Initializes a cluster: sets its cluster ID and its first CA configuration, once.
+"""Initializes a cluster: sets its level, its cluster ID and its first CA configuration, once.
 
 The configuration comes from the settings file of the leader, or from an operator's request if that file is wrong. It must
 work before it is stored: the provider is asked first. Until then the files can be corrected; later they have no effect.
@@ -14,6 +14,7 @@ from msgspec import structs
 from caserver.acl.gate import HMAC_KEY_PURPOSE
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.intent import check_index
+from caserver.authority.upgrade import raise_level
 from caserver.environment import Clock, Entropy, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
 from caserver.fields import fault_text
@@ -22,6 +23,7 @@ from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from
 from caserver.state.commands import Applied, Initialize, Reason, Refused
 from caserver.state.configuration import CAConfiguration, parse_update, seal
+from caserver.state.levels import common_level
 from caserver.state.log import Log, submit
 
 HMAC_KEY_BYTES = 32
@@ -82,6 +84,7 @@ class Initialization:
 
     async def _initialize(self, configuration: CAConfiguration, cluster_id: str | None) -> bool:
         """Return whether this configuration was stored; another one may have been first."""
+        await raise_level(self._log, self._clock, common_level(self._log.leadership))
         if cluster_id is None and configuration.root_cert is not None:
             cluster_id = cluster_id_of_root(configuration.root_cert)
         if cluster_id is None:

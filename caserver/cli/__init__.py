@@ -27,6 +27,7 @@ from caserver.cli import (
     operator,
     recover,
     snapshot,
+    upgrade,
     workload,
 )
 from caserver.cli import help as manual
@@ -57,6 +58,7 @@ _MODULES = (
     operator,
     recover,
     snapshot,
+    upgrade,
     workload,
 )
 VERBS: dict[str, Command] = {}  # all commands by their words
@@ -94,6 +96,7 @@ GROUPS: Mapping[str, tuple[str, str]] = {
         "Change or recover the list of servers while all of them are stopped.",
         "caserver operator recover export -config-file=/etc/caserver/ca1.hcl",
     ),
+    "operator upgrade": ("Show and finish an upgrade of the cluster.", "caserver operator upgrade status"),
     "snapshot": ("Save, inspect and restore the state of the cluster.", "caserver snapshot save backup.snap"),
 }
 

@@ -14,6 +14,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.help import remedies
 from caserver.cli.output import format_flag, left, server_now, show
+from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.client import UnexpectedResponse
 from caserver.fields import Secret
 
@@ -65,7 +66,7 @@ def _check_flags(parsed: Parsed) -> None:
 
 
 def _check_cluster(api: API) -> list[Check]:
-    from caserver.client.ca_health import check_expiry, check_problems, check_servers  # noqa: PLC0415 - as above
+    from caserver.client.ca_health import check_expiry, check_problems, check_releases, check_servers  # noqa: PLC0415 - as above
     from caserver.pki.diagnosis import Check  # noqa: PLC0415
 
     problems = _document(api, "/v1/status/ready")["Degraded"]
@@ -74,6 +75,9 @@ def _check_cluster(api: API) -> list[Check]:
     try:
         health = _document(api, "/v1/operator/autopilot/health", **query)
         forecast = _document(api, "/v1/connect/ca/forecast", **query)
+        releases = []
+        with contextlib.suppress(NoLevels):
+            releases = [check_releases(read_upgrade(api, **query))]
     except CommandFailed as exc:
         refused = Check("CA", str(exc), "try again, with a token that has operator:read: -token-file=FILE")
         return [refused, *check_problems("this server", problems, remedies())]
@@ -81,6 +85,7 @@ def _check_cluster(api: API) -> list[Check]:
     problems = [each for each in problems if each not in known and each["Code"] != "ServerUnreachable"]
     return [
         *check_servers(health),
+        *releases,
         *(check_problems("CA", known, remedies()) if is_led else ()),
         *check_problems("this server", problems, remedies()),
         *check_expiry(forecast),

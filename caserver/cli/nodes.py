@@ -42,7 +42,18 @@ def _plain(members: list[Any]) -> list[list[str]]:
         kind, segment = ("server", "<all>") if server else ("client", str(tags.get("segment") or "<default>"))
         build = str(tags.get("build", "")).partition(":")[0]
         rows.append([*_heading(member), kind, build, str(tags.get("vsn", "")), str(tags.get("dc", "")), segment])
-    return rows
+    return _with_releases(rows, [member.get("Tags") or {} for member in members])
+
+
+def _with_releases(rows: list[list[str]], tags: list[Any]) -> list[list[str]]:
+    """Append release and levels during an upgrade. At other times the table is Consul's, which scripts parse."""
+    running = [each for each in tags if "level_max" in each]
+    if len({each["build"] for each in running}) <= 1 and all(each["level"] == each["level_max"] for each in running):
+        return rows
+    more = [
+        [each["build"].partition(":caserver-")[2], each["level"], each.get("level_max", "unknown")] for each in tags
+    ]
+    return [row + cells for row, cells in zip(rows, [["Release", "Level", "MaxLevel"], *more], strict=True)]
 
 
 def _detailed(members: list[Any]) -> list[list[str]]:
@@ -81,7 +92,8 @@ COMMANDS = {
         Command(
             words="members",
             usage="[options]",
-            description="List the servers of the cluster with their status.",
+            description="List the servers of the cluster with their status. During an upgrade, and with -detailed, "
+            "it also shows releases and the cluster level.",
             example="caserver members",
             flags=api_flags(
                 Flag("detailed", "Show all tags of each server.", takes=Takes.NOTHING),

@@ -32,6 +32,15 @@ def check_servers(health: Any) -> list[Check]:
     return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
 
 
+def check_releases(upgrade: Any) -> Check:
+    """Describe the answer of ``/v1/operator/upgrade``. An unfinished upgrade is no fault."""
+    names: dict[str, list[str]] = {}
+    for each in upgrade["Servers"]:
+        names.setdefault(each["Release"] or "unknown", []).append(each["Name"])
+    facts = [f"{release} on {', '.join(servers)}" for release, servers in names.items()]
+    return Check("releases", "; ".join(filter(None, [*facts, f"cluster level {upgrade['Level']}", upgrade["Hint"]])))
+
+
 def check_problems(name: str, degraded: Iterable[Any], remedies: Mapping[str, str]) -> list[Check]:
     """Check the ``Degraded`` of an answer; ``remedies`` says for each code what to do."""
     found = [

@@ -17,7 +17,8 @@ from caserver.fields import Secret
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS
 
-VERSION = 6
+VERSION = 6  # for all levels; servers with different ones refuse each other
+_UNREADABLE = "a frame between servers does not fit"  # every release begins this refusal with the same words
 
 
 def _decoder(**members: object) -> msgspec.json.Decoder[Any]:
@@ -81,6 +82,11 @@ def decode_answer(frame: bytes) -> Answer:
     return answer
 
 
+def is_unreadable(error: InvalidRequest) -> bool:
+    """Whether the error says that this server or the other one could not read a frame."""
+    return error.detail.startswith(_UNREADABLE)
+
+
 def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
     try:
         return decoder.decode(frame)
@@ -88,6 +94,6 @@ def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
         # Only the place, such as `$.request.type`: the rest of the message may quote the frame.
         _, _, place = str(exc).rpartition(" - at ")
         raise InvalidRequest(
-            f"a frame between servers does not fit version {VERSION} at {place if place[:2] == '`$' else 'its start'}; "
+            f"{_UNREADABLE} version {VERSION} at {place if place[:2] == '`$' else 'its start'}; "
             "run the same release of caserver on every server"
         ) from None

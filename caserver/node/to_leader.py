@@ -23,22 +23,25 @@ from caserver.errors import (
     CommitFailed,
     CommitUnknown,
     Conflict,
+    InvalidRequest,
     NoLeader,
     NotInitialized,
     NotLeader,
     Unavailable,
 )
-from caserver.node.frames import decode_answer, encode_request
+from caserver.internode.releases import Release, both_releases
+from caserver.node.frames import decode_answer, decode_request, encode_request, is_unreadable
 from caserver.operations.ca import ChangeConfiguration, SignForClients, SignLeaves
 from caserver.operations.cluster import ReadIndex
 from caserver.operations.request import Answer, AnswerT, Request
-from caserver.operations.table import DROP_AFTER, operation_of
+from caserver.operations.table import DROP_AFTER, operation_of, require_level_of
 from caserver.raft.ports import Leadership
 from caserver.state.log import Log
 from caserver.state.model import CAState
 
 HELD_MAX = 4096  # requests that wait for a leader at once
 HELD_BYTES_MAX = 32 << 20  # size of their frames together
+UNREADABLE_FOR = 30.0  # seconds that an unreadable frame counts; a server that is not ready may get no further request
 _REQUEST_ID_BYTES = 16
 _REROUTE_AFTER = 0.25  # seconds without an answer after which a change of leader ends the attempt
 _BACKOFF = 0.05  # seconds before the first retry while the leader stays the same; doubles up to
@@ -46,7 +49,7 @@ _BACKOFF_MAX = 0.5
 
 _SIGNING = (SignForClients, SignLeaves)  # to be repeated without a trace, so they have no request ID
 
-_Route = tuple[str | None, bool, int]
+_Route = tuple[str | None, bool, int, str]
 
 
 class Hop(Protocol):
@@ -70,7 +73,16 @@ class NoPeers:
 
 def route(_state: CAState, leadership: Leadership) -> _Route:
     """Selector of ``Log.changed``: everything that decides where a request goes."""
-    return leadership.leader, leadership.is_leader, leadership.term
+    return leadership.leader, leadership.is_leader, leadership.term, leadership.excluded
+
+
+class _Unreadable(msgspec.Struct, frozen=True):
+    """The latest frame that this server or a peer could not read."""
+
+    peer: str
+    release: Release | None  # of the peer at that time
+    reason: str
+    until: float  # monotonic
 
 
 class LeaderClient:
@@ -100,6 +112,17 @@ class LeaderClient:
         self._held_bytes = 0
         self._rounds: dict[bool, asyncio.Task[Answer]] = {}  # reads that have not been sent yet
         self._round_locks = {False: asyncio.Lock(), True: asyncio.Lock()}
+        self._unreadable: _Unreadable | None = None
+
+    @property
+    def misunderstanding(self) -> str:
+        """Why this server and the present leader cannot read each other's frames; empty if they can."""
+        last, leadership = self._unreadable, self._log.leadership
+        if last is None or self._clock.monotonic() >= last.until:
+            return ""
+        return (
+            last.reason if (last.peer, last.release) == (leadership.leader, leadership.releases.get(last.peer)) else ""
+        )
 
     async def execute(self, caller: Caller, request: Request[AnswerT]) -> AnswerT:
         """Execute ``request`` on the leader. Raises the leader's error, or NoLeader if there is no leader in time."""
@@ -116,13 +139,34 @@ class LeaderClient:
     async def ask(self, server: str, caller: Caller, request: Request[AnswerT]) -> AnswerT:
         """Execute a request on another server; Unavailable if it does not answer in time."""
         timeout = operation_of(request).timeout
+        frame = self._encode(server, caller, request)
         try:
-            answer = await within(
-                self._clock, timeout, self._hop.send(server, encode_request(caller, request), timeout)
-            )
+            answer = await within(self._clock, timeout, self._hop.send(server, frame, timeout))
         except TimeoutError as exc:
             raise Unavailable(f"{server} did not answer") from exc
-        return _checked(request, decode_answer(answer))
+        return _checked(request, self._decode(server, frame, answer))
+
+    def _encode(self, peer: str, caller: Caller, request: Request[Any]) -> bytes:
+        """Return the frame for a peer. The peer checks the cluster level, unless it is too old to read the request."""
+        release = self._log.leadership.releases.get(peer)
+        if release is not None and release.level < operation_of(request).level:
+            require_level_of(request, self._log)
+        return encode_request(caller, request)
+
+    def _decode(self, peer: str, sent: bytes, received: bytes) -> Answer:
+        """Return the answer of a peer; Unavailable if one of the two servers cannot read the frame of the other."""
+        try:
+            return decode_answer(received)
+        except InvalidRequest as exc:
+            if not is_unreadable(exc):
+                raise
+            # Raises if a value of the client fits no frame: a client must not be able to make this server unready.
+            _, request = decode_request(sent)
+            release = self._log.leadership.releases.get(peer)
+            reason = f"{both_releases(peer, release.version if release else None)}; {exc.detail}"
+            if peer == self._log.leadership.leader:
+                self._unreadable = _Unreadable(peer, release, reason, self._clock.monotonic() + UNREADABLE_FOR)
+            raise (CommitUnknown if operation_of(request).keep_unknown else Unavailable)(reason) from None
 
     async def _join_round(self, request: ReadIndex) -> Answer:
         """Ask the leader once for all reads that arrive while the previous question is under way.
@@ -167,6 +211,8 @@ class LeaderClient:
         leadership = self._log.leadership
         if leadership.is_leader:
             return await self._execute(caller, request)
+        if leadership.excluded:
+            raise Unavailable(leadership.excluded)
         leader = leadership.leader
         if leader is None or leader == leadership.node:
             raise NotLeader("no leader is known")
@@ -175,14 +221,14 @@ class LeaderClient:
     async def _forward(self, leader: str, caller: Caller, request: Request[Any]) -> Answer:
         """Send the request over one hop; stop waiting for the answer if the leader changes."""
         seen = route(self._log.state, self._log.leadership)
-        frame = encode_request(caller, request)
+        frame = self._encode(leader, caller, request)
         send = asyncio.ensure_future(self._hop.send(leader, frame, operation_of(request).timeout))
         try:
             with contextlib.suppress(TimeoutError):  # most answers arrive before it is necessary to watch the log
                 await within(self._clock, _REROUTE_AFTER, asyncio.shield(send))
             if not send.done() and await first(send, self._log.changed(route, seen)) is not send:
                 raise CommitUnknown(f"{leader} lost the leadership before it answered")
-            return decode_answer(send.result())
+            return self._decode(leader, frame, send.result())
         finally:
             send.cancel()
 

@@ -61,6 +61,17 @@ class TransferLeadership(Request[LeadershipMoved], frozen=True):
     away_from: str  # the leader when the client asked: a retry detects that the transfer is done
 
 
+class UpgradeFinished(Answer, frozen=True):
+    """The cluster has ``level`` at ``index``."""
+
+    level: int
+    index: int
+
+
+class FinishUpgrade(Request[UpgradeFinished], frozen=True):
+    """Raise the cluster level to that of the newest release."""
+
+
 class RecentEvent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change or a refusal."""
 

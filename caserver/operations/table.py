@@ -22,6 +22,7 @@ from caserver.acl.permissions import (
     Caller,
     Permission,
 )
+from caserver.internode.releases import FIRST_LEVEL
 from caserver.operations.acl import (
     BootstrapACL,
     ChangeACLMode,
@@ -63,6 +64,7 @@ from caserver.operations.cluster import (
     AdmitRestore,
     AuditRead,
     CommitRestore,
+    FinishUpgrade,
     LeadershipMoved,
     ReadAt,
     ReadAudit,
@@ -72,6 +74,7 @@ from caserver.operations.cluster import (
     ServersRead,
     StageRestore,
     TransferLeadership,
+    UpgradeFinished,
 )
 from caserver.operations.login import (
     AuthMethodWritten,
@@ -89,6 +92,8 @@ from caserver.operations.login import (
     UpdateBindingRule,
 )
 from caserver.operations.request import Answer, AnswerT, Request
+from caserver.state.levels import require_known, require_level
+from caserver.state.log import Log
 
 DROP_AFTER = 5.0  # seconds from the proposal of a leaf to its signature; later leaves are dropped
 _READ_TIMEOUT = 5.0
@@ -107,6 +112,7 @@ class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
     # Report an unknown outcome even if a retry is refused: the first attempt may have caused the refusal.
     keep_unknown: bool = False
     anywhere: bool = False  # every server executes it, not only the leader
+    level: int = FIRST_LEVEL  # of the cluster; below it the request is refused
 
 
 _ROWS: tuple[Operation[Any], ...] = (
@@ -129,6 +135,7 @@ _ROWS: tuple[Operation[Any], ...] = (
     Operation(ReadIndex, ReadAt, None, _READ_TIMEOUT),
     Operation(ReadServers, ServersRead, OPERATOR_READ, _READ_TIMEOUT),
     Operation(TransferLeadership, LeadershipMoved, OPERATOR_WRITE, _STEP_TIMEOUT),
+    Operation(FinishUpgrade, UpgradeFinished, OPERATOR_WRITE, _STEP_TIMEOUT, keep_unknown=True, level=2),
     Operation(ReadAudit, AuditRead, OPERATOR_READ, _READ_TIMEOUT),
     Operation(OfferACLMode, ModeStored, None, _ACL_TIMEOUT, keep_unknown=True),
     Operation(ChangeACLMode, ModeStored, ACL_MODE, _ACL_TIMEOUT, keep_unknown=True),
@@ -165,3 +172,12 @@ Handlers = Mapping[type[Request[Any]], Handler]
 def operation_of(request: Request[AnswerT]) -> Operation[AnswerT]:
     """Return the row of a request."""
     return OPERATIONS[type(request)]
+
+
+def require_level_of(request: Request[Any], log: Log) -> None:
+    """Raise Conflict if the cluster is not ready for the level in the row of a request."""
+    level = operation_of(request).level
+    if level > log.state.level and isinstance(request, FinishUpgrade):  # it leads to its own level
+        require_known(log.leadership, level)
+    else:
+        require_level(log.state, log.leadership, level, type(request).__name__)

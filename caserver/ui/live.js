@@ -22,6 +22,7 @@ const paths = {
   ready: () => '/v1/status/ready',
   token: () => '/v1/acl/token/self?stale',
   health: () => ofLeader('/v1/operator/autopilot/health'),
+  upgrade: () => '/v1/operator/upgrade?stale',
   roots: () => '/v1/connect/ca/roots?stale',
   forecast: () => ofLeader('/v1/connect/ca/forecast'),
   configuration: () => '/v1/connect/ca/configuration?stale',
@@ -94,7 +95,7 @@ async function followStatus(signal) {
     if (answer?.status === REFUSED) return; // and so would be the other parts
     if (answer?.ok) {
       const { Leader, Indexes } = answer.data;
-      if (Leader !== known.Leader) load('ready', 'health');
+      if (Leader !== known.Leader) load('ready', 'health', 'upgrade');
       if (Indexes.Roots !== known.Indexes.Roots) load('roots', 'forecast', 'configuration', 'audit');
       if (Indexes.Leaves !== known.Indexes.Leaves) load('leaves');
       known = answer.data;
@@ -108,7 +109,7 @@ async function followPulse(signal) {
   while (!signal.aborted) {
     await pause(PULSE, signal);
     await isVisible();
-    load('ready', ...(seen.status?.data ? ['health', 'audit'] : ['roots']));
+    load('ready', ...(seen.status?.data ? ['health', 'upgrade', 'audit'] : ['roots']));
     if (seen.status?.data?.Leader) load('forecast'); // it depends on the time and on the provider, too
   }
 }

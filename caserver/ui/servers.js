@@ -2,17 +2,19 @@
 
 import { answer, column, fill, h, table } from './dom.js';
 import { seen } from './live.js';
-import { SECOND, duration, goDuration, plural, stamp } from './words.js';
+import { SECOND, duration, goDuration, plural, sentence, stamp } from './words.js';
 
 export function drawServers() {
   const { Servers: servers, FailureTolerance: tolerance } = seen.health.data;
   const healthy = servers.filter(({ Healthy }) => Healthy).length, leader = servers.find(({ Leader }) => Leader);
   const last = Math.max(...servers.map(({ LastIndex }) => LastIndex));
   const columns = ['Server', 'Role', 'Last contact', 'Lag', column('Version', 'far'), column('Up since', 'n far')];
+  const upgrade = seen.upgrade?.data;
   fill('servers',
     answer(`${healthy} of ${servers.length} healthy`, leader ? `${leader.Name} is the leader` : 'no leader',
-      servers.length > 1 && `tolerates ${plural(tolerance, 'failure')}`),
-    table('Servers', columns, servers.map((each) => row(each, last))));
+      servers.length > 1 && `tolerates ${plural(tolerance, 'failure')}`, upgrade && `cluster level ${upgrade.Level}`),
+    [table('Servers', columns, servers.map((each) => row(each, last))),
+      upgrade?.Hint && h('p', { class: 'soft' }, sentence(upgrade.Hint))]);
 }
 
 function row(server, last) {

@@ -21,6 +21,8 @@ function unreachable() {
 
 function unready() {
   const { Ready: ready, Degraded: problems } = seen.ready.data;
+  const conflict = problems.find(({ Code }) => Code === 'IncompatibleRelease');
+  if (conflict && !ready) return ['bad', 'This server cannot work with the others', `${conflict.Reason}.`];
   if (seen.status?.data?.Leader === '' || problems.some(({ Code }) => Code === 'NoLeader')) {
     return ['bad', 'No leader', 'Connections between services go on, and cached leaves are still served. '
       + 'New leaves and changes wait until a majority of the servers is connected.'];

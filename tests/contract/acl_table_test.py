@@ -80,6 +80,8 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/status/live"): Line(""),
     ("GET", "/v1/status/ready"): Line(""),
     ("GET", "/v1/operator/raft/configuration"): Line("operator:read"),
+    ("GET", "/v1/operator/upgrade"): Line("operator:read"),
+    ("PUT", "/v1/operator/upgrade/finish"): Line("operator:write"),
     ("GET", "/v1/operator/keyring"): Line("operator:read"),
     ("DELETE", "/v1/operator/raft/peer"): Line(""),
     ("PUT", "/v1/operator/raft/transfer-leader"): Line("operator:write"),

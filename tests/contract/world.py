@@ -21,6 +21,7 @@ from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
 from caserver.errors import CaserverError, NotLeader, ReloadFailed
 from caserver.internode.keyring import Keyring
+from caserver.internode.releases import Release
 from caserver.node.frames import decode_request, encode_answer
 from caserver.state.configuration import parse_initial
 from tests.testkit.assembled import OFF, assembled
@@ -56,15 +57,16 @@ class LocalHop:
         self.servers: dict[str, Server] = {}
         self.sent = 0
         self.before: Callable[[], object] = lambda: None  # called before each frame
+        self.alter_request = self.alter_answer = lambda frame: frame  # as another release would
 
     async def send(self, node: str, frame: bytes, deadline: float) -> bytes:
         self.sent += 1
         self.before()
         if node not in self.servers:
             raise NotLeader(f"{node} cannot be reached")
-        caller, request = decode_request(frame)
         try:
-            return encode_answer(await self.servers[node].execute(caller, request))
+            caller, request = decode_request(self.alter_request(frame))
+            return bytes(self.alter_answer(encode_answer(await self.servers[node].execute(caller, request))))
         except CaserverError as exc:
             return encode_answer(exc)
 
@@ -156,6 +158,7 @@ async def running(
     config: dict[str, object] | None = None,
     acl: ACLSettings = OFF,
     certificate: Validity | None = None,
+    releases: dict[str, Release] | None = None,
 ) -> AsyncIterator[World]:
     """Run the server ``node`` in a cluster with this leader. With Connect enabled, its CA is initialized.
 
@@ -171,6 +174,7 @@ async def running(
     settings = {each.node: replace(_settings(each.node, dev=dev, enabled=enabled), acl=acl) for each in logs}
     for each in logs:
         each.links = {} if dev else {name: True for name in PEERS if name != each.node}
+        each.releases = releases or {}
         raft = rafts[each.node] = FakeRaft(each, () if dev else tuple(PEERS))
         own = hop.servers[each.node] = assembled(
             each,

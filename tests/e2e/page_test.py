@@ -9,6 +9,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Route, expect
 
+from caserver.internode.releases import HIGHEST_LEVEL
 from tests.testkit.browser import CHROMIUM, running_browser
 from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node
 
@@ -102,6 +103,19 @@ def test_a_follower_shows_the_problems_that_only_the_leader_knows(cluster: Clust
         page.route("**/v1/operator/autopilot/health*", degrade)
         expect(page.get_by_role("heading", level=1)).to_have_text("Degraded")
         expect(page.get_by_text("Vault is sealed.")).to_be_visible()
+        page.unroute_all(behavior="wait")
+
+
+def test_an_unfinished_upgrade_is_a_hint_beside_the_servers(cluster: Cluster, browser: Browser) -> None:
+    def unfinished(route: Route) -> None:
+        route.fulfill(json={**route.fetch().json(), "Level": 1, "Hint": "the upgrade is not finished"})
+
+    with opened(browser, cluster.nodes[0]) as page:
+        servers = page.get_by_role("region", name="Servers")
+        expect(servers).to_contain_text(f"cluster level {HIGHEST_LEVEL}")
+        page.route("**/v1/operator/upgrade*", unfinished)
+        expect(servers).to_contain_text("The upgrade is not finished.")
+        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is healthy")
         page.unroute_all(behavior="wait")
 
 

@@ -225,6 +225,7 @@ class SimNetwork:
         wires = self._wires
         if self._closed or not self.process.alive or not wires.open_both(self.node, dialler.node):
             return
+        self.membership.hear(hello)
         reason = self.membership.check(hello)
         answer = self.membership.hello(self.node, to=dialler.node)
         link = Link(dialler, self)
@@ -252,6 +253,7 @@ class SimNetwork:
         if self._attempts[peer] != attempt or self._closed or not self.process.alive or peer in self.outbound:
             self._wires.break_link(link, leaks=False)
             return
+        self.membership.hear(hello)
         refused = reason or self.membership.check(hello)
         if refused is not None or not link.up:
             self._wires.note(f"refused {self.node}>{peer} {refused}")

@@ -21,6 +21,7 @@ from caserver.acl.permissions import Caller
 from caserver.config.acl_settings import ACLSettings
 from caserver.errors import CaserverError, Corrupt
 from caserver.internode.keyring import Keyring
+from caserver.internode.releases import FIRST_LEVEL, Release
 from caserver.node.frames import decode_request, encode_answer
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import LeavesSigned
@@ -37,7 +38,7 @@ from caserver.raft.status import RaftStatus
 from caserver.raft.storage.data_dir import DataDir
 from caserver.raft.storage.journal import Journal
 from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
-from caserver.raft.thread import bind_cluster
+from caserver.raft.thread import bind_cluster, bind_level
 from caserver.state.commands import Command, IssueLeaves, Result
 from caserver.state.configuration import parse_initial
 from caserver.state.log import Log
@@ -213,6 +214,7 @@ class Node:
         self.clock = SimClock(setting.loop)
         self.life: Life | None = None
         self.lives = 0
+        self.former_lives = 0  # so many of its first processes announce the former release
         self.stop_reason: str | None = None  # of its last process, if that stopped by itself
 
     @property
@@ -244,6 +246,7 @@ class Life:
         setting = self.setting = node.setting
         self.node, self.name, self.number = node, node.name, node.lives
         self.witness = setting.witness
+        self.is_former = node.lives <= node.former_lives
         self.process = Process()
         self.disk = SimDisk(
             node.platter,
@@ -278,6 +281,8 @@ class Life:
         log.life = self
         log.failed.add_done_callback(self._failed)
         membership = data.membership(on_fault=log.fail)
+        if self.is_former:
+            membership.release = Release("former", FIRST_LEVEL)
         self.network = SimNetwork(
             self.name,
             self.process,
@@ -306,6 +311,7 @@ class Life:
             origin=data.marker.origin,
             snapshot_every=setting.snapshot_every,
             seals=seals,
+            releases=lambda: membership.releases(self.name),
         )
         setting.parts.change_engine(self.engine)
         stored = StoredKeys(
@@ -319,11 +325,14 @@ class Life:
         stored.update()
         streams: Any = self.network
         self.witness.born(self)
-        log.start(
-            self.engine,
-            self.network,
-            before_change=lambda: bind_cluster(self.machine.state.first_cluster_id, data, membership, streams),
-        )
+
+        def bind() -> None:
+            bind_cluster(self.state.first_cluster_id, data, membership, streams)
+            if self.state.level > membership.cluster_level:
+                self.witness.level_raised()
+            bind_level(self.state.level, membership, streams)
+
+        log.start(self.engine, self.network, before_change=bind)
         setting.wires.endpoints[self.name] = self
         self.network.start()
         self._supervise("keys", self._watch_keys(stored))

@@ -12,6 +12,7 @@ State
     no lost change        an acknowledged command is committed, and a rejected one never is
     no step back          the index of a server never decreases
     one active root       the state has exactly one active root
+    known level           the cluster level rises only after every server has left the former release
 
 Leaves
     booked first          a received leaf was committed to the log with its serial number, which is unique
@@ -308,6 +309,12 @@ class Witness:
         if known.result != result:
             self.fail(f"entry {index} had another result on {life.name} than on the first server")
         self._equal_states(life, index, known, state, whole=index % COMPARE_EVERY == 0)
+
+    def level_raised(self) -> None:
+        """Check that no server runs the former release, or last ran it."""
+        self.count("level raised")
+        if former := [name for name, node in self._nodes.items() if node.lives <= node.former_lives]:
+            self.fail(f"the level was raised before {former} knew it")
 
     def _no_step_back(self, life: Life, view: _View, applied: int) -> None:
         state = life.state

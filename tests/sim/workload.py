@@ -22,7 +22,7 @@ from caserver.operations.ca import (
     SignLeaves,
     UndoRotation,
 )
-from caserver.operations.cluster import ReadAt, ReadIndex, ReadServers, TransferLeadership
+from caserver.operations.cluster import FinishUpgrade, ReadAt, ReadIndex, ReadServers, TransferLeadership
 from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
@@ -127,6 +127,7 @@ class Clients:
             (self.read, 30),
             (self.servers, 2),
             (self.transfer, 2),
+            (self.finish_upgrade, 3),
             (self.barrier, 20),
             (self.change, 3),
             (self.change_root, 1),
@@ -206,6 +207,10 @@ class Clients:
         answer = await self.ask(life, lambda: life.leader.execute(life.caller(), ReadServers(consistent=consistent)))
         if sorted(each.name for each in answer.servers) != sorted(self.setting.names):
             self.setting.witness.fail(f"{life.name} lists the servers {answer.servers}")
+
+    async def finish_upgrade(self, life: Life) -> None:
+        """Raise the cluster level, which is refused while a server of the former release is left."""
+        await self.ask(life, lambda: life.leader.execute(life.caller(), FinishUpgrade()))
 
     async def transfer(self, life: Life) -> None:
         """Transfer leadership."""

@@ -164,6 +164,9 @@ class World:
             ),
         )
         self.nodes.update({name: Node(name, self.setting) for name in names})
+        releases = random.Random(hash_of(seed, "releases"))
+        for node in self.nodes.values():
+            node.former_lives = releases.choice((0, 0, 1))
         skewed, rolling = self.chance.random() < 0.3, self.chance.random() < 0.3
         self.faults = Faults(self.setting, self.nodes, self.chance, skewed=skewed, rolling=rolling)
         entropy = SeededEntropy(hash_of(seed, "clients"))

@@ -19,9 +19,10 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
-from caserver.environment import CURVES, Clock, PrivateKey
+from caserver.environment import CURVES, Clock, PrivateKey, release
 from caserver.errors import CaserverError, NotLeader
 from caserver.fields import Secret
+from caserver.internode.releases import HIGHEST_LEVEL, Release
 from caserver.providers.ports import (
     Backend,
     Cleanup,
@@ -255,6 +256,7 @@ class FakeLog:
         self.outvoted = True  # whether the offset comes from a majority of clocks
         self.keys: dict[str, KeyReport] = {}  # reports of the servers about their cluster secrets
         self.links: dict[str, bool] = {}  # overrides for single peers
+        self.releases: dict[str, Release] = {}  # overrides for single servers
         self.unproven = False  # a leader without a quorum: barriers fail
 
     def elsewhere(self, node: str, *, tripwire: Tripwire | None = None) -> FakeLog:
@@ -270,6 +272,7 @@ class FakeLog:
     @property
     def leadership(self) -> Leadership:
         shared = self._shared
+        peers = {view.node: True for view in shared.views if view.node != self.node} | self.links
         return Leadership(
             node=self.node,
             leader=shared.leader,
@@ -277,7 +280,8 @@ class FakeLog:
             is_leader=shared.leader == self.node,
             clock_offset=self.clock_offset,
             clock_outvoted=self.clock_offset if self.outvoted else 0.0,
-            peers={view.node: True for view in shared.views if view.node != self.node} | self.links,
+            peers=peers,
+            releases=dict.fromkeys((self.node, *peers), Release(release(), HIGHEST_LEVEL)) | self.releases,
             keys=self.keys,
         )
 

@@ -57,7 +57,7 @@ class SetLog:
         moved, self._moved = self._moved, asyncio.Event()
         moved.set()
 
-    async def changed(self, select, seen):  # noqa: ANN001 as the port says
+    async def changed(self, select, seen):
         while (value := select(self.state, self.leadership)) == seen:
             await self._moved.wait()
         return value

@@ -165,6 +165,7 @@ async def test_a_change_shows_caller_and_old_and_new_values_but_no_secret(tmp_pa
 
     assert first is not None
     assert [line["operation"] for line in lines] == [
+        "RaiseLevel",
         "Initialize",
         "BeginChange",
         "ActivateRoot",
@@ -219,6 +220,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "DistrustRoot",
         "EndCleanup",
         "PruneRoots",
+        "RaiseLevel",
         "Reseal",
         "RestoreCommit",
         "SetACLMode",

@@ -15,7 +15,7 @@ from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.operations.request import Request
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Providers
-from caserver.state.commands import ActivateRoot, BeginChange, Initialize
+from caserver.state.commands import ActivateRoot, BeginChange, Initialize, RaiseLevel
 from caserver.state.configuration import parse_initial
 from tests.testkit.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem
@@ -34,7 +34,7 @@ from tests.testkit.nodes import (
 
 async def test_the_first_leader_initializes_the_ca() -> None:
     async with leading_node() as node:
-        assert [type(command) for command in node.log.applied()] == [Initialize, BeginChange, ActivateRoot]
+        assert [type(command) for command in node.log.applied()] == [RaiseLevel, Initialize, BeginChange, ActivateRoot]
         state, root = node.state, node.state.active_root
         assert state.cluster_id == CLUSTER_ID
         assert root is not None
@@ -160,7 +160,7 @@ async def test_a_failing_ca_keeps_leadership_and_reads() -> None:
     broken = initial_configuration(**{**operator_root("ec-256"), "PrivateKey": key_pem("ec-256-b")})
     async with running(build_node(FakeLog(), initial=broken)) as node:
         assert node.log.leadership.is_leader
-        assert node.log.entries == (), "a configuration that cannot work is not fixed for ever"
+        assert node.log.state.configuration is None, "a configuration that cannot work is not fixed for ever"
         assert {code for code, _ in node.authority.degraded} == {"CATrouble", "CANotInitialized"}
         assert await node.execute(Caller(), ReadIndex()) == ReadAt(0)
         with pytest.raises(NotInitialized):
