@@ -334,5 +334,5 @@ async def test_after_a_restore_csrs_of_the_old_trust_domain_are_refused(leader: 
     assert leader.log.state.first_cluster_id != leader.log.state.cluster_id == other
 
 
-def _leading(world: World):  # noqa: ANN202 - the fake log of the leader
+def _leading(world: World):
     return next(view for view in world.log.views if view.leadership.is_leader)
