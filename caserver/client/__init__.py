@@ -2,7 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from caserver.client.client import Answer, Client, ClientError, ClientSettings, UnexpectedResponse
+from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
+from caserver.fields import Secret
 
 if TYPE_CHECKING:
     from caserver.client.identity import Identity
@@ -17,4 +18,13 @@ else:
         return Identity
 
 
-__all__ = ["Answer", "Client", "ClientError", "ClientSettings", "Identity", "UnexpectedResponse"]
+__all__ = [
+    "Answer",
+    "Client",
+    "ClientError",
+    "ClientSettings",
+    "ConnectionFailed",
+    "Identity",
+    "Secret",
+    "UnexpectedResponse",
+]

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from caserver.client.connection import Connection
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
+CONNECT_TIMEOUT = 5.0  # seconds
 # A rotation may generate an RSA-4096 key and wait for a new leader before it answers.
 READ_TIMEOUT = 60.0
 ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
@@ -116,7 +117,7 @@ class Answer:
 class Client:
     """Client of one agent. It can be shared between threads: every call opens its own connection.
 
-    ``Client(ClientSettings(token=...)).call("GET", "/v1/agent/connect/ca/leaf/web").json()`` returns a leaf and its key.
+    ``Client(ClientSettings(token=...)).leaf("web").json()`` returns a leaf and its key.
     """
 
     def __init__(self, settings: ClientSettings) -> None:
@@ -154,6 +155,74 @@ class Client:
         self._socket, self._https = path, self._settings.https
         self._host, self._port, self._authority = "localhost", 0, path
 
+    def roots(self, **query: str) -> Answer:
+        """Return the trust bundle."""
+        return self.call("GET", "/v1/connect/ca/roots", query=query)
+
+    def configuration(self, **query: str) -> Answer:
+        """Return the CA configuration; secrets are redacted."""
+        return self.call("GET", "/v1/connect/ca/configuration", query=query)
+
+    def set_configuration(self, body: str, **query: str) -> Answer:
+        """Replace the CA configuration with the JSON object ``body``."""
+        return self.call("PUT", "/v1/connect/ca/configuration", query=query, body=body.encode())
+
+    def leaf(self, service: str, **query: str) -> Answer:
+        """Return the leaf of a service with its private key."""
+        return self.call("GET", f"/v1/agent/connect/ca/leaf/{quote(service, safe='')}", query=query)
+
+    def sign(self, csr_pem: str, **query: str) -> Answer:
+        """Return a leaf for a CSR."""
+        return self.call("PUT", "/v1/connect/ca/sign", query=query, body=csr_pem.encode())
+
+    def raft_configuration(self, **query: str) -> Answer:
+        """Return the servers with address, leader and vote."""
+        return self.call("GET", "/v1/operator/raft/configuration", query=query)
+
+    def cleanups(self, **query: str) -> Answer:
+        """Return the pending cleanups at former CA providers."""
+        return self.call("GET", "/v1/connect/ca/cleanup", query=query)
+
+    def forget_cleanup(self, cleanup_id: str, **query: str) -> Answer:
+        """Abandon a pending cleanup."""
+        return self.call("PUT", "/v1/connect/ca/cleanup/forget", query={**query, "id": cleanup_id})
+
+    def keyring(self, **query: str) -> Answer:
+        """Return the keys of the cluster secret that each server holds."""
+        return self.call("GET", "/v1/operator/keyring", query=query)
+
+    def transfer_leader(self, to: str | None = None) -> Answer:
+        """Transfer leadership to the server ``to``, by default to the most up-to-date one."""
+        return self.call("PUT", "/v1/operator/raft/transfer-leader", query={"id": to} if to else {})
+
+    def reload(self) -> Answer:
+        """Let the agent read its settings and TLS files again."""
+        return self.call("PUT", "/v1/agent/reload")
+
+    def remove_peer(self, **query: str) -> Answer:
+        """Ask to remove a server by ``id`` or ``address``. caserver refuses, and names the procedure."""
+        return self.call("DELETE", "/v1/operator/raft/peer", query=query)
+
+    def members(self, **query: str) -> Answer:
+        """Return the servers, alive or failed."""
+        return self.call("GET", "/v1/agent/members", query=query)
+
+    def self(self) -> Answer:
+        """Return the agent's description of itself."""
+        return self.call("GET", "/v1/agent/self")
+
+    def autopilot_configuration(self, **query: str) -> Answer:
+        """Return the limits by which a server counts as healthy."""
+        return self.call("GET", "/v1/operator/autopilot/configuration", query=query)
+
+    def save_snapshot(self, file: BinaryIO, **query: str) -> Answer:
+        """Write a snapshot to ``file``; the answer has no body."""
+        return self.call("GET", "/v1/snapshot", query=query, into=file)
+
+    def restore_snapshot(self, file: BinaryIO, **query: str) -> Answer:
+        """Replace the state of the cluster with the snapshot in ``file``."""
+        return self.call("PUT", "/v1/snapshot", query=query, body=file)
+
     def call(
         self,
         method: str,
@@ -180,6 +249,7 @@ class Client:
         context = _tls_context(self._settings) if self._https else None
         name = self._settings.tls_server_name or self._host
         connection = Connection(self._host, self._port or None, socket_path=self._socket, tls=context, server_name=name)
+        connection.timeout = CONNECT_TIMEOUT
         self._open.add(connection)
         try:
             self._connect(connection, method, target)

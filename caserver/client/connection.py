@@ -9,7 +9,6 @@ import ssl
 from collections.abc import Mapping
 from typing import BinaryIO
 
-CONNECT_TIMEOUT = 5.0  # seconds
 # The kernel asks a silent server every 10 s whether it is still there, so a long blocking query does not wait for a dead one.
 _PROBES = {socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
 _PIECE = 64 << 10  # bytes; files are copied in such pieces
@@ -29,7 +28,7 @@ class Connection(http.client.HTTPConnection):
     def __init__(
         self, host: str, port: int | None, *, socket_path: str | None, tls: ssl.SSLContext | None, server_name: str
     ) -> None:
-        super().__init__(host, port, timeout=CONNECT_TIMEOUT)
+        super().__init__(host, port)
         self._socket_path = socket_path
         self._tls = tls
         self._server_name = server_name
@@ -43,7 +42,7 @@ class Connection(http.client.HTTPConnection):
                 self.sock.setsockopt(socket.IPPROTO_TCP, option, value)
         else:
             self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            self.sock.settimeout(CONNECT_TIMEOUT)
+            self.sock.settimeout(self.timeout)
             self.sock.connect(self._socket_path)
         if self._tls is not None:
             self.sock = self._tls.wrap_socket(self.sock, server_hostname=self._server_name)

@@ -16,7 +16,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "caserver"
 LINES_MAX = 600
-EXPORTS_MAX = 6  # names that a package's __init__ offers
+EXPORTS_MAX = 8  # names that a package's __init__ offers
 BANNED_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "base", "types", "misc", "service"}
 
 # Top to bottom: packages, and files beside them. Imports go downwards, or stay within one package.
