@@ -5,7 +5,7 @@ Counters and samples are totals since the server started.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 
 from msgspec import Struct
@@ -76,9 +76,11 @@ class Metrics(Document, frozen=True):
     samples: tuple[Sample, ...]
 
     @classmethod
-    def of(cls, readings: Iterable[Reading], *, now: datetime, seconds: float) -> Metrics:
+    def of(cls, readings: Sequence[Reading], *, now: datetime, seconds: float) -> Metrics:
         """Build the document, sorted by name; ``seconds`` is the time since the start."""
-        readings = sorted(readings, key=lambda each: each.metric.name)
+        # A counter has a former name only in Prometheus.
+        former = metrics.former(each for each in readings if each.metric.kind is not Kind.COUNTER)
+        readings = sorted((*readings, *former), key=lambda each: each.metric.name)
 
         def samples(kind: Kind) -> tuple[Sample, ...]:
             return tuple(Sample.of(each, seconds) for each in readings if each.metric.kind is kind)

@@ -6,10 +6,11 @@ become readings only when a client asks for metrics.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 
 class Kind(StrEnum):
@@ -27,12 +28,13 @@ class Metric(Struct, frozen=True):
     kind: Kind
     meaning: str
     labels: tuple[str, ...] = ()
+    suffix: str = "_total"  # of our own counters in Prometheus
 
     @property
     def prometheus_name(self) -> str:
         """The name as Prometheus takes it; our own counters end in ``_total`` there, Consul's keep their names."""
         name = self.name.replace(".", "_").replace("-", "_")
-        return f"{name}_total" if self.kind is Kind.COUNTER and self.name.startswith("caserver.") else name
+        return name + self.suffix if self.kind is Kind.COUNTER and self.name.startswith("caserver.") else name
 
 
 def _gauge(name: str, meaning: str, *labels: str) -> Metric:
@@ -98,6 +100,25 @@ WORKLOAD_COMMANDS = _gauge("caserver.workload.commands", "commands that have not
 
 METRICS: tuple[Metric, ...] = tuple(each for each in globals().values() if isinstance(each, Metric))
 
+# Metrics that also have their former name, without _seconds or _total -> factor that gives the former unit.
+FORMER = {
+    **dict.fromkeys((LEADER_CONTACT, PEER_CONTACT, FSYNC_TIME), 1000),
+    **dict.fromkeys((LEAVES_SIGNED, CSR_REFUSED, HTTP_REQUESTS, LEADER_CHANGES, REFUSED_MESSAGES, LINK_EVENTS), 1),
+    TOKEN_EXPIRY: 1,
+}
+# Label and value -> the value under the former name.
+_FORMER_LABELS = {
+    ("rule", "stale_reply"): "stale_answer",
+    ("rule", "impossible_reply"): "impossible_answer",
+    ("rule", "repeated_vote"): "vote_again",
+    ("rule", "leader_alive"): "sticky",
+    ("rule", "no_vote"): "vote_without_standing",
+    ("event", "peer_slow"): "peer_too_slow",
+    ("event", "connection_evicted"): "stranger_evicted",
+    ("event", "connection_refused"): "stranger_refused",
+    ("event", "message_refused"): "peer_message_refused",
+}
+
 
 class Totals(Struct, frozen=True):
     """Sums of the measurements since the start."""
@@ -107,6 +128,9 @@ class Totals(Struct, frozen=True):
     squares: float = 0.0
     low: float = 0.0
     high: float = 0.0
+
+    def __mul__(self, factor: float) -> Totals:
+        return Totals(self.count, self.total * factor, self.squares * factor**2, self.low * factor, self.high * factor)
 
     @property
     def mean(self) -> float:
@@ -159,11 +183,22 @@ def readings_of(metric: Metric, counts: Mapping[str, float]) -> list[Reading]:
     return [Reading(metric, value, {label: key}) for key, value in sorted(counts.items())]
 
 
+def former(readings: Iterable[Reading]) -> Iterator[Reading]:
+    """Yield the readings that have a former name, with that name, its unit and its labels."""
+    for each in readings:
+        if factor := FORMER.get(each.metric):
+            meaning = f"former name of {each.metric.prometheus_name}" + (", in milliseconds" if factor > 1 else "")
+            metric = replace(each.metric, name=each.metric.name.removesuffix("_seconds"), meaning=meaning, suffix="")
+            labels = {key: _FORMER_LABELS.get((key, value), value) for key, value in each.labels.items()}
+            yield Reading(metric, each.value * factor, labels)
+
+
 def prometheus(readings: Iterable[Reading]) -> str:
     """Return the readings in Prometheus' text format 0.0.4."""
     lines: list[str] = []
     described: set[str] = set()
-    for reading in sorted(readings, key=lambda each: METRICS.index(each.metric)):
+    readings = sorted(readings, key=lambda each: METRICS.index(each.metric))
+    for reading in (*readings, *former(readings)):
         metric, name = reading.metric, reading.metric.prometheus_name
         if name not in described:
             described.add(name)

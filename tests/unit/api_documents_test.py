@@ -187,7 +187,7 @@ def test_metrics_have_consuls_shape() -> None:
     assert document["Timestamp"] == "2026-11-23 10:54:20 +0000 UTC"
     assert document["Gauges"] == [{"Name": "caserver.raft.term", "Value": 3, "Labels": {}}]
     assert [(each["Count"], each["Rate"], each["Sum"]) for each in document["Counters"]] == [(20, 2, 20)]
-    (sample,) = document["Samples"]
+    _former, sample = document["Samples"]
     assert (sample["Count"], sample["Min"], sample["Max"], sample["Mean"]) == (4, 0.5, 3, 1.5)
     assert sample["Stddev"] == pytest.approx(1.2909944)
 
