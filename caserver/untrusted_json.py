@@ -19,11 +19,11 @@ _TOO_DEEP = "exceeded max depth"
 _SURROGATES = re.compile("[\ud800-\udfff]")
 
 
-def decode(text: str) -> object:
+def decode(text: str, *, max_values: int = MAX_VALUES) -> object:
     """Return the value of a JSON document; ValueError with a message for the author."""
     # An upper bound that is cheap to compute; it also counts characters in strings.
-    if sum(map(text.count, ",[{")) > MAX_VALUES:
-        raise ValueError(f"more than {MAX_VALUES} values")
+    if sum(map(text.count, ",[{")) > max_values:
+        raise ValueError(f"more than {max_values} values")
     try:
         value = _decoder.decode(text)
     except json.JSONDecodeError as exc:

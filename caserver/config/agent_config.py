@@ -18,6 +18,7 @@ from caserver.config.acl_settings import ACLSettings, read_acl
 from caserver.config.addresses import is_loopback, read_address
 from caserver.config.audit_settings import AuditSettings, read_audit
 from caserver.config.consul_keys import JOIN_KEYS
+from caserver.config.former_keys import RENAMED, without_sources
 from caserver.config.listeners import (
     HTTPSettings,
     Limits,
@@ -100,6 +101,7 @@ KEYS = Keys(
         "http_config.allow_write_http_from",
     ),
     open_tables=("connect.ca_config", "http_config.response_headers", "peer"),
+    renamed=RENAMED,
 )
 
 _DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
@@ -290,7 +292,7 @@ def _connect(reader: ConfigReader, top: Fields, check_ca: CheckCA | None) -> Con
     connect = ConnectSettings(
         enabled=fields.flag("enabled", default=reader.dev),
         ca_provider=fields.text("ca_provider"),
-        ca_config=fields.mapping("ca_config"),
+        ca_config=without_sources(fields.mapping("ca_config")),
         file_dir=_file_dir(fields),
         authorize_default=fields.text("authorize_default", newer, one_of=("allow", "deny")),
     )

@@ -54,7 +54,7 @@ IGNORED: dict[str, frozenset[str]] = {
             "replication",
         }
     ),
-    "audit": frozenset({"enabled", "sink"}),  # of Consul Enterprise
+    "audit": frozenset({"enabled", "rpc_enabled", "sink"}),  # of Consul Enterprise
     "connect": frozenset({"enable_mesh_gateway_wan_federation", "enable_serverless_plugin"}),
     "tls": frozenset({"grpc", "internal_rpc"}),
     "tls.defaults": frozenset({"verify_outgoing", "verify_server_hostname"}),
@@ -94,6 +94,7 @@ IGNORED: dict[str, frozenset[str]] = {
             "content_path",
             "dashboard_url_templates",
             "dir",
+            "hcp_enabled",
             "metrics_provider",
             "metrics_provider_files",
             "metrics_provider_options_json",

@@ -25,10 +25,10 @@ MAX_BYTES = 1 << 20  # real configuration files have a few kilobytes
 _TOKEN = re.compile(
     r"""
       (?P<skip> (?: [ \t\r\n]++ | \#[^\n]*+ | //[^\n]*+ | /\*(?s:.*?)\*/ )++ )
-    | (?P<heredoc> <<-?(?P<mark>[A-Za-z][\w.-]*)\r?\n )
+    | (?P<heredoc> <<-?(?P<mark>[A-Za-z][\w.-]*)[ \t]*+\r?\n )
     | (?P<string> "(?:[^"\\\n]++|\\.)*+" )
-    | (?P<word> [\w-][\w.+-]* )
-    | (?P<sign> [][{}=:,] )
+    | (?P<word> (?:-[ ]++(?=[0-9]))? [\w-][\w.+-]* )
+    | (?P<sign> [][{}()=:,] )
     """,
     re.VERBOSE,
 )
@@ -75,7 +75,7 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
         return _failed(name, f"cannot be read ({os.strerror(exc.errno or 0)})", "check the path and its permissions")
     if len(raw) > MAX_BYTES:
         return _failed(name, "larger than 1 MiB", "check that this is the configuration file")
-    return parse_json(name, text) if suffix == ".json" else parse_hcl(name, text)
+    return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text)
 
 
 def files_of(directory: Path, *, of_any_name: bool = False) -> tuple[Path, ...]:
@@ -84,10 +84,10 @@ def files_of(directory: Path, *, of_any_name: bool = False) -> tuple[Path, ...]:
     return tuple(sorted(each for each in files if of_any_name or each.suffix in (".hcl", ".json")))
 
 
-def parse_json(name: str, text: str) -> Document:
+def parse_json(name: str, text: str, *, max_values: int = untrusted_json.MAX_VALUES) -> Document:
     """Read a JSON object."""
     try:
-        values = untrusted_json.decode(text)
+        values = untrusted_json.decode(text, max_values=max_values)
     except ValueError as exc:
         return _failed(name, str(exc), _SYNTAX_REMEDY)
     return Document(name, values) if isinstance(values, dict) else _failed(name, "not a JSON object", "write { ... }")
@@ -164,14 +164,16 @@ class _HCL:
         return current
 
     def _heredoc(self, opening: re.Match[str]) -> _Token:
-        closing = re.compile(rf"^[ \t]*{re.escape(opening['mark'])}(?=\r?$)", re.MULTILINE)
+        closing = re.compile(rf"^[ \t]*{re.escape(opening['mark'])}[ \t]*(?=\r?$)", re.MULTILINE)
         found = closing.search(self._text, opening.end())
         if found is None:
             raise self._syntax_fault(opening.start(), *_UNFINISHED["<"])
         self._at = found.end()
         content = self._text[opening.end() : found.start()]
-        trimmed = textwrap.dedent(content) if opening[0].startswith("<<-") else content
-        return _Token("heredoc", trimmed, opening.start())
+        if opening[0].startswith("<<-"):
+            line_end = "\r\n" if opening[0].endswith("\r\n") else "\n"  # dedent takes a lone CR for text
+            content = textwrap.dedent(content.replace(line_end, "\n")).replace("\n", line_end)
+        return _Token("heredoc", content, opening.start())
 
     def _expect(self, kind: str) -> None:
         if self._token.kind != kind:
@@ -198,6 +200,9 @@ class _HCL:
     def _statements(self, target: dict[str, object], path: KeyPath, *, end: str) -> None:
         """Read ``key = value`` and ``key "label" { ... }`` into ``target``; commas between them are optional."""
         while self._token.kind != end:
+            if self._token.kind == ",":
+                self._advance()
+                continue
             if self._token.kind not in ("word", "string"):
                 raise self._unexpected("a key" if end == _END else f'a key or "{end}"')
             line = self._line(self._token.at)
@@ -207,8 +212,6 @@ class _HCL:
                 self._put(target, (*path, key), self._value((*path, key)), line)
             else:
                 self._block(target, (*path, key), line)
-            if self._token.kind == ",":
-                self._advance()
         self._advance()
 
     def _key(self) -> str:
@@ -268,7 +271,7 @@ class _HCL:
     # Values
 
     def _value(self, path: KeyPath) -> object:
-        if self._token.kind in (_END, "}", "]", "=", ":", ","):
+        if self._token.kind in (_END, "}", "]", ")", "=", ":", ","):
             raise self._unexpected("a value")
         token = self._advance()
         match token.kind:
@@ -276,6 +279,10 @@ class _HCL:
                 return self._unescaped(token, path)
             case "heredoc":
                 return token.text
+            case "(":
+                value = self._value(path)
+                self._expect(")")
+                return value
             case "[":
                 return self._list(path)
             case "{":
@@ -295,10 +302,11 @@ class _HCL:
     def _plain(self, token: _Token, path: KeyPath) -> object:
         if token.text in _CONSTANTS:
             return _CONSTANTS[token.text]
-        if _INTEGER.fullmatch(token.text):
-            return int(token.text)
-        if _FLOAT.fullmatch(token.text):
-            return float(token.text)
+        number = token.text.replace(" ", "")
+        if _INTEGER.fullmatch(number):
+            return int(number)
+        if _FLOAT.fullmatch(number):
+            return float(number)
         self._fault(self._line(token.at), path, "neither a number nor true or false", "put text in quotes")
         return None
 

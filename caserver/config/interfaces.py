@@ -1,6 +1,7 @@
 """The addresses of this machine, and Consul's templates for them.
 
-``{{ GetInterfaceIP "eth0" }}``, ``{{ GetPrivateIP }}`` and ``{{ GetPublicIP }}`` are supported.
+``{{ GetInterfaceIP "eth0" }}``, ``{{ GetPrivateIP }}`` and ``{{ GetPublicIP }}`` are supported, with their plurals, and
+chains such as ``{{ GetPrivateInterfaces | include "network" "10.0.0.0/8" | attr "address" }}``.
 """
 
 from __future__ import annotations
@@ -8,9 +9,11 @@ from __future__ import annotations
 import fcntl
 import ipaddress
 import re
+import shlex
 import socket
 import struct
 from collections.abc import Sequence
+from functools import reduce
 from pathlib import Path
 
 from msgspec import Struct
@@ -19,7 +22,7 @@ IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 _SIOCGIFADDR = 0x8915
 _NAME_BYTES = 15
 _TEMPLATE = re.compile(r"\{\{\s*(.*?)\s*\}\}", re.DOTALL)
-_BY_INTERFACE = re.compile(r'GetInterfaceIP\s+"([^"]+)"')
+_SUPPORTED = "only the templates in `caserver help configuration` are"
 
 
 class Interface(Struct, frozen=True):
@@ -41,18 +44,59 @@ def expand(text: str, interfaces: Sequence[Interface]) -> str:
 
 
 def _address(template: str, interfaces: Sequence[Interface]) -> str:
-    if by_interface := _BY_INTERFACE.fullmatch(template):
-        found = [each for each in interfaces if each.name == by_interface[1]]
-    elif template == "GetPrivateIP":
-        found = [each for each in interfaces if each.default and each.private]
-    elif template == "GetPublicIP":
-        found = [each for each in interfaces if each.default and each.address.is_global]
-    else:
-        supported = '{{ GetInterfaceIP "eth0" }}, {{ GetPrivateIP }} and {{ GetPublicIP }}'
-        raise ValueError(f"{{{{ {template} }}}} is not supported, only {supported} are")
+    try:
+        found = _evaluated([shlex.split(step) for step in template.split("|")], interfaces)
+    except (ValueError, re.error) as exc:
+        raise ValueError(f"{{{{ {template} }}}} is not supported, {exc}") from exc
     if not found:
         raise ValueError(f"{{{{ {template} }}}} matches no address of this machine")
-    return str(min(found, key=lambda each: each.address.version).address)  # IPv4 first, as in Consul
+    return found
+
+
+def _evaluated(steps: list[list[str]], interfaces: Sequence[Interface]) -> str:
+    default = [each for each in interfaces if each.default]
+    sources = {
+        "GetAllInterfaces": list(interfaces),
+        "GetDefaultInterfaces": default,
+        "GetPrivateInterfaces": [each for each in default if each.private],
+        "GetPublicInterfaces": [each for each in default if each.address.is_global],
+    }
+    match steps:
+        case [["GetInterfaceIP" | "GetInterfaceIPs" as function, name]]:
+            found = [each for each in interfaces if each.name == name]
+        case [["GetPrivateIP" | "GetPublicIP" as function]]:
+            found = sources[function.replace("IP", "Interfaces")]
+        case [["GetPrivateIPs" as function]]:
+            found = [each for each in interfaces if each.private]
+        case [["GetPublicIPs" as function]]:
+            found = [each for each in interfaces if each.address.is_global]
+        case [[function], *filters, ["attr", "address"]] if function in sources:
+            found = reduce(_filtered, filters, sources[function])
+        case [[function], *filters, ["join", "address", separator]] if function in sources:
+            return separator.join(str(each.address) for each in reduce(_filtered, filters, sources[function]))
+        case _:
+            raise ValueError(_SUPPORTED)
+    found.sort(key=lambda each: each.address.version)  # IPv4 first, as in Consul
+    return " ".join(str(each.address) for each in (found if function.endswith("IPs") else found[:1]))
+
+
+def _filtered(found: list[Interface], step: list[str]) -> list[Interface]:
+    match step:
+        case ["include" | "exclude" as verb, "network" | "type" | "name" | "address" as kind, pattern]:
+            return [each for each in found if _matches(each, kind, pattern) == (verb == "include")]
+        case ["limit", count] if count.isdigit():
+            return found[: int(count)]
+        case ["sort", _]:
+            return sorted(found, key=lambda each: (each.address.version, int(each.address)))
+    raise ValueError(_SUPPORTED)
+
+
+def _matches(interface: Interface, kind: str, pattern: str) -> bool:
+    if kind == "network":
+        return interface.address in ipaddress.ip_network(pattern, strict=False)
+    if kind == "type":
+        return pattern.lower() in {"ip", f"ipv{interface.address.version}"}
+    return re.search(pattern, interface.name if kind == "name" else str(interface.address)) is not None
 
 
 def local_interfaces() -> list[Interface]:

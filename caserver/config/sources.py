@@ -41,6 +41,7 @@ class Keys(Struct, frozen=True):
     scalars: Collection[str]
     lists: Collection[str]  # scalars that may be lists; in the environment with commas or as JSON
     open_tables: Collection[str]  # tables with any keys, in any spelling; JSON in the environment
+    renamed: Mapping[str, str] = field(default_factory=dict)  # former name of a scalar -> its name
 
 
 class Settings(Struct):
@@ -62,6 +63,8 @@ class Settings(Struct):
             for key, each in value.items():
                 self.merge((*path, key), each, origin)
             return
+        if renamed := self.keys.renamed.get(".".join(path)):
+            path, origin = tuple(renamed.split(".")), _constant(origin(path))
         table = self._table(path[:-1], origin)
         if ".".join(path[:-1]) in self.keys.open_tables:
             self._drop_other_spellings(table, path, origin(path))
@@ -184,7 +187,7 @@ def _source(origin: str) -> str:
 
 
 def _overlay_environment(settings: Settings, environ: Mapping[str, str]) -> None:
-    scalars = {_variable(key): key for key in settings.keys.scalars}
+    scalars = {_variable(key): key for key in (*settings.keys.scalars, *settings.keys.renamed)}
     tables = {_variable(key): key for key in settings.keys.open_tables}
     for name in sorted(environ):
         value = environ[name]

@@ -43,7 +43,7 @@ def test_a_template_becomes_an_address_of_the_machine(template: str, result: str
         ('{{ GetInterfaceIP "eth9" }}', "matches no address of this machine"),
         ("{{ GetPublicIP }}", "matches no address of this machine"),
         ('{{ env "HOME" }}', "is not supported, only"),
-        ('{{ GetPrivateInterfaces | attr "address" }}', "is not supported, only"),
+        ('{{ GetPrivateInterfaces | attr "name" }}', "is not supported, only"),
         ("{{ }}", "is not supported, only"),
     ],
 )
