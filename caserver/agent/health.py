@@ -138,4 +138,5 @@ def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:
     if begin <= now < end:
         return []
     fault = f"is not valid before {format_time(begin)}" if now < begin else f"expired at {format_time(end)}"
-    return [("CertificateInvalid", f"the certificate of HTTPS {fault}: replace cert_file, then `caserver reload`")]
+    reason = f"the certificate of HTTPS {fault}: replace cert_file, then `caserver reload`"
+    return [("CertificateInvalid", reason), ("CertificateExpires", reason)]  # the second is its former code

@@ -28,7 +28,9 @@ async def get_nodes(node: NodeView, call: Call) -> Reply:
     call.check_datacenter(node)
     _refuse_filter(call)
     found, index, headers = await _watched(node, call)
-    return json_reply(node, call, [Node.of(each, node.cluster, index=index) for each in found], headers)
+    key, _, value = call.options.flags.get("node-meta", "").partition(":")
+    nodes = [Node.of(each, node.cluster, index=index) for each in found]
+    return json_reply(node, call, [each for each in nodes if not key or each.meta.get(key) == value], headers)
 
 
 async def get_checks(node: NodeView, call: Call) -> Reply:
@@ -44,7 +46,7 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
 
 
 def _refuse_filter(call: Call) -> None:
-    if call.options.flags.get("filter") or call.options.flags.get("node-meta"):
+    if call.options.flags.get("filter"):
         raise InvalidQuery(
             "Failed to create boolean expression evaluator: filters are not supported here; leave it out"
         )

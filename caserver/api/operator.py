@@ -64,6 +64,8 @@ async def _servers(node: NodeView, call: Call) -> ServersRead:
 async def transfer_leader(node: NodeView, call: Call) -> Reply:
     """Transfer leadership to the server in ``?id=``, by default to the most up-to-date one; wait until it leads."""
     call.check_datacenter(node)
+    if node.log.leadership.leader is None:
+        await fresh_state(node, call)  # waits for an election
     leader = node.log.leadership.leader
     if leader is None:
         raise NoLeader

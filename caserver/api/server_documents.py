@@ -301,7 +301,7 @@ class Node(Document, frozen=True):
             node=server.name,
             address=address,
             datacenter=cluster.datacenter,
-            tagged_addresses=_tagged(address),
+            tagged_addresses=tagged(address),
             meta=META,
             create_index=1,
             modify_index=index,
@@ -311,7 +311,7 @@ class Node(Document, frozen=True):
 META = {"consul-network-segment": ""}
 
 
-def _tagged(address: str) -> dict[str, str]:
+def tagged(address: str) -> dict[str, str]:
     """Return the address under the names that Consul uses: by network, and by IP version if it is an IP address."""
     family = "ipv6" if ":" in address else "ipv4"
     if family == "ipv4" and not address.replace(".", "").isdigit():

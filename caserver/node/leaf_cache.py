@@ -152,11 +152,13 @@ class LeafCache:
         entry = self._entries.get(service)
         return entry is not None and entry.held is not None and entry.held.leaf is leaf and not self._is_void(leaf)
 
-    async def leaf(self, caller: Caller, service: str, *, after: int = 0, wait: float = WAIT_MAX) -> CachedLeaf:
+    async def leaf(
+        self, caller: Caller, service: str, *, after: int = 0, wait: float = WAIT_MAX, current: bool = False
+    ) -> CachedLeaf:
         """Return the leaf of a service with its key, never an expired one.
 
         With ``after``, wait up to ``wait`` seconds until the index of the leaf is greater. PermissionDenied unless the caller
-        may write the service; this is checked at every read.
+        may write the service; this is checked at every read. With ``current``, first try to replace a leaf of a former CA epoch.
         """
         check_service_name(
             service, trust_domain=self._log.state.trust_domain or "<trust domain>", datacenter=self._datacenter
@@ -166,7 +168,7 @@ class LeafCache:
         entry = self._entry(caller, service)
         entry.readers += 1
         try:
-            found = await self._read_for(caller, entry, after=after, wait=wait)
+            found = await self._read_for(caller, entry, after=after, wait=wait, current=current)
             if not found.hit:  # the token may have been deleted during the wait
                 await self._gate.require(caller, permission, operation="leaf")
             await self._delivering(caller, found.leaf)
@@ -193,26 +195,29 @@ class LeafCache:
 
     # -- reading
 
-    async def _read_for(self, caller: Caller, entry: _Entry, *, after: int, wait: float) -> CachedLeaf:
+    async def _read_for(self, caller: Caller, entry: _Entry, *, after: int, wait: float, current: bool) -> CachedLeaf:
         while True:
             try:
-                return await self._read(entry, after=after, wait=wait)
+                return await self._read(entry, after=after, wait=wait, current=current)
             except (PermissionDenied, RateLimited):
                 if entry.asked_for.token == caller.token:
                     raise
                 entry.caller = caller  # the leader refused another token, whose request this reader had joined
 
-    async def _read(self, entry: _Entry, *, after: int, wait: float) -> CachedLeaf:
+    async def _read(self, entry: _Entry, *, after: int, wait: float, current: bool) -> CachedLeaf:
         held, hit, now = entry.held, True, self._clock.now().timestamp()
         if held is None or self._is_invalid(held, now):
             held, hit = await self._new_leaf(entry), False
-        elif self._is_nearly_expired(entry, held, now):
+        for _ in range(2):  # the first answer may be that of a request from the former epoch
+            is_outdated = current and not self._is_current(held)
+            if not (is_outdated or (hit and self._is_nearly_expired(entry, held, now))):
+                break
             try:
                 held, hit = await self._new_leaf(entry), False
             except PermissionDenied:  # the leader knows more about the token than this server
                 raise
             except CaserverError:
-                pass  # the old leaf is still valid
+                break  # the old leaf is still valid
         if after and held.leaf.index <= after:
             held, hit = await self._wait_for_newer(entry, after, wait), False
         return self._served(entry, held, self._clock.now().timestamp(), hit=hit)

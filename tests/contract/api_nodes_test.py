@@ -94,7 +94,7 @@ async def test_the_catalog_lists_the_servers() -> None:
     ]
     assert len({uuid.UUID(each["ID"]) for each in nodes}) == 3
     assert set(answered.headers) >= METADATA
-    assert (through_other, of_meta.status) == (nodes, 400)
+    assert (through_other, read(of_meta)) == (nodes, [])
 
 
 @pytest.mark.parametrize(
