@@ -159,3 +159,13 @@ async def test_a_policy_for_another_path_is_not_sufficient(vault: VaultLab) -> N
     provider = vault.provider(one.configuration(vault, other.token()))
     with pytest.raises(InvalidConfig, match=one.roots[0]):
         await provider.inspect()
+
+
+async def test_a_policy_of_the_first_release_is_sufficient(vault: VaultLab) -> None:
+    case = PolicyCase.of("operator", vault.server)
+    policy = "\n".join(POLICIES["operator"]).replace('["update", "delete"]', '["update"]')  # it could not delete roles
+    texts = [policy.replace("ROOT", root).replace("INTER", case.intermediate) for root in case.roots]
+    token = vault.server.restricted_token("\n".join(texts))
+    await vault.provider(case.configuration(vault, token)).inspect()
+    await use_everything(case, vault, token)
+    assert vault.server.keys_of(case.intermediate) == {}

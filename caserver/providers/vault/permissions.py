@@ -71,7 +71,7 @@ def for_root(namespace: str, path: str, *, mount: bool, generate: bool) -> list[
 def for_intermediate(namespace: str, path: str, role: str, *, mount: bool) -> list[Permission]:
     """Return the permissions at ``IntermediatePKIPath``; ``mount`` if caserver mounts and unmounts the engine."""
     needed = [
-        Permission(namespace, f"{path}/roles/{role}", ("update", "delete")),
+        Permission(namespace, f"{path}/roles/{role}", ("update",)),
         Permission(namespace, f"{path}/intermediate/generate/internal", ("update",)),
         Permission(namespace, f"{path}/intermediate/generate/existing", ("update",)),
         Permission(namespace, f"{path}/intermediate/set-signed", ("update",)),

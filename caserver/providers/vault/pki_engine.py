@@ -285,8 +285,11 @@ class PKIEngine:
         await self._do("delete", f"{self.path}/issuer/{issuer_id}")
 
     async def delete_role(self, role: str) -> None:
-        """Delete a role."""
-        await self._do("delete", f"{self.path}/roles/{role}")
+        """Delete a role if the policy allows it. That of the first release does not, and a role holds no key."""
+        path = f"{self.path}/roles/{role}"
+        answer = await self._ask("delete", path)
+        if not answer.denied:
+            self._require(answer, "delete", path)
 
     async def delete_key(self, key_id: str) -> None:
         """Delete a key."""
