@@ -183,7 +183,9 @@ async def list_policies(node: NodeView, call: Call) -> Reply:
     await check_acls(node, call)
     acl = await read_acls(node, call)
     policies = [PolicyAnswer.from_attributes(each) for _, each in sorted(acl.policies.items())]
-    return acl_reply(node, call, [replace(each, rules=UNSET) for each in policies], acl)
+    return acl_reply(
+        node, call, [replace(each, rules=UNSET, datacenters=each.datacenters or None) for each in policies], acl
+    )
 
 
 async def create_policy(node: NodeView, call: Call) -> Reply:

@@ -162,7 +162,7 @@ class PolicyAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     name: str
     description: str
     rules: Annotated[str, Meta(description="Absent in lists.")] | UnsetType = UNSET
-    datacenters: tuple[str, ...] = ()
+    datacenters: tuple[str, ...] | None = ()  # like Consul, a list shows null for none
     hash: bytes
     create_index: Count
     modify_index: Count

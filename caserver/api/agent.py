@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import SERVICE_WRITE
 from caserver.api import documents
-from caserver.api.agent_documents import AgentSelf, Authorization, AuthorizeRequest, DebugConfiguration
+from caserver.api.agent_documents import AgentSelf, Authorization, AuthorizeRequest
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.connect_ca import check_enabled, renew_after, roots_body, roots_key, roots_now, same_roots
+from caserver.api.debug_config import debug_config
 from caserver.api.freshness import CONTACT_MAX, initialized, metadata, wait_time
 from caserver.authority.cluster_servers import servers
 from caserver.errors import InvalidCSR, InvalidQuery, InvalidRequest
@@ -66,7 +67,7 @@ async def get_self(node: NodeView, call: Call) -> Reply:
     """Return this agent's description of itself."""
     status = await node.raft.status()
     found = servers(status, now=node.clock.now().timestamp())
-    settings = DebugConfiguration.of(node.settings(), node.gate.mode)
+    settings = debug_config(node.settings(), node.gate.mode, status.contact_max)
     return json_reply(node, call, AgentSelf.of(settings, status, found, node.cluster))
 
 
@@ -119,7 +120,9 @@ async def get_leaf(node: NodeView, call: Call) -> Reply:
     call.check_datacenter(node)
     options = call.options
     with node.blocked.slot() if options.index else nullcontext():
-        cached = await node.leaf_cache.leaf(call.caller(node), call.tail, after=options.index, wait=wait_time(options))
+        cached = await node.leaf_cache.leaf(
+            call.caller(node), call.tail, after=options.index, wait=wait_time(options), current=options.revalidate
+        )
     return _leaf_reply(node, call, cached)
 
 
@@ -128,7 +131,8 @@ def ready_leaf(node: NodeView, call: Call) -> Reply | None:
     call.check_namespace()
     check_enabled(node)
     call.check_datacenter(node)
-    cached = None if call.options.index else node.leaf_cache.cached(call.caller(node), call.tail)
+    may_wait = call.options.index or call.options.revalidate
+    cached = None if may_wait else node.leaf_cache.cached(call.caller(node), call.tail)
     if cached is None:
         return None
 

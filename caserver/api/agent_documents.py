@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
+import platform
 from collections.abc import Sequence
-from typing import Literal
+from typing import Any
 
-from caserver.api.documents import Count, Document
+from caserver.api.documents import Document
 from caserver.api.server_documents import (
     CONSUL_VERSION,
     META,
@@ -16,11 +18,8 @@ from caserver.api.server_documents import (
     node_id,
     revision,
 )
-from caserver.config.agent_config import AgentConfig
-from caserver.config.listeners import DISABLED
 from caserver.operations.cluster import ServersRead, ServerStatus
 from caserver.raft.status import RaftStatus
-from caserver.state.acl import ACLMode
 
 
 class AuthorizeRequest(Document, frozen=True):
@@ -63,44 +62,18 @@ class AgentConfiguration(Document, frozen=True, kw_only=True):
     version: str = CONSUL_VERSION
 
 
-class DebugConfiguration(Document, frozen=True, kw_only=True):
-    """Settings that known clients read, among them Nomad, Consul's own commands and exporters of metrics."""
-
-    acl_default_policy: Literal["allow", "deny"]
-    acls_enabled: bool
-    bind_addr: str
-    bootstrap_expect: Count
-    connect_enabled: bool
-    dns_domain: str = "consul."
-    dns_port: int = DISABLED
-    enable_debug: bool = False
-    enable_remote_script_checks: bool = False
-    grpc_port: int = DISABLED
-
-    @classmethod
-    def of(cls, config: AgentConfig, mode: ACLMode) -> DebugConfiguration:
-        """Build the document."""
-        return cls(
-            acl_default_policy="allow" if mode.default_allow else "deny",
-            acls_enabled=mode.enabled,
-            bind_addr=config.bind_addr,
-            bootstrap_expect=len(config.peers) if len(config.peers) > 1 else 0,
-            connect_enabled=config.connect.enabled,
-        )
-
-
 class AgentSelf(Document, frozen=True):
     """Description of the agent that answers."""
 
     config: AgentConfiguration
-    debug_config: DebugConfiguration
+    debug_config: dict[str, Any]
     coord: None
     member: Member
     stats: dict[str, dict[str, str]]
     meta: dict[str, str]
 
     @classmethod
-    def of(cls, settings: DebugConfiguration, status: RaftStatus, found: ServersRead, cluster: Cluster) -> AgentSelf:
+    def of(cls, settings: dict[str, Any], status: RaftStatus, found: ServersRead, cluster: Cluster) -> AgentSelf:
         """Build the document."""
         name = status.leadership.node
         return cls(
@@ -122,11 +95,17 @@ def _stats(status: RaftStatus, servers: Sequence[ServerStatus], cluster: Cluster
     """Return what ``consul info`` prints."""
     leadership = status.leadership
     state = "Leader" if leadership.is_leader else "Follower" if leadership.leader is not None else "Candidate"
+    configuration = " ".join(
+        f"{{Suffrage:{'Voter' if each.voter else 'Nonvoter'} ID:{each.name} Address:{cluster.raft_address(each.name)}}}"
+        for each in servers
+    )
     return {
+        "agent": dict.fromkeys(("check_monitors", "check_ttls", "checks", "services"), "0"),
         "build": {"prerelease": "", "revision": revision(), "version": CONSUL_VERSION},
         "consul": {
             "acl": "enabled" if cluster.acls else "disabled",
             "bootstrap": "true" if len(servers) == 1 else "false",
+            "known_datacenters": "1",
             "leader": "true" if leadership.is_leader else "false",
             "leader_addr": cluster.raft_address(leadership.leader),
             "server": "true",
@@ -134,11 +113,23 @@ def _stats(status: RaftStatus, servers: Sequence[ServerStatus], cluster: Cluster
         "raft": {
             "applied_index": str(status.applied_index),
             "commit_index": str(status.commit_index),
+            "fsm_pending": str(status.queue),
             "last_contact": "0" if leadership.is_leader else contact_text(leadership.last_contact),
             "last_log_index": str(status.last_index),
             "last_log_term": str(status.last_term),
+            "latest_configuration": f"[{configuration}]",
+            "latest_configuration_index": "0",
             "num_peers": str(len(servers) - 1),
+            "protocol_version": "3",
+            "protocol_version_max": "3",
+            "protocol_version_min": "0",
             "state": state,
             "term": str(leadership.term),
+        },
+        "runtime": {
+            "arch": platform.machine(),
+            "cpu_count": str(os.cpu_count() or 1),
+            "os": platform.system().lower(),
+            "version": f"python{platform.python_version()}",
         },
     }

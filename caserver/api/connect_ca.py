@@ -181,7 +181,7 @@ def _options(call: Call, *others: str) -> dict[str, Any]:
 
 def _configuration_change(call: Call) -> ChangeConfiguration:
     # Other options are ignored, as by Consul.
-    return ChangeConfiguration(body=Secret(call.text), **_common_options(call))
+    return ChangeConfiguration(body=Secret(documents.writable(call.text)), **_common_options(call))
 
 
 def _common_options(call: Call) -> dict[str, Any]:

@@ -20,10 +20,13 @@ from msgspec import UNSET, Meta, UnsetType
 from caserver import untrusted_json
 from caserver.authority.ca_keys import issuer_of
 from caserver.authority.forecast import fails_at, in_order, is_urgent
+from caserver.config.former_keys import SOURCES, without_sources
 from caserver.errors import InvalidRequest
+from caserver.fields import Fields
 from caserver.operations import ca
 from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import serial_text
+from caserver.state import vault_keys
 from caserver.state.model import CARoot, CAState
 from caserver.state.model import Configuration as StoredConfiguration
 
@@ -221,6 +224,14 @@ class Configuration(Document, frozen=True):
         """Build the document; the keys of Config are in the order of a Go map."""
         stored = configuration.stored
         config = json.loads(stored.given, object_pairs_hook=_sorted_object, parse_float=_go_number)
+        if stored.provider == vault_keys.VAULT:
+            vault = vault_keys.read(Fields(config))
+            given = {
+                "AddressSource": vault.address,
+                "TokenSource": vault.token or vault.token_file or vault.auth_method,
+            }
+            sources = [(key, name) for key, name in SOURCES.items() if given[key] is None]
+            config = _sorted_object([*without_sources(config).items(), *sources])
         return cls(
             provider=stored.provider,
             # Not left to msgspec: a caller may have written integers above 64 bits.
@@ -230,6 +241,15 @@ class Configuration(Document, frozen=True):
             create_index=configuration.create_index,
             modify_index=configuration.modify_index,
         )
+
+
+def writable(body: str) -> str:
+    """Return the body of a configuration without the read-only keys that ``Configuration.of`` adds."""
+    with suppress(ValueError):  # the leader reports it
+        if isinstance(given := untrusted_json.decode(body), dict):
+            kept = {key: without_sources(each) if isinstance(each, dict) else each for key, each in given.items()}
+            return body if kept == given else json.dumps(kept, ensure_ascii=False)
+    return body
 
 
 def _sorted_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -69,7 +69,8 @@ def document(routes: Iterable[Route]) -> Schema:
     for route in routes:
         path = f"{route.path}{{{route.variable}}}" if route.variable else route.path
         paths.setdefault(path, {})[route.method.lower()] = _operation(route, path)
-    _, schemas = msgspec.json.schema_components(Document.__subclasses__(), ref_template=REF)
+    shapes = [each for base in Document.__subclasses__() for each in (base, *base.__subclasses__())]
+    _, schemas = msgspec.json.schema_components(shapes, ref_template=REF)
     return {
         "openapi": "3.1.0",
         "info": {

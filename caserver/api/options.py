@@ -34,6 +34,7 @@ class Options(Struct, frozen=True):
     stale: bool = False
     consistent: bool = False
     max_stale: float = 0.0  # seconds; 0 = any
+    revalidate: bool = False  # Cache-Control asks for a leaf of the current CA epoch
     pretty: bool = False
     datacenter: str = ""
     namespace_fault: str = ""  # Consul's text, for the endpoints that refuse a namespace
@@ -100,7 +101,7 @@ def _flags(query: str) -> dict[str, str]:
 def _with_read_options(options: Options, headers: Mapping[str, str]) -> Options:
     """Add the options of a read. The order decides which of several errors is reported; it is Consul's."""
     stale, consistent, max_stale = _consistency(options.flags)
-    _check_cache_control(headers.get("cache-control", ""))
+    revalidate = _revalidates(headers.get("cache-control", ""))
     wait = _duration(options.flags.get("wait", ""), "Invalid wait time")
     return replace(
         options,
@@ -109,6 +110,7 @@ def _with_read_options(options: Options, headers: Mapping[str, str]) -> Options:
         stale=stale,
         consistent=consistent,
         max_stale=max_stale,
+        revalidate=revalidate,
     )
 
 
@@ -129,12 +131,15 @@ def _token(parameter: str, headers: Mapping[str, str]) -> Secret | None:
     return Secret(found[: _TOKEN_MAX + 1]) if found else None
 
 
-def _check_cache_control(raw: str) -> None:
-    """Refuse invalid values like Consul. Valid ones change nothing: the server renews its leaves in time."""
+def _revalidates(raw: str) -> bool:
+    """Return whether Cache-Control has must-revalidate or max-age=0. Refuse invalid values like Consul."""
+    found = False
     for directive in raw.lower().split(","):
         name, equals, value = directive.strip().partition("=")
         if name in {"max-age", "stale-if-error"} and equals and not _SECONDS.fullmatch(value):
             raise InvalidQuery("Invalid Cache-Control header.")
+        found |= name == "must-revalidate" or (name == "max-age" and bool(value) and not value.strip("+-0"))
+    return found
 
 
 def _consistency(flags: Mapping[str, str]) -> tuple[bool, bool, float]:

@@ -71,6 +71,8 @@ from caserver.state.lifecycle import roots_index
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
 _Refused = Annotated[str, Meta(max_length=0)]
 
+_IGNORED = "Of Consul; has no effect."
+_CACHED = Parameter("cached", _IGNORED, Present)
 _FILTER = Parameter("filter", "Of Consul; refused.", _Refused)
 _CHANGE = (
     Parameter("cas", "ModifyIndex that the configuration must still have.", Index),
@@ -220,7 +222,7 @@ ROUTES: tuple[Route, ...] = (
         "/v1/agent/connect/ca/roots",
         agent.get_roots,
         answer=Roots,
-        parameters=READ,
+        parameters=(*READ, _CACHED),
         ready=agent.ready_roots,
         index=roots_index,
     ),
@@ -231,7 +233,7 @@ ROUTES: tuple[Route, ...] = (
         SERVICE_WRITE,
         answer=Leaf,
         variable="service",
-        parameters=BLOCKING,
+        parameters=(*BLOCKING, _CACHED),
         ready=agent.ready_leaf,
         protected=True,
     ),
@@ -250,7 +252,7 @@ ROUTES: tuple[Route, ...] = (
         nodes.get_members,
         NODE_READ,
         answer=tuple[Member, ...],
-        parameters=(Parameter("wan", "Names end with the datacenter.", Present),),
+        parameters=(Parameter("wan", "Names end with the datacenter.", Present), Parameter("segment", _IGNORED)),
         filtered=True,
     ),
     Route("PUT", "/v1/agent/reload", agent.reload, AGENT_WRITE, answer=Reloaded, protected=True),
@@ -270,7 +272,7 @@ ROUTES: tuple[Route, ...] = (
         nodes.get_nodes,
         NODE_READ,
         answer=tuple[Node, ...],
-        parameters=(*READ, _FILTER, Parameter("node-meta", "Of Consul; refused.", _Refused)),
+        parameters=(*READ, _FILTER, Parameter("node-meta", "Only nodes with this key:value.")),
         metadata=True,
         filtered=True,
     ),
@@ -309,6 +311,7 @@ ROUTES: tuple[Route, ...] = (
         "/v1/operator/raft/peer",
         operator.remove_peer,
         None,  # the refusal is the same for everybody
+        parameters=(Parameter("id", _IGNORED), Parameter("address", _IGNORED)),
     ),
     *(
         Route(

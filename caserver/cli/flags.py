@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import difflib
+import sys
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
 _WIDTH = 74
+# Last words of the commands that only warn of an argument without a meaning: scripts pass one, as in `-stale true`.
+_HARMLESS = {"get-config", "info", "keygen", "list", "list-peers", "members", "read", "reload", "roots", "status"}
 
 
 class Takes(Enum):
@@ -86,7 +89,10 @@ class Command:
         """Parse the words after the command; UsageError with Go's message, or for arguments that the usage does not name."""
         parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
         if parsed.arguments and self.usage == "[options]":  # perhaps a flag without its dash: `rotate dry-run`
-            raise UsageError(f'unexpected argument "{parsed.arguments[0]}"; flags begin with a dash')
+            fault = f'unexpected argument "{parsed.arguments[0]}"; flags begin with a dash'
+            if self.words.split()[-1] not in _HARMLESS:
+                raise UsageError(fault)
+            sys.stderr.write(f"Warning: ignored the {fault}\n")
         return parsed
 
     def help(self) -> str:

@@ -96,7 +96,7 @@ async def test_the_life_of_a_policy(world: World) -> None:
     assert json.loads(by_id.text) == json.loads(by_name.text) == policy
     listed = json.loads((await get(world, "/v1/acl/policies")).text)
     assert [each["ID"] for each in listed] == sorted([MANAGEMENT_ID, policy["ID"]])
-    assert list(listed[0]) == ["ID", "Name", "Description", "Hash", "CreateIndex", "ModifyIndex"]
+    assert list(listed[0]) == ["ID", "Name", "Description", "Datacenters", "Hash", "CreateIndex", "ModifyIndex"]
     changed = await put(world, f"/v1/acl/policy/{policy['ID']}", {"Name": "renamed", "Rules": ""})
     assert json.loads(changed.text)["CreateIndex"] == policy["CreateIndex"] < json.loads(changed.text)["ModifyIndex"]
     assert (await delete(world, f"/v1/acl/policy/{policy['ID']}")).text.strip() == "true"

@@ -30,7 +30,7 @@ OUT_OF_SCOPE: Mapping[str, str] = {
     "c08-connect-proxy-register": "registers a service, and caserver has no service catalog",
     "c04-config-after-prune": "shows a configuration that caserver refuses: SkipValidate",
     "c05-restart-after-garbage-key-config": "shows a configuration that caserver refuses: an unreadable key",
-    "c08-get-config-extra-arg": "has an argument without a meaning, which caserver refuses",
+    "c08-get-config-extra-arg": "has an argument without a meaning, of which caserver warns",
     "c08-connect-proxy": "runs Consul's built-in proxy; its requests to the server are recorded separately",
     "c08-connect-expose-none": "runs Consul's built-in proxy, which sends the server no request",
 }

@@ -87,8 +87,8 @@ def test_errors_are_reported_in_consuls_order() -> None:
 
 
 @pytest.mark.parametrize("header", ["no-cache", "Max-Age=0 , foo", "must-revalidate, max-age=+1", "stale-if-error=0"])
-def test_a_valid_cache_control_changes_nothing(header: str) -> None:
-    assert options(Cache_Control=header) == options()
+def test_a_valid_cache_control_may_ask_for_a_current_leaf(header: str) -> None:
+    assert options(Cache_Control=header).revalidate == header.startswith(("Max-Age=0", "must-revalidate"))
 
 
 @pytest.mark.parametrize("header", ["max-age=x", "max-age=", "stale-if-error=1.5", "max-age=1s"])
