@@ -117,7 +117,7 @@ async def get_configuration(node: NodeView, call: Call) -> Reply:
         state = await initialized(node, call)
     if state.configuration is None:
         raise NotInitialized("the CA is not configured yet; see /v1/status/ready for the reason")
-    return json_reply(node, call, Configuration.of(state.configuration))
+    return json_reply(node, call, Configuration.of(state.configuration, level=state.level))
 
 
 async def put_configuration(node: NodeView, call: Call) -> Reply:

@@ -23,6 +23,7 @@ from caserver.authority.forecast import fails_at, in_order, is_urgent
 from caserver.config.former_keys import SOURCES, without_sources
 from caserver.errors import InvalidRequest
 from caserver.fields import Fields
+from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.operations import ca
 from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import serial_text
@@ -220,11 +221,12 @@ class Configuration(Document, frozen=True):
     modify_index: Count
 
     @classmethod
-    def of(cls, configuration: StoredConfiguration) -> Configuration:
+    def of(cls, configuration: StoredConfiguration, *, level: int = HIGHEST_LEVEL) -> Configuration:
         """Build the document; the keys of Config are in the order of a Go map."""
         stored = configuration.stored
         config = json.loads(stored.given, object_pairs_hook=_sorted_object, parse_float=_go_number)
-        if stored.provider == vault_keys.VAULT:
+        # Clients write this answer back, and a server that knows only the first level refuses the sources.
+        if stored.provider == vault_keys.VAULT and level > FIRST_LEVEL:
             vault = vault_keys.read(Fields(config))
             given = {
                 "AddressSource": vault.address,
