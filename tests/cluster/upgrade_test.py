@@ -1,0 +1,307 @@
+"""Real servers of several releases in one cluster. The former release is installed from the history."""
+
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from caserver.environment import release
+from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.raft.engine import SNAPSHOT_EVERY
+from tests.testkit.cluster import ACL_SETTINGS, ENDS_WITHIN, MANAGEMENT, Cluster, run_cli, wait_for
+from tests.testkit.handshake import Proxy, shake
+from tests.testkit.invariants import verifies
+from tests.testkit.other_releases import FORMER, FORMER_VERSION, altered, installed, prefix
+from tests.testkit.workload_agent import WorkloadAgent
+
+CURRENT: dict[str, str] = {}
+FINISH = "run `caserver operator upgrade finish`"
+LEAF = "/v1/agent/connect/ca/leaf/"
+PAUSE = 0.1  # seconds between two rounds of a client
+
+
+@pytest.fixture(scope="module")
+def former(tmp_path_factory):
+    return installed(FORMER, tmp_path_factory.mktemp("former"))
+
+
+def cli(node, words, *, code=0, program=CURRENT):
+    done = run_cli(*words.split(), environ={**program, "CONSUL_HTTP_ADDR": node.url, "CONSUL_HTTP_TOKEN": MANAGEMENT})
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def read(node, path):
+    return node.get(path, token=MANAGEMENT).json()
+
+
+def write(node, path, body=None):
+    reply = node.put(path, body, token=MANAGEMENT)
+    assert reply.status == 200, reply.text
+    return reply
+
+
+def level(node):
+    return read(node, "/v1/operator/upgrade")["Level"]
+
+
+def lead(cluster, node):
+    write(node, f"/v1/operator/raft/transfer-leader?id={node.name}")
+    assert cluster.leader() is node
+
+
+def start(cluster, node, program):
+    """Start a server, and wait until it is linked with all others."""
+    node.prefix = prefix(program)
+    cluster.start(node)
+    cluster.wait_ready(node)
+    linked(cluster)
+
+
+def linked(cluster):
+    def statuses():
+        return {each["Status"] for node in cluster for each in read(node, "/v1/agent/members")}
+
+    wait_for("all links", lambda: statuses() == {1} or None)
+
+
+def last_index(node):
+    return int(read(node, "/v1/agent/self")["Stats"]["raft"]["last_log_index"])
+
+
+class Traffic:
+    """A client at each server fetches new leaves, and the services of two workload agents connect to each other."""
+
+    def __init__(self, cluster, services):
+        self.cluster, self.services = cluster, services
+        self.errors, self.leaves = list[str](), list[str]()
+        self.rounds = dict.fromkeys(["handshake", *(node.name for node in cluster)], 0)
+        self._running = {name: threading.Lock() for name in self.rounds}
+        self._numbers, self._ended = itertools.count(), threading.Event()
+        self._threads = [threading.Thread(target=self._repeat, args=[name]) for name in self.rounds]
+
+    def __enter__(self):
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._ended.set()
+        for thread in self._threads:
+            thread.join()
+
+    def _repeat(self, name):
+        while not self._ended.wait(PAUSE):
+            with self._running[name]:
+                try:
+                    if name == "handshake":
+                        shake(*self.proxies())
+                    else:
+                        self.leaves.append(read(self.cluster.node(name), f"{LEAF}s{next(self._numbers)}")["CertPEM"])
+                except Exception as exc:  # noqa: BLE001 - the test reports it
+                    self.errors.append(f"{name}: {exc!r}")
+                self.rounds[name] += 1
+
+    def proxies(self):
+        """Return the files of both services, each from one version."""
+        versions = [(each / "cert.pem").resolve().parent for each in self.services]
+        return [
+            Proxy(*((each / name).read_text() for name in ("cert.pem", "key.pem", "roots.pem"))) for each in versions
+        ]
+
+    def flows(self):
+        """Wait for further rounds of every client; none may have failed."""
+        goals = {name: count + 3 for name, count in self.rounds.items()}
+        wait_for("traffic", lambda: all(self.rounds[name] >= goal for name, goal in goals.items()) or None)
+        assert self.errors == []
+
+    @contextmanager
+    def replacing(self, node, program):
+        """Stop a server and its client; start both again at the end."""
+        with self._running[node.name]:
+            assert self.cluster.stop(node) == 0
+            yield
+            start(self.cluster, node, program)
+        self.flows()
+
+    def replace(self, node, program):
+        with self.replacing(node, program):
+            pass
+
+
+def joined_agent(cluster, directory, program):
+    directory.mkdir()
+    token = write(cluster.nodes[0], "/v1/acl/join-token", {"Services": [directory.name]}).json()["JoinToken"]
+    (directory / "token").write_text(token)
+    servers = ", ".join(f'"{node.url}"' for node in cluster)
+    (directory / "workload.hcl").write_text(
+        f'servers = [{servers}]\njoin {{ token_file = "{directory}/token" key_file = "{directory}/host.key" }}\n'
+        f'workload "{directory.name}" {{ directory = "{directory}/files" }}\n'
+    )
+    return WorkloadAgent(directory, f"-config-file={directory}/workload.hcl", environ=program)
+
+
+def pass_snapshot(cluster):
+    """Fill the log until every running server has written the next regular snapshot."""
+    leader = cluster.leader()
+    goal = (last_index(leader) // SNAPSHOT_EVERY + 1) * SNAPSHOT_EVERY
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(lambda _: write(leader, "/v1/acl/token", {}), range(last_index(leader), goal + 1)))
+    for node in cluster.answering:
+        cluster.wait_for_log(f"index={goal}", node)
+
+
+def send_snapshot(traffic, node, program):
+    """Keep a server away until the leader has shortened its log, so that only a snapshot can bring it up to date."""
+    with traffic.replacing(node, program):
+        pass_snapshot(traffic.cluster)
+        file, written = node.data_dir / "snapshot", node.log.count("wrote a snapshot")
+        before = file.exists() and file.read_bytes()
+    assert file.read_bytes() != before
+    assert node.log.count("wrote a snapshot") == written
+
+
+def check_unfinished(new, old, former):
+    """Only n1 runs this release: that is a hint everywhere, and no fault."""
+    steps = f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}"
+    assert steps in cli(new, "operator upgrade finish", code=1)
+    assert steps in cli(new, "operator upgrade status")
+    assert f"{release()} on n1; {FORMER_VERSION} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
+    assert [line.split()[-3:] for line in cli(new, "members").splitlines()[1:3]] == [
+        [release(), "1", str(HIGHEST_LEVEL)],
+        [FORMER_VERSION, "1", "1"],
+    ]
+    assert read(new, "/v1/status/ready")["Degraded"] == []
+    assert "ask an upgraded server" in cli(old, "operator upgrade status", code=1)
+    assert "FAIL" not in cli(old, "connect ca doctor") + cli(new, "connect ca doctor", program=former)
+
+
+def test_a_cluster_of_the_former_release_is_upgraded_under_traffic(tmp_path, former):
+    connect = {"ca_config": {"csr_max_per_second": 0}}
+    with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
+        n1, n2, n3 = cluster
+        for node in cluster:
+            node.prefix = prefix(former)
+        cluster.start_ready()
+        (first_root,) = read(n1, "/v1/connect/ca/roots")["Roots"]
+        for name, program in (("old", former), ("new", CURRENT)):
+            stack.enter_context(joined_agent(cluster, tmp_path / name, program))
+        traffic = stack.enter_context(Traffic(cluster, [tmp_path / name / "files" for name in ("old", "new")]))
+
+        traffic.replace(n1, CURRENT)
+        lead(cluster, n2)
+        check_unfinished(n1, n2, former)
+        write(n1, "/v1/connect/ca/rotate")
+        lead(cluster, n1)
+        write(n2, "/v1/connect/ca/rotate")
+        send_snapshot(traffic, n2, former)  # n3 stops here if its state has other bytes than the leader's
+        lead(cluster, n3)
+        send_snapshot(traffic, n2, CURRENT)
+        traffic.replace(n3, CURRENT)
+        assert level(n3) == 1
+        traffic.replace(n1, former)
+        assert f"upgrade n1 ({FORMER_VERSION})" in cli(n2, "operator upgrade finish", code=1)
+        with traffic.replacing(n1, CURRENT):
+            assert "start n1 (not connected" in cli(n2, "operator upgrade finish", code=1)
+        assert f"Cluster level {HIGHEST_LEVEL};" in cli(cluster.followers()[0], "operator upgrade finish")
+        assert [level(node) for node in cluster] == [HIGHEST_LEVEL] * 3
+
+        roots = read(n1, "/v1/connect/ca/roots")["Roots"]
+        active = {each["RootCert"] for each in roots if each["Active"]}
+        wait_for(
+            "new leaves of both agents", lambda: all(verifies(each.chain, active) for each in traffic.proxies()) or None
+        )
+        traffic.flows()
+        stack.close()
+        assert len(roots) == 3
+        assert all(verifies(leaf, {first_root["RootCert"]}) for leaf in traffic.leaves)
+        assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
+
+
+def test_backups_and_the_former_release_before_and_after_the_finish(tmp_path, former):
+    with Cluster(tmp_path) as cluster:
+        n1, n2, n3 = cluster
+        n3.prefix = prefix(former)
+        linked(cluster.start_ready())
+        assert level(n1) == 1, "a new cluster begins at the level that all its servers know"
+        before = n1.get("/v1/snapshot").body
+        write(n3, "/v1/snapshot", before)
+        cluster.stop(n3)
+        start(cluster, n3, CURRENT)
+        write(n1, "/v1/operator/upgrade/finish")
+        write(n1, "/v1/snapshot", before)
+        assert level(n3) == HIGHEST_LEVEL
+
+        cluster.stop(n3)
+        n3.prefix = prefix(former)
+        cluster.start(n3)
+        assert n3.process is not None
+        assert n3.process.wait(ENDS_WITHIN) == 1
+        assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
+        start(cluster, n3, CURRENT)
+
+        cluster.stop(n3)
+        n3.wipe()
+        n3.prefix, n3.extra = prefix(former), ["-rejoin"]
+        cluster.start(n3)
+        cluster.wait_for_log("run the same release of caserver on both", n3)
+        both = f"n3 runs caserver {FORMER_VERSION}, this server runs {release()}"
+        wait_for("the conflict", lambda: both in str(read(n2, "/v1/status/ready")) or None)
+        assert wait_for("an answer", lambda: n3.try_get("/v1/status/ready")).status == 503
+        assert n2.get(f"{LEAF}web").status == 200
+        cluster.stop(n3)
+        wait_for("the end of the conflict", lambda: both not in str(read(n2, "/v1/status/ready")) or None)
+
+
+def check_excluded(node, both):
+    wait_for(
+        "the refusal", lambda: ((reply := node.try_get("/v1/agent/connect/ca/roots")) and reply.status == 503) or None
+    )
+    for path in (
+        "/v1/status/ready",
+        "/v1/connect/ca/roots",
+        "/v1/connect/ca/roots?stale",
+        f"{LEAF}web",
+        "/v1/operator/upgrade",
+    ):
+        for token in (MANAGEMENT, "created-while-it-was-away"):
+            reply = node.get(path, token=token)
+            if reply.status != 403 or not path.startswith("/v1/operator"):
+                assert (reply.status, both in reply.text) == (503, True), (path, reply.text)
+    assert both in cli(node, "connect ca doctor", code=1)
+
+
+def test_a_server_with_another_frame_version_is_not_ready_and_names_both_releases(tmp_path):
+    other = altered(tmp_path / "other", "9.0.0", "node/frames.py", "\nVERSION = 6", "\nVERSION = 7")
+    with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
+        n1, _, n3 = cluster
+        assert level(n1) == HIGHEST_LEVEL
+        cluster.stop(n3)
+        n3.prefix = prefix(other)
+        cluster.start(n3)
+
+        check_excluded(n3, f"runs caserver {release()}, this server runs 9.0.0")
+        assert read(n1, "/v1/status/ready")["Ready"]
+        assert read(n1, f"{LEAF}web")["Service"] == "web"
+
+
+def test_this_release_stays_away_from_a_cluster_at_a_later_level(tmp_path):
+    line = "HIGHEST_LEVEL = {}"
+    later = altered(tmp_path / "later", "9.0.0", "internode/releases.py", line.format(HIGHEST_LEVEL), line.format(9))
+    with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
+        for node in cluster:
+            node.prefix = prefix(later)
+        *_, n3 = cluster.start_ready()
+        cluster.stop(n3)
+        n3.prefix = []
+        cluster.start(n3)
+        assert n3.process is not None
+        assert n3.process.wait(ENDS_WITHIN) == 1
+        assert f"has cluster level 9, but the highest level here is {HIGHEST_LEVEL}; run the caserver version" in n3.log
+
+        n3.wipe()
+        n3.extra = ["-rejoin"]
+        cluster.start(n3)
+        check_excluded(n3, f"runs caserver 9.0.0, this server runs {release()}; the cluster is at level 9")

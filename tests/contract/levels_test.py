@@ -1,0 +1,76 @@
+"""The bytes and the behaviour of each cluster level stay as recorded. Release 41916ca itself recorded level 1."""
+
+import json
+import shutil
+import subprocess
+import sys
+from typing import get_args
+
+import pytest
+
+from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.operations.table import OPERATIONS
+from caserver.state.commands import Command, RaiseLevel
+from tests.testkit import levels
+from tests.testkit.cluster import ROOT
+
+LEVELS = range(1, HIGHEST_LEVEL + 1)
+RECIPE = "see 'Keep releases compatible' in development.md"
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_the_declarations_of_a_level_keep_their_bytes(level):
+    assert levels.shape_faults(level) == [], RECIPE
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_the_commands_of_a_level_keep_their_effect(level):
+    assert levels.behaviour_faults(level)[:3] == [], RECIPE
+
+
+def test_every_declaration_belongs_to_a_level():
+    assert levels.shapes() == levels.recorded_shapes(HIGHEST_LEVEL), RECIPE
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_commands_and_operations_declare_the_level_that_added_them(level):
+    recorded = {tuple(line.split()[:2]) for line in levels.recorded_shapes(level)}
+    declared = {("state", each.__name__): each.level for each in get_args(Command) if each is not RaiseLevel}
+    declared |= {("frame", each.__name__): row.level for each, row in OPERATIONS.items()}
+
+    assert {name for name, needs in declared.items() if needs <= level} == declared.keys() & recorded
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_the_recording_applies_every_command_of_its_level(level):
+    steps = [step for _, steps in levels.recorded_runs(level) for step in steps]
+    applied = {command.split('"')[1] for command, effect in steps if effect.startswith("applied")}
+
+    assert applied | {"RaiseLevel"} == {each.__name__ for each in get_args(Command) if each.level <= level}
+
+
+@pytest.mark.parametrize(
+    ("file", "old", "new", "shapes", "behaviour"),
+    [
+        ("state/model.py", "    raised_to:", "    planted: int = 0\n    raised_to:", ["state CAState"], True),
+        (
+            "operations/cluster.py",
+            "    limit: int\n",
+            "    limit: int\n    planted: int = 0\n",
+            ["frame ReadAudit"],
+            False,
+        ),
+        ("state/restore_apply.py", "restored.denied.update(state.denied)", "restored.denied", [], True),
+    ],
+    ids=["member of the state", "member of a request", "behaviour"],
+)
+def test_a_planted_change_of_level_1_is_found(tmp_path, file, old, new, shapes, behaviour):
+    planted = shutil.copytree(ROOT / "caserver", tmp_path / "caserver") / file
+    planted.write_text(planted.read_text().replace(old, new))
+    (tmp_path / "tests").symlink_to(ROOT / "tests")
+    program = "from tests.testkit.levels import *; print(json.dumps([shape_faults(1), behaviour_faults(1)]))"
+
+    of_shapes, of_behaviour = json.loads(subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path))
+
+    assert [" ".join(each.split()[1:3]) for each in of_shapes] == shapes
+    assert bool(of_behaviour) == behaviour
