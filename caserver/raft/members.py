@@ -76,8 +76,13 @@ class Members:
         return self._marker.initialised
 
     def may_campaign(self) -> bool:
-        """Whether this server has a vote and, in a new cluster, all others have one, too."""
-        return self.has_vote and (self.stage is Stage.MEMBER or all(self.is_voter(peer) for peer in self.peers))
+        """Whether this server has a vote and, in a new cluster, all others have one, too.
+
+        Migrated servers begin with different snapshots. The latest must win, because no server takes an earlier one.
+        """
+        if self.stage is not Stage.FORMING:
+            return self.has_vote
+        return all(self.is_voter(peer) and view.snapshot_index <= self._origin for peer, view in self.peers.items())
 
     def report(self) -> None:
         """Describe this server to every connected peer."""
@@ -108,6 +113,7 @@ class Members:
         view = self.peers[peer]
         self.changes += 1
         view.clock_ahead, view.keys = (report.wall_ms - self._wall_ms()) / 1000, report.keys
+        view.snapshot_index = report.snapshot_index
         if (report.stage, report.run_id) == (view.stage, view.run_id):
             return False
         view.stage, view.run_id, view.since = report.stage, report.run_id, self._clock.monotonic()

@@ -23,6 +23,7 @@ class PeerView(Struct):
     linked_at: float = 0.0
     clock_ahead: float | None = None  # seconds of its wall clock ahead of ours; None: not heard on this link
     keys: KeyReport | None = None  # heard on this link
+    snapshot_index: int = 0  # of its newest snapshot
 
 
 def is_majority(supporters: Collection[str], peers: Collection[str]) -> bool:
