@@ -24,8 +24,16 @@ from caserver.internode.keyring import Keyring
 from caserver.internode.membership import FIRST_GENERATION, Membership
 from caserver.raft.entries import FIRST_INDEX, Entry
 from caserver.raft.ports import Disk
-from caserver.raft.storage.journal import JOURNAL_FILE, REMEDY, Damaged, Journal, Owner, replace_file
-from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE, Snapshot, SnapshotFile
+from caserver.raft.storage.journal import (
+    JOURNAL_FILE,
+    REMEDY,
+    Damaged,
+    Journal,
+    Owner,
+    refuse_other_version,
+    replace_file,
+)
+from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE, SNAPSHOT_MAGIC, Snapshot, SnapshotFile
 
 MARKER_FILE = "node.json"
 FORMAT = 3
@@ -186,9 +194,21 @@ class DataDir:
 
 
 def _look(disk: Disk, keys: FileKeys) -> tuple[Marker | None, str | None]:
-    """Return the marker, and why no running server leaves such files behind; None if one does."""
-    content, has_log = disk.read(MARKER_FILE), disk.read(JOURNAL_FILE) is not None
-    has_snapshot = disk.read(SNAPSHOT_FILE) is not None
+    """Return the marker, and why no running server leaves such files behind; None if one does.
+
+    Unreadable if a file is of another release: that is no fault, and the remedy for a fault would lose the data.
+    """
+    log, snapshot = disk.read(JOURNAL_FILE), disk.read(SNAPSHOT_FILE)
+    marker, fault = _judge(disk.read(MARKER_FILE), keys, has_log=log is not None, has_snapshot=snapshot is not None)
+    if marker is None or not marker.importing:
+        refuse_other_version(log or b"")
+        refuse_other_version(snapshot or b"", SNAPSHOT_MAGIC, SNAPSHOT_FILE)
+    return marker, fault
+
+
+def _judge(
+    content: bytes | None, keys: FileKeys, *, has_log: bool, has_snapshot: bool
+) -> tuple[Marker | None, str | None]:
     if content is None:
         fault = f"the data directory holds a log or a snapshot but no {MARKER_FILE}: their owner is unknown"
         return None, fault if has_log or has_snapshot else None

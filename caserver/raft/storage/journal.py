@@ -32,7 +32,7 @@ import msgspec
 from pysyncobj import journal as pysyncobj_journal
 
 from caserver.errors import Corrupt
-from caserver.internode.file_keys import KEY_ID_BYTES, MAC_BYTES, FileKey, FileKeys, other_format
+from caserver.internode.file_keys import KEY_ID_BYTES, MAC_BYTES, FileKey, FileKeys, Unreadable, other_format
 from caserver.internode.keyring import Keyring
 from caserver.raft.entries import FIRST_INDEX, Entry
 from caserver.raft.ports import Disk
@@ -173,12 +173,16 @@ def block_at(content: bytes, offset: int, mark: bytes, key: FileKey) -> Block | 
 
 def require_magic(content: bytes, magic: bytes, file: str) -> None:
     """Damaged unless ``content`` begins with ``magic``; Corrupt if only the version at its end differs."""
+    refuse_other_version(content, magic, file)
+    if not content.startswith(magic):
+        raise Damaged(f"{file} is empty, cut short or not a file of caserver")
+
+
+def refuse_other_version(content: bytes, magic: bytes = _MAGIC, file: str = JOURNAL_FILE) -> None:
+    """Unreadable if ``content`` begins with another version of ``magic``."""
     found, name = content[: len(magic)], magic[:-_VERSION_BYTES]
-    if found == magic:
-        return
-    if len(found) == len(magic) and found.startswith(name) and found[len(name) :].isdigit():
+    if found != magic and len(found) == len(magic) and found.startswith(name) and found[len(name) :].isdigit():
         raise other_format(file, int(found[len(name) :]), int(magic[len(name) :]))
-    raise Damaged(f"{file} is empty, cut short or not a file of caserver")
 
 
 def _read(content: bytes, keys: FileKeys) -> tuple[Contents, int]:
@@ -192,6 +196,8 @@ def _read(content: bytes, keys: FileKeys) -> tuple[Contents, int]:
     while (block := block_at(content, offset, mark, key)) is not None and block.previous == previous:
         try:
             contents.replay(block.records)
+        except msgspec.ValidationError as exc:  # the MAC is valid, so a server wrote it
+            raise Unreadable(f"{JOURNAL_FILE} has an unknown record ({exc}): use the release that wrote it") from exc
         except ValueError as exc:
             raise Damaged(f"{JOURNAL_FILE}: invalid record after byte {offset} ({exc})") from exc
         if offset == first:

@@ -22,8 +22,8 @@ from caserver.raft.ports import Disk
 from caserver.raft.storage.journal import Damaged, Owner, require_magic
 
 SNAPSHOT_FILE = "snapshot"
-_MAGIC = b"CASNAP04"
-HEAD_BYTES = len(_MAGIC) + KEY_ID_BYTES + MAC_BYTES
+SNAPSHOT_MAGIC = b"CASNAP04"
+HEAD_BYTES = len(SNAPSHOT_MAGIC) + KEY_ID_BYTES + MAC_BYTES
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -71,7 +71,7 @@ class SnapshotFile:
 
     def write(self, content: bytes) -> None:
         """Store the bytes from ``encode``, durable on return. OSError leaves the former file unchanged."""
-        self._disk.replace(SNAPSHOT_FILE, _MAGIC + self._keys.tag(self._covered(content)) + content)
+        self._disk.replace(SNAPSHOT_FILE, SNAPSHOT_MAGIC + self._keys.tag(self._covered(content)) + content)
 
     def content(self) -> bytes | None:
         """Return the stored bytes, None if there is no file; Damaged if it was altered, Unreadable if its key is not held."""
@@ -91,8 +91,8 @@ class SnapshotFile:
         stored = self._disk.read(SNAPSHOT_FILE)
         if stored is None:
             return None, b""
-        require_magic(stored, _MAGIC, SNAPSHOT_FILE)
-        tag, content = stored[len(_MAGIC) : HEAD_BYTES], stored[HEAD_BYTES:]
+        require_magic(stored, SNAPSHOT_MAGIC, SNAPSHOT_FILE)
+        tag, content = stored[len(SNAPSHOT_MAGIC) : HEAD_BYTES], stored[HEAD_BYTES:]
         if not self._keys.is_authentic(self._covered(content), tag):
             raise Damaged(
                 "the snapshot is damaged, of another server, from before an import, or was edited without the cluster secret"
