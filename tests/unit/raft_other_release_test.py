@@ -55,6 +55,6 @@ def test_a_file_of_another_format_stays(name, content, has_marker):
 def test_an_unknown_record_with_a_valid_mac_is_not_damage():
     disk = MemoryDisk()
     start(disk)
-    disk.replace("raft.log", Contents(Later()).encode(KEYRING.file_keys("raft.log").current))
+    disk.replace("raft.log", Contents(Later()).encode(KEYRING.file_keys("raft.log").current))  # type: ignore[arg-type]
 
     assert_refused(disk, start)
