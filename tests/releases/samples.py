@@ -1,0 +1,39 @@
+"""Access to the stored samples. Tests work on copies, and at the time at which a sample was made."""
+
+import json
+from pathlib import Path
+
+from caserver.internode.keyring import Keyring, decode_secret
+from tests.testkit.memory_disk import MemoryDisk
+
+FOLDER = Path(__file__).parent
+
+
+class Sample:
+    """The files of one cluster, and the answers that its release gave."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.facts = json.loads((path / "facts.json").read_text())
+        self.secret = self.facts["secret"] or (path / "n1" / "cluster_secret").read_text().strip()
+        self.keyring = Keyring([decode_secret(self.secret)])
+        self.names = sorted(file.stem for file in path.glob("*.export"))
+
+    def __str__(self) -> str:
+        return str(self.path.relative_to(FOLDER))
+
+    def files(self, node: str) -> dict[str, bytes]:
+        return {file.name: file.read_bytes() for file in (self.path / node).iterdir()}
+
+    def disk(self, node: str, disk: MemoryDisk | None = None) -> MemoryDisk:
+        disk = disk or MemoryDisk()
+        for name, content in self.files(node).items():
+            disk.replace(name, content)
+        return disk
+
+    def export(self, node: str) -> bytes:
+        return (self.path / f"{node}.export").read_bytes()
+
+
+SAMPLES = [Sample(file.parent) for file in sorted(FOLDER.glob("*/*/facts.json"))]
+FIRST_CLUSTER, FIRST_SINGLE = Sample(FOLDER / "8dec811/builtin"), Sample(FOLDER / "8dec811/vault")
