@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,42 +15,41 @@ from caserver.client.files import replacing
 from caserver.errors import Corrupt
 
 if TYPE_CHECKING:
+    from caserver.config.acl_settings import ACLSettings
     from caserver.config.agent_config import AgentConfig
     from caserver.internode.keyring import Keyring
+    from caserver.raft.ports import Disk
     from caserver.raft.storage.recovery import Export, Import
 
 _REMEDY = (
     "set it to the cluster_secret of the old servers (a single server without one has it in the file cluster_secret in "
     "its data_dir)"
 )
+DATA_DIR = Flag(
+    "data-dir",
+    "Data directory of the stopped server. The default is that of the configuration.",
+    placeholder="path",
+    key="data_dir",
+)
+WITHOUT_ACLS = Flag(
+    "without-acls",
+    "Confirm that a cluster of release 8dec811 runs without ACLs, although its data holds tokens.",
+    takes=Takes.NOTHING,
+)
 
 # Functions here import the Raft engine and the certificate library only when they need them.
 
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.raft.storage.disk import PosixDisk  # noqa: PLC0415
     from caserver.raft.storage.journal import JournalFailed  # noqa: PLC0415
     from caserver.raft.storage.recovery import EXPORT, RecoveryRefused, export  # noqa: PLC0415
     from caserver.state.machine import CAStateMachine  # noqa: PLC0415
 
-    if parsed.arguments:
-        raise UsageError(
-            f"unexpected argument {parsed.arguments[0]}: the directory is given by -config-file or -data-dir"
-        )
-    if not parsed.texts("config-file") and not parsed.text("data-dir"):
-        raise UsageError("-config-file is missing: give the configuration of the stopped server")
-    config = load(parsed, environ)
-    directory = config.data_dir
-    if directory is None or not directory.is_dir():
-        raise CommandFailed(f"{directory} is not a directory: give the data_dir of the stopped server")
+    config, directory = stopped_server(parsed, environ)
     try:
-        keyring = _keyring(config)
-        disk = PosixDisk(directory)
-        try:
+        keyring = stored_keyring(config)
+        with opened_disk(directory) as disk:
             exported = export(disk, CAStateMachine(), keyring)
-        finally:
-            disk.close()
-            _give_to_owner(directory)
         file = Path(parsed.text("out") or f"{exported.node}.export")
         if file.exists():
             raise CommandFailed(f"Nothing was exported: {file} exists; move it, or name another file with -out")
@@ -61,7 +61,6 @@ def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.raft.storage.disk import PosixDisk  # noqa: PLC0415
     from caserver.raft.storage.journal import JournalFailed  # noqa: PLC0415
     from caserver.raft.storage.recovery import RecoveryRefused, choose, install  # noqa: PLC0415
 
@@ -73,19 +72,48 @@ def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if config.data_dir is None:
         raise UsageError("the configuration has no data_dir to import to")
     try:
-        keyring = _keyring(config)
-        plan = choose(_read_exports(parsed.arguments, keyring), survivor=parsed.switch("survivor"))
+        keyring = stored_keyring(config)
+        plan = choose(_read_exports(parsed, config, keyring), survivor=parsed.switch("survivor"))
         _require_keys(keyring, plan)
-        disk = PosixDisk(config.data_dir)
-        try:
+        with opened_disk(config.data_dir) as disk:
             names = {config.node_name, *config.peers}
             changed = install(disk, plan, keyring=keyring, node=config.node_name, names=names)
-        finally:
-            disk.close()
-            _give_to_owner(config.data_dir)
     except (RecoveryRefused, Corrupt, JournalFailed, OSError, ValueError) as exc:
         raise CommandFailed(f"Nothing was imported: {exc}") from exc
     _report(config, plan, changed=changed)
+
+
+def stopped_server(parsed: Parsed, environ: Mapping[str, str]) -> tuple[AgentConfig, Path]:
+    """Return the configuration of a server, and its existing data directory."""
+    if parsed.arguments:
+        raise UsageError(
+            f"unexpected argument {parsed.arguments[0]}: the directory is given by -config-file or -data-dir"
+        )
+    if not parsed.texts("config-file") and not parsed.text("data-dir"):
+        raise UsageError("-config-file is missing: give the configuration of the stopped server")
+    config = load(parsed, environ)
+    directory = config.data_dir
+    if directory is None or not directory.is_dir():
+        raise CommandFailed(f"{directory} is not a directory: give the data_dir of the stopped server")
+    return config, directory
+
+
+def acl_settings(parsed: Parsed, config: AgentConfig) -> ACLSettings | None:
+    """Return the ACL settings for data without a stored mode; None if the operator confirms that ACLs are off."""
+    return None if parsed.switch("without-acls") and not config.acl.enabled else config.acl
+
+
+@contextmanager
+def opened_disk(directory: Path) -> Iterator[Disk]:
+    """Open a data directory; its files stay with its owner."""
+    from caserver.raft.storage.disk import PosixDisk  # noqa: PLC0415
+
+    disk = PosixDisk(directory)
+    try:
+        yield disk
+    finally:
+        disk.close()
+        _give_to_owner(directory)
 
 
 def _give_to_owner(directory: Path) -> None:
@@ -97,7 +125,8 @@ def _give_to_owner(directory: Path) -> None:
         os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
-def _keyring(config: AgentConfig) -> Keyring:
+def stored_keyring(config: AgentConfig) -> Keyring:
+    """Return the keys of a stopped server; Corrupt if it has none."""
     from caserver.agent.own_secret import known_keyring  # noqa: PLC0415
 
     keyring = known_keyring(config)
@@ -106,13 +135,18 @@ def _keyring(config: AgentConfig) -> Keyring:
     return keyring
 
 
-def _read_exports(files: Sequence[str], keyring: Keyring) -> list[Export]:
+def _read_exports(parsed: Parsed, config: AgentConfig, keyring: Keyring) -> list[Export]:
+    from caserver.legacy.migration import any_export  # noqa: PLC0415
     from caserver.raft.storage.recovery import EXPORT, Export  # noqa: PLC0415
 
     keys, found = keyring.file_keys(EXPORT), []
-    for file in files:
+    for file in parsed.arguments:
+        content = Path(file).read_bytes()
         try:
-            found.append(Export.decode(Path(file).read_bytes(), keys))
+            if parsed.switch("unauthenticated"):
+                found.append(any_export(content, keyring, acl_settings(parsed, config)))
+            else:
+                found.append(Export.decode(content, keys))
         except Corrupt as exc:
             raise Corrupt(f"{file}: {exc}") from exc
     return found
@@ -173,12 +207,7 @@ COMMANDS = {
                     "Options",
                     (
                         *SOURCES,
-                        Flag(
-                            "data-dir",
-                            "Data directory of the stopped server. The default is that of the configuration.",
-                            placeholder="path",
-                            key="data_dir",
-                        ),
+                        DATA_DIR,
                         Flag(
                             "out", "File to write; it must not exist. The default is NODE.export.", placeholder="path"
                         ),
@@ -204,6 +233,12 @@ COMMANDS = {
                             "that only they acknowledged are lost.",
                             takes=Takes.NOTHING,
                         ),
+                        Flag(
+                            "unauthenticated",
+                            "Accept exports of release 8dec811. They have no MAC, so nothing shows whether they were edited.",
+                            takes=Takes.NOTHING,
+                        ),
+                        WITHOUT_ACLS,
                     ),
                 ),
             ),

@@ -18,6 +18,7 @@ from caserver.errors import Corrupt
 KEY_ID_BYTES = 8
 MAC_BYTES = 32
 _MAC = "mac"
+_SAME_RELEASE = "use the release that wrote it"
 
 
 class Unreadable(Corrupt):
@@ -70,8 +71,8 @@ class FileKeys:
         """Encode a document as indented JSON with its tag as the last member."""
         return json.dumps({**document, _MAC: self.tag(_canonical(document)).hex()}, indent=2).encode() + b"\n"
 
-    def decode(self, content: bytes, *, version: int) -> dict[str, Any]:
-        """Decode a document whose ``format`` is ``version``.
+    def decode(self, content: bytes, *, version: int, first_remedy: str = _SAME_RELEASE) -> dict[str, Any]:
+        """Decode a document whose ``format`` is ``version``. ``first_remedy`` is the advice for format 1, which has no MAC.
 
         ValueError if it was changed or is not such a file, Unreadable if its format or key is unknown.
         """
@@ -79,7 +80,7 @@ class FileKeys:
             document = json.loads(content)
             found = document["format"]
             if type(found) is int and found != version:
-                raise other_format(self.file, found, version)
+                raise other_format(self.file, found, version, first_remedy if found == 1 else _SAME_RELEASE)
             tag = bytes.fromhex(document.pop(_MAC))
         except (KeyError, TypeError, AttributeError, RecursionError) as exc:
             raise ValueError("it is not a file of caserver") from exc
@@ -88,9 +89,9 @@ class FileKeys:
         return dict(document)
 
 
-def other_format(file: str, found: object, version: object) -> Unreadable:
+def other_format(file: str, found: object, version: object, remedy: str = _SAME_RELEASE) -> Unreadable:
     """Return the error for a file with another format."""
-    return Unreadable(f"{file} has format {found}, this release reads format {version}: use the release that wrote it")
+    return Unreadable(f"{file} has format {found}, this release reads format {version}: {remedy}")
 
 
 def _canonical(document: Mapping[str, Any]) -> bytes:

@@ -117,9 +117,12 @@ class Backups:
 
 def _verify(data: bytes, keyring: Keyring) -> tuple[str, tuple[str, ...]]:
     """Check a snapshot completely; return the encoded state and the keys that it needs. Runs on a thread."""
+    from caserver.legacy.states import current_backup  # noqa: PLC0415 - only a restore needs it
+
     meta, encoded = archive.read(io.BytesIO(data))
     _check_seal(meta.seal, encoded, keyring)
     try:
+        encoded = current_backup(encoded)
         state = decode_state(encoded)
     except Corrupt as exc:
         raise InvalidArchive(f"the state in the snapshot cannot be read: {exc}") from exc

@@ -27,6 +27,7 @@ ROOMS = (
     "agent",
     "api",
     "node",
+    "legacy",
     "authority",
     "providers",
     "audit",
@@ -237,6 +238,16 @@ def test_no_client_can_request_a_leaf_for_a_key_without_proof() -> None:
 
     assert not {name for name in users if within(name, "caserver.api")}
     assert "caserver.node.leaf_requests" in users
+
+
+def test_former_formats_have_few_entry_points() -> None:
+    users = {module.name for module in MODULES if any(within(name, "caserver.legacy") for name in module.imports)}
+
+    assert {name for name in users if room(name) != "legacy"} == {
+        "caserver.cli.migrate",
+        "caserver.cli.recover",
+        "caserver.node.snapshots",
+    }
 
 
 def test_tls_contexts_are_made_in_one_place() -> None:

@@ -19,7 +19,7 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from caserver.errors import Corrupt
-from caserver.internode.file_keys import FileKeys
+from caserver.internode.file_keys import FileKeys, Unreadable
 from caserver.internode.keyring import Keyring
 from caserver.internode.membership import FIRST_GENERATION, Membership
 from caserver.raft.entries import FIRST_INDEX, Entry
@@ -37,11 +37,16 @@ from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE, SNAPSHOT_MAGIC, S
 
 MARKER_FILE = "node.json"
 FORMAT = 3
+MIGRATED = "-migrated"  # ends a generation that `operator migrate` began
 _OLD = ".old"  # ending of the copies that `recover import` keeps
 _KEPT = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)
 DATA_FILES = frozenset(_KEPT + tuple(name + _OLD for name in _KEPT))  # all files that may hold data of a cluster
 _REMEDY_SINGLE = (  # -rejoin would make a second CA under the name of the first
     "restore data_dir from a backup; or, if a new CA may replace the lost one, empty it and start without -rejoin"
+)
+_REMEDY_MIGRATE = (
+    "stop all servers, and run `caserver operator migrate -config-file=FILE` once on each. Do not migrate if this server "
+    "already ran a later release and you did not go back: then somebody has replaced its files"
 )
 
 _log = structlog.get_logger(__name__)
@@ -56,7 +61,7 @@ class Marker(msgspec.Struct, frozen=True):
     initialised: bool = False  # it has a vote, so it may have voted or acknowledged entries
     rejoining: bool = False  # a learner: it lost its log, and is not promoted yet
     cluster_id: str | None = None  # None until the CA is initialized
-    importing: bool = False  # `recover import` is at work, or was interrupted
+    importing: bool = False  # `recover import` or `migrate` is at work, or was interrupted
     origin: int = FIRST_INDEX  # last index that the log began with; higher after an import
 
     @classmethod
@@ -75,6 +80,16 @@ class Marker(msgspec.Struct, frozen=True):
         return self.origin > FIRST_INDEX
 
     @property
+    def migrated(self) -> bool:
+        """Whether `operator migrate` wrote it, and the servers have not met since."""
+        return (self.generation or "").endswith(MIGRATED) and not (self.initialised or self.rejoining)
+
+    @property
+    def has_voters_log(self) -> bool:
+        """Whether its log holds every entry that it acknowledged. A migration keeps the cluster ID only for a voter."""
+        return self.initialised or (self.migrated and self.cluster_id is not None)
+
+    @property
     def owner(self) -> Owner:
         """The server and generation that its files belong to."""
         return Owner(self.node, self.generation)
@@ -86,7 +101,7 @@ class Marker(msgspec.Struct, frozen=True):
     @classmethod
     def decode(cls, content: bytes, keys: FileKeys) -> Marker:
         """Read the output of ``encode``; ValueError for anything else, Corrupt for another format or a key that is not held."""
-        return msgspec.convert(keys.decode(content, version=FORMAT), cls)
+        return msgspec.convert(keys.decode(content, version=FORMAT, first_remedy=_REMEDY_MIGRATE), cls)
 
 
 class DataDir:
@@ -201,8 +216,11 @@ def _look(disk: Disk, keys: FileKeys) -> tuple[Marker | None, str | None]:
     log, snapshot = disk.read(JOURNAL_FILE), disk.read(SNAPSHOT_FILE)
     marker, fault = _judge(disk.read(MARKER_FILE), keys, has_log=log is not None, has_snapshot=snapshot is not None)
     if marker is None or not marker.importing:
-        refuse_other_version(log or b"")
-        refuse_other_version(snapshot or b"", SNAPSHOT_MAGIC, SNAPSHOT_FILE)
+        try:
+            refuse_other_version(log or b"")
+            refuse_other_version(snapshot or b"", SNAPSHOT_MAGIC, SNAPSHOT_FILE)
+        except Unreadable as exc:
+            raise Unreadable(f"{fault}; {exc}" if fault else str(exc)) from exc
     return marker, fault
 
 
@@ -217,7 +235,7 @@ def _judge(
     except ValueError as exc:
         return None, f"{MARKER_FILE} cannot be read ({exc})"
     if marker.importing:
-        return marker, "`caserver operator recover import` was interrupted here"
+        return marker, f"`caserver operator {'migrate' if marker.migrated else 'recover import'}` was interrupted here"
     if not has_log and (marker.initialised or has_snapshot):
         return marker, f"{JOURNAL_FILE} is gone: term, vote and entries of this server are lost"
     return marker, None
@@ -228,7 +246,7 @@ def _require_sound(marker: Marker | None, fault: str | None, *, single: bool) ->
         return
     remedy = _REMEDY_SINGLE if single else REMEDY
     if marker is not None and marker.importing:
-        remedy = "run it again with the same exports"
+        remedy = "run it again" if marker.migrated else "run it again with the same exports"
     raise Corrupt(f"{fault}; {remedy}")
 
 
@@ -238,6 +256,11 @@ def _continued(stored: Marker | None, fresh: Marker, *, rejoin: bool) -> Marker:
         if rejoin:
             _log.warning("ignored -rejoin", reason="the data directory is complete; remove the flag")
         return stored
+    if stored is not None and stored.migrated and rejoin:  # its snapshot may be ahead of the leader's log
+        raise Corrupt(
+            "-rejoin cannot use a data directory that was just migrated: start without the flag. Only if the other servers "
+            "have already elected a leader without this one, use -rejoin with a new data_dir"
+        )
     if stored is not None and stored.imported and not stored.rejoining:
         return replace(stored, rejoining=rejoin)
     if stored is not None and stored.rejoining:
@@ -287,12 +310,19 @@ def install(
     A crash at any step leaves the former content, or a directory on which no server starts and that can be imported again.
     The former files of a voter are kept under other names.
     """
-    former, marker = stored_marker(disk, keyring), replace(marker, origin=entries[-1][1])
-    keys = keyring.file_keys(MARKER_FILE)
-    if former is not None and former.initialised:
+    former = stored_marker(disk, keyring)
+    if former is not None and former.has_voters_log:
         for name in _KEPT:
             if (content := disk.read(name)) is not None:
                 disk.replace(name + _OLD, content)
+    overwrite(disk, marker, keyring=keyring, snapshot=snapshot, entries=entries, term=term)
+
+
+def overwrite(
+    disk: Disk, marker: Marker, *, keyring: Keyring, snapshot: bytes, entries: Sequence[Entry], term: int
+) -> None:
+    """Like ``install``, but neither read nor keep the former files."""
+    marker, keys = replace(marker, origin=entries[-1][1]), keyring.file_keys(MARKER_FILE)
     disk.replace(MARKER_FILE, replace(marker, importing=True).encode(keys))
     SnapshotFile(disk, keyring, lambda: marker.owner).write(snapshot)
     replace_file(disk, keyring=keyring, owner=marker.owner, entries=entries, term=term)

@@ -31,6 +31,7 @@ from caserver.raft.storage.snapshot_file import Snapshot
 
 FORMAT = 3
 EXPORT = "export"  # the kind of file, for its keys and its errors
+_NO_MAC = "that format has no MAC; if release 8dec811 wrote the file and nobody could edit it, add -unauthenticated"
 
 Position = tuple[int, int]  # term and index of a log's last entry: elections compare them
 
@@ -70,7 +71,7 @@ class Export:
     def decode(cls, content: bytes, keys: FileKeys) -> Export:
         """Read and verify the output of ``encode``; Corrupt for anything else."""
         try:
-            return msgspec.convert(keys.decode(content, version=FORMAT), cls)
+            return msgspec.convert(keys.decode(content, version=FORMAT, first_remedy=_NO_MAC), cls)
         except ValueError as exc:
             raise Corrupt(f"the export cannot be read: {exc}") from exc
 
@@ -98,7 +99,7 @@ def export(disk: Disk, machine: StateMachine[Any, Any, Any], keyring: Keyring) -
         members=marker.members,
         generation=marker.generation,
         cluster_id=marker.cluster_id,
-        voter=marker.initialised,
+        voter=marker.has_voters_log,
         node_term=max(journal.getCurrentTerm(), entries[-1][2]),
         content=content,
     )
@@ -204,7 +205,7 @@ def install(disk: Disk, plan: Import, *, keyring: Keyring, node: str, names: Col
         _require_own(stored, plan, node)
         _require_not_behind(stored, plan)
         has_log = disk.read(JOURNAL_FILE) is not None
-        if has_log and stored.initialised and stored.generation == plan.chosen.generation:
+        if has_log and stored.has_voters_log and stored.generation == plan.chosen.generation:
             _require_unchanged(DataDir(disk, stored, keyring), plan, node)
     snapshot = plan.chosen.snapshot
     data_dir.install(

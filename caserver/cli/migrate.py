@@ -1,0 +1,57 @@
+"""``caserver operator migrate``: convert the data directory of release 8dec811."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from caserver.cli.agent import SOURCES
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed
+from caserver.cli.output import say
+from caserver.cli.recover import DATA_DIR, WITHOUT_ACLS, acl_settings, opened_disk, stopped_server, stored_keyring
+from caserver.errors import Corrupt
+
+
+def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    from caserver.legacy.migration import KEPT, migrate  # noqa: PLC0415 - loads the Raft engine
+
+    config, directory = stopped_server(parsed, environ)
+    try:
+        keyring = stored_keyring(config)
+        with opened_disk(directory) as disk:
+            state = migrate(disk, keyring, node=config.node_name, acl=acl_settings(parsed, config))
+    except Corrupt as exc:
+        raise CommandFailed(f"Nothing was migrated: {exc}") from exc
+    except OSError as exc:
+        raise CommandFailed(f"The migration did not finish: {exc}; correct that and run the command again") from exc
+    if state is None:
+        say(f"{directory} already has the format of this release; nothing was changed.")
+        return
+    lines = [
+        f"Migrated server {config.node_name}. Its former files had no MACs, so check that this is your CA:",
+        f"  Trust domain: {state.trust_domain or 'none yet'}",
+        *(f"  Root: {root.id}{' (active)' if root.active else ''}" for root in state.roots),
+        f"  ACLs: {state.acl.mode or 'disabled'}; tokens: {len(state.acl.tokens)}; policies: {len(state.acl.policies)}",
+        f"  Leaves: {state.ledger.leaf_count}",
+        "Migrate every other server, then start all of them. They continue with the most recent state.",
+        f"The former files are {directory}/*{KEPT}. They keep sealed keys that the CA erases later.",
+        "Remove them when you no longer need the way back.",
+    ]
+    say("\n".join(lines))
+
+
+_NODE = Flag(
+    "node", "Name of the server. The default is that of the configuration.", placeholder="name", key="node_name"
+)
+COMMANDS = {
+    "operator migrate": Command(
+        words="operator migrate",
+        usage="-config-file=FILE",
+        description="Convert the data directory of release 8dec811. Stop all servers, run this command on each one, then start "
+        "all of them. It keeps the former files, and can be repeated after an interruption.\n\n"
+        "Those files have no MACs, so the command trusts their content. Do not run it on a server that already ran a later "
+        "release, unless you went back yourself.",
+        example="caserver operator migrate -config-file=/etc/caserver/ca1.hcl",
+        flags=(("Options", (*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS)),),
+        run=_migrate,
+    )
+}
