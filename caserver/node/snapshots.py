@@ -26,6 +26,7 @@ from caserver.node.archive import Making, Server
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.cluster import AbortRestore, AdmitRestore, CommitRestore, StageRestore
 from caserver.state.codec import decode_state, encode_state
+from caserver.state.levels import require_level
 from caserver.state.log import Log
 from caserver.state.model import CAState
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
@@ -82,7 +83,8 @@ class Backups:
 
     async def restore(self, caller: Caller, data: bytes) -> int:
         """Verify a snapshot and replace the state by it; return the new index. InvalidArchive: nothing was changed."""
-        text, key_ids = await self._workers.run(_verify, data, self._keyring)
+        text, key_ids, level = await self._workers.run(_verify, data, self._keyring)
+        require_level(self._log.state, self._log.leadership, level, "this snapshot")
         caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
         try:
             return await self._replicate(caller, text, key_ids)
@@ -115,8 +117,8 @@ class Backups:
         return None
 
 
-def _verify(data: bytes, keyring: Keyring) -> tuple[str, tuple[str, ...]]:
-    """Check a snapshot completely; return the encoded state and the keys that it needs. Runs on a thread."""
+def _verify(data: bytes, keyring: Keyring) -> tuple[str, tuple[str, ...], int]:
+    """Check a snapshot completely; return the encoded state, and the keys and level that it needs. Runs on a thread."""
     from caserver.legacy.states import current_backup  # noqa: PLC0415 - only a restore needs it
 
     meta, encoded = archive.read(io.BytesIO(data))
@@ -137,7 +139,7 @@ def _verify(data: bytes, keyring: Keyring) -> tuple[str, tuple[str, ...]]:
             keyring.open(value, purpose=purpose_of(name))
         except Corrupt as exc:
             raise InvalidArchive(f"the secret {name} in the snapshot cannot be opened: {exc}") from exc
-    return encoded.decode("latin-1"), tuple(sorted(key_ids))
+    return encoded.decode("latin-1"), tuple(sorted(key_ids)), state.level
 
 
 def _check_seal(seal: Sealed, encoded: bytes, keyring: Keyring) -> None:
