@@ -145,12 +145,16 @@ def test_a_truncated_file_is_refused():
             content(data[:length])
 
 
-@pytest.mark.parametrize("more", [b"x", b"\x1f\x8b", gzip.compress(b"more"), gzip.compress(bytes(512))])
+@pytest.mark.parametrize(
+    "more", [b"x", b"\x1f\x8b", gzip.compress(b"more", mtime=0), gzip.compress(bytes(512), mtime=0)]
+)
 def test_data_after_the_end_is_refused(more: bytes):
     assert refusal(made() + more)
 
 
-@pytest.mark.parametrize("data", [b"", b"hello", b"\x1f\x8b", gzip.compress(b"hello"), b"PK\x03\x04" + bytes(100)])
+@pytest.mark.parametrize(
+    "data", [b"", b"hello", b"\x1f\x8b", gzip.compress(b"hello", mtime=0), b"PK\x03\x04" + bytes(100)]
+)
 def test_other_files_are_refused(data: bytes):
     assert refusal(data)
 
