@@ -29,6 +29,7 @@ _META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
 _LIMITS = {_META: _SMALL_MAX, _STATE: STATE_MAX, _SUMS: _SMALL_MAX}
 _BLOCK = 512  # bytes of tar
 _GZIP = 31  # wbits of zlib for a gzip member
+_GZIP_HEAD = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\xff"  # Go's; `snapshot save` of the first release accepts no other
 # state.bin begins with the msgpack map {"LastIndex": uint64}. Records follow: one byte for the type, and a msgpack value.
 _LAST_INDEX = b"\x81\xa9LastIndex\xcf"
 _RECORD = b"\x64\xdb"  # our type, and a string with a length of 32 bits
@@ -116,7 +117,12 @@ class Making:
         before = _tar_file(_META, described, at) + _tar_head(_STATE, self._size, at)
         after = _padding(self._size) + _tar_file(_SUMS, b"".join(sums), at) + bytes(2 * _BLOCK)
         # Three gzip members in a row are one gzip file.
-        return [gzip.compress(before, mtime=0), *self._compressed, self._gzip.flush(), gzip.compress(after, mtime=0)]
+        members = (
+            [gzip.compress(before, mtime=0)],
+            [*self._compressed, self._gzip.flush()],
+            [gzip.compress(after, mtime=0)],
+        )
+        return [piece for first, *rest in members for piece in (_GZIP_HEAD + first[len(_GZIP_HEAD) :], *rest)]
 
     def _add(self, piece: bytes) -> None:
         self._size += len(piece)

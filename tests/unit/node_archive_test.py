@@ -10,6 +10,7 @@ import json
 import random
 import re
 import tarfile
+import zlib
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -261,3 +262,14 @@ def test_random_bytes_are_refused():
     for _ in range(200):
         with pytest.raises(InvalidArchive):
             content(gzip.compress(b"")[:10] + chance.randbytes(chance.randrange(2000)))
+
+
+def test_every_gzip_member_has_the_only_head_that_the_commands_of_8dec811_accept() -> None:
+    rest, heads = made(), []
+    while rest:
+        heads.append(rest[:10].hex())
+        member = zlib.decompressobj(wbits=31)
+        member.decompress(rest)
+        rest = member.unused_data
+
+    assert heads == ["1f8b08000000000000ff"] * 3
