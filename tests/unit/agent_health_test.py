@@ -86,6 +86,13 @@ def test_an_https_certificate_is_a_problem_outside_its_validity(year: int, text:
     assert text is None or text in problems["CertificateInvalid"]
 
 
+@pytest.mark.parametrize(("year", "listed"), [(2019, True), (2091, False), (2092, True), (2101, True)])
+def test_the_code_of_the_first_release_warns_in_the_last_tenth_of_a_certificate(year: int, listed: bool) -> None:
+    rig = Rig(now=datetime(year, 6, 1, tzinfo=UTC), certificate=VALIDITY)
+
+    assert ("CertificateExpires" in rig.seen[1]) == listed
+
+
 async def test_a_warning_is_logged_once_at_each_notice() -> None:
     rig = Rig()
     begin = int(rig.clock.now().timestamp())
