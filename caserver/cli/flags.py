@@ -90,7 +90,7 @@ class Command:
         parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
         if parsed.arguments and self.usage == "[options]":  # perhaps a flag without its dash: `rotate dry-run`
             fault = f'unexpected argument "{parsed.arguments[0]}"; flags begin with a dash'
-            if self.words.split()[-1] not in _HARMLESS:
+            if self.words.split()[-1] not in _HARMLESS and set(parsed.arguments) != {"true"}:  # as in `-local true`
                 raise UsageError(fault)
             sys.stderr.write(f"Warning: ignored the {fault}\n")
         return parsed

@@ -188,7 +188,7 @@ def read_http(reader: ConfigReader, top: Fields) -> HTTPSettings:
         ui.flag("enabled", default=True),
     )
     reader.done(fields)
-    reader.done(ui)
+    reader.done(ui, strict=False)  # the first release ignored this table
     return http
 
 

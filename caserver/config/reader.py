@@ -47,10 +47,13 @@ class ConfigReader(Struct):
         """Return the keys of one table by its dotted name. Call ``done`` when all of them are read."""
         return self._fields(name, given, skipped=set())
 
-    def done(self, fields: Fields) -> None:
-        """Take over the faults of ``fields`` and report its remaining keys as unknown."""
+    def done(self, fields: Fields, *, strict: bool = True) -> None:
+        """Take over the faults of ``fields`` and report its remaining keys as unknown: only as warnings unless ``strict``."""
+        of_values = len(fields.faults)
         fields.finish()
-        self.faults.extend(fields.faults)
+        count = len(fields.faults) if strict else of_values
+        self.faults.extend(fields.faults[:count])
+        self.warnings.extend(map(str, fields.faults[count:]))
 
     def add_faults(self, exc: InvalidConfig) -> None:
         """Take over the faults of a check that begins each line with the key."""

@@ -67,3 +67,10 @@ def test_only_a_command_that_reads_ignores_an_argument(words, code, requests, ca
 
     assert len(server.asked) == requests
     assert f'argument "{words.split()[-1]}"' in capsys.readouterr().err
+
+
+def test_the_sources_are_left_out_while_a_server_may_refuse_them():
+    stored = model.StoredConfiguration("vault", '{"RootPKIPath":"r","IntermediatePKIPath":"i"}', (), model.Effective())
+    shown = [documents.Configuration.of(model.Configuration(stored, 1, 1), level=level) for level in (1, 2)]
+
+    assert [b"TokenSource" in documents.render(each) for each in shown] == [False, True]

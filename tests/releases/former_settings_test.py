@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+from caserver.cli import VERBS
+from caserver.cli.flags import UsageError
 from caserver.config.agent_config import AgentConfig
 from caserver.config.document import parse_hcl, read
 from caserver.config.interfaces import expand
@@ -85,3 +87,17 @@ def test_address_templates(template, result):
 def test_an_invalid_step_of_a_template_is_an_error(step):
     with pytest.raises(ValueError, match="GetAllInterfaces"):
         expand("{{ GetAllInterfaces | " + step + ' | attr "address" }}', MACHINE)
+
+
+def test_an_unknown_key_of_the_page_is_a_warning():
+    (warning,) = load("ui_config { enabld = false }").warnings
+
+    assert 'ui_config.enabld: unknown key; did you mean "enabled"?' in warning
+
+
+def test_a_switch_may_be_followed_by_true_but_not_by_false():
+    command = VERBS["acl token create"]
+
+    assert command.parse(["-local", "true"]).switch("local")
+    with pytest.raises(UsageError):
+        command.parse(["-local", "false"])
