@@ -13,6 +13,7 @@ from enum import Enum, auto
 from http import HTTPStatus
 from typing import Any, assert_never
 
+import structlog
 from msgspec import Struct
 
 from caserver.errors import ProviderRefused
@@ -27,6 +28,8 @@ _CA_BACKDATED = 300  # seconds; no leaf may start before its issuer
 _LEAF_BACKDATED = 60  # seconds, for differences between clocks
 _FOREVER = "876000h"
 _NAME_IN_USE = "name already in use"  # in an error of Vault
+
+_log = structlog.get_logger(__name__)
 
 
 class Presence(Enum):
@@ -288,7 +291,9 @@ class PKIEngine:
         """Delete a role if the policy allows it. That of the first release does not, and a role holds no key."""
         path = f"{self.path}/roles/{role}"
         answer = await self._ask("delete", path)
-        if not answer.denied:
+        if answer.denied:
+            _log.warning("an unused role stays in Vault: the policy does not allow its deletion", path=path)
+        else:
             self._require(answer, "delete", path)
 
     async def delete_key(self, key_id: str) -> None:
