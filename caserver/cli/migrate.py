@@ -21,6 +21,10 @@ def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
             state = migrate(disk, keyring, node=config.node_name, acl=acl_settings(parsed, config))
     except Corrupt as exc:
         raise CommandFailed(f"Nothing was migrated: {exc}") from exc
+    except BlockingIOError as exc:
+        raise CommandFailed(
+            f"Nothing was migrated: a caserver process uses {directory}; stop all servers first"
+        ) from exc
     except OSError as exc:
         raise CommandFailed(f"The migration did not finish: {exc}; correct that and run the command again") from exc
     if state is None:

@@ -46,7 +46,7 @@ def _finish(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _text(document: Any) -> str:
     servers = document["Servers"]
     rows = [[each["Name"], each["Release"] or "unknown", str(each["MaxLevel"] or "unknown")] for each in servers]
-    lines = [f"Cluster level {document['Level']}; {document['Hint'] or 'there is no upgrade left to finish'}."]
+    lines = [f"Cluster level {document['Level']}; {document['Hint'] or 'the upgrade is finished'}."]
     lines += [each["Problem"] for each in servers if each["Problem"]]
     return "\n".join([table([["Node", "Release", "MaxLevel"], *rows]), *lines])
 

@@ -32,7 +32,9 @@ def reading(what: str) -> Iterator[None]:
     try:
         yield
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError, struct.error) as exc:
-        raise Corrupt(f"{what} of release 8dec811 cannot be read ({exc}); use an intact copy") from exc
+        raise Corrupt(
+            f"{what} of release 8dec811 cannot be read ({exc}); use an intact copy, or see `caserver help upgrading`"
+        ) from exc
 
 
 def current_backup(encoded: bytes) -> bytes:

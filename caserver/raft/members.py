@@ -30,6 +30,14 @@ REPORT_SECONDS = 1.0  # between two reports to each peer, and between two propos
 _WITH_VOTE = {Stage.FORMING, Stage.MEMBER}
 _WITHOUT_ENTRIES = {Stage.EMPTY, Stage.FORMING}
 _NOT_FORMED = "a new cluster elects its first leader once every listed server takes part; missing: "
+_NOT_RESUMED = (
+    "after an import or a migration, the first election waits for every listed server; missing: {}. If the data of a server "
+    "is lost, stop all, run `caserver operator recover export` on the others, and `import` on all"
+)
+_EARLIER_MIGRATION = (
+    ". If you migrated a second time, keep this data directory instead: {} may have missed the way back "
+    "(`caserver help upgrading`)"
+)
 _NOTHING_TO_REJOIN = (
     "there is nothing to rejoin: no server of this cluster ever held an entry; "
     "remove -rejoin and empty the data directory of this server"
@@ -149,6 +157,7 @@ class Members:
             raise Corrupt(
                 f"the data directory of this server {found}, but {peer} is a member of a cluster that lists this server: "
                 "if its disk was lost or replaced, start it with -rejoin; if not, give it its old data directory back"
+                + ("" if self._origin == FIRST_INDEX else _EARLIER_MIGRATION.format(peer))
             )
         if all(view.stage in _WITHOUT_ENTRIES for view in self.peers.values()):
             self._become_voter()
@@ -186,14 +195,24 @@ class Members:
     def obstacle(self) -> str | None:
         """Return why a new cluster cannot elect its first leader, with the remedy; None in any other cluster."""
         if self.stage is Stage.LEARNER:
-            return _NOTHING_TO_REJOIN if self._nobody_has_entries() else None
+            reason = _NOT_RESUMED.format("this server") if self._has_import() else _NOTHING_TO_REJOIN
+            return reason if self._nobody_has_entries() else None
         needed = {Stage.EMPTY: _WITHOUT_ENTRIES, Stage.FORMING: _WITH_VOTE}.get(self.stage)
         if needed is None:
             return None
         missing = [
             f"{peer} ({self._shown(view.stage)})" for peer, view in self.peers.items() if view.stage not in needed
         ]
-        return _NOT_FORMED + ", ".join(missing) if missing else None
+        if not self._has_import():
+            return _NOT_FORMED + ", ".join(missing) if missing else None
+        index, latest = max(((view.snapshot_index, peer) for peer, view in self.peers.items()), default=(0, ""))
+        if not missing and index > self._origin:
+            missing = [f"{latest} (it has the most recent state)"]
+        return _NOT_RESUMED.format(", ".join(missing)) if missing else None
+
+    def _has_import(self) -> bool:
+        """Whether a server of this cluster without entries began with a state."""
+        return self._origin > FIRST_INDEX or any(view.snapshot_index for view in self.peers.values())
 
     def _nobody_has_entries(self) -> bool:
         return all(view.stage in _WITHOUT_ENTRIES | {Stage.LEARNER} for view in self.peers.values())
@@ -201,6 +220,6 @@ class Members:
     def _shown(self, stage: Stage) -> str:
         if stage is Stage.UNKNOWN:
             return "not heard since this server started"
-        if stage is Stage.LEARNER and self._nobody_has_entries():
+        if stage is Stage.LEARNER and self._nobody_has_entries() and not self._has_import():
             return "learner: remove -rejoin there and empty its data directory"
         return stage.value

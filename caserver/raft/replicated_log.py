@@ -328,7 +328,9 @@ class ReplicatedLog(Generic[Command, State, Result]):
         if has_vote is not self._has_vote:
             self._has_vote = has_vote
             event = "this server has a vote" if has_vote else "this server has no vote yet"
-            _log.info(event, reason=_STAGES[engine.members.stage])
+            stage = engine.members.stage
+            imported = stage in {Stage.EMPTY, Stage.FORMING} and engine.compaction.newest[0]
+            _log.info(event, reason="data_dir was imported or migrated" if imported else _STAGES[stage])
         if self._clock.monotonic() >= self._obstacle_due:
             self._obstacle_due = self._clock.monotonic() + _OBSTACLE_EVERY
             obstacle = engine.members.obstacle()

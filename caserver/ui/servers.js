@@ -14,7 +14,7 @@ export function drawServers() {
     answer(`${healthy} of ${servers.length} healthy`, leader ? `${leader.Name} is the leader` : 'no leader',
       servers.length > 1 && `tolerates ${plural(tolerance, 'failure')}`, upgrade && `cluster level ${upgrade.Level}`),
     [table('Servers', columns, servers.map((each) => row(each, last))),
-      upgrade?.Hint && h('p', { class: 'soft' }, sentence(upgrade.Hint))]);
+      upgrade?.Hint && h('p', { class: 'soft' }, sentence(upgrade.Hint).split('`').map((text, i) => (i % 2 ? h('code', null, text) : text)))]);
 }
 
 function row(server, last) {

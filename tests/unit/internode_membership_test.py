@@ -129,3 +129,11 @@ class TestMeet:
             learner.meet(Membership(NAMES, "2:ab").hello("n2", to="n1"))
 
         assert learner.generation is None
+
+
+def test_a_peer_of_the_first_release_needs_a_migration() -> None:
+    reason = Membership(NAMES).check(Hello.decode(fields(protocol=1, release="0.1.0", level="absent")))
+
+    assert reason is not None
+    assert reason.startswith("n2 runs caserver 0.1.0, this server runs")
+    assert "`caserver operator migrate`" in reason

@@ -3,7 +3,9 @@
 import base64
 import json
 import os
+import re
 import shutil
+import subprocess
 from itertools import permutations
 
 import pytest
@@ -22,6 +24,7 @@ from caserver.state.machine import CAStateMachine
 from tests.releases.samples import FIRST_CLUSTER as CLUSTER
 from tests.releases.samples import FIRST_SINGLE as SINGLE
 from tests.testkit import raftlab
+from tests.testkit.cluster import ROOT
 from tests.testkit.memory_disk import MemoryDisk
 
 DENY = ACLSettings(enabled=True, default_allow=False)
@@ -56,17 +59,47 @@ def test_the_replay_reaches_the_state_that_the_release_exported(sample, node):
     assert migrate(sample.disk(node), sample.keyring, node=node, acl=DENY) == expected
 
 
-@pytest.mark.parametrize("order", list(permutations(CLUSTER.names)), ids="-".join)
-def test_all_servers_continue_with_the_most_recent_log(order):
-    ends = {node: json.loads(CLUSTER.export(node))["index"] for node in order}
-    assert len(set(ends.values())) == 3
+def migrated_lab(order):
     lab = raftlab.Lab("abc", formed=False)
-    for name, node in zip("abc", order, strict=True):
+    for name, node in zip("abc", order, strict=False):
         snapshot, disk = exported(migrated(node)).snapshot, MemoryDisk()
         raftlab.open_journal(disk, node=name)
         raftlab.write_snapshot(disk, node=name, previous=snapshot.previous, last=snapshot.last, slices=[node.encode()])
         lab.origin = snapshot.last[1]
         lab.nodes[name] = raftlab.Node(lab, name, disk=disk)
+    return lab
+
+
+def test_the_first_election_names_the_server_that_it_waits_for():
+    lab = migrated_lab(("n1", "n2", "n3"))
+    lab.link_all()
+    while not all(lab["a"].engine.members.is_voter(peer) for peer in "bc"):
+        lab.run(0.001)
+    lab.crash("b")
+    lab.run(3)
+
+    assert lab.leaders() == []
+    assert re.search(r"missing: b \(it has the most recent state\).*recover export", lab["a"].engine.members.obstacle())
+
+
+def test_a_server_that_was_lost_before_the_migration_is_told_to_import():
+    lab = migrated_lab(("n1", "n2"))
+    lab.origin = 1
+    lab.nodes["c"] = raftlab.Node(lab, "c", disk=MemoryDisk(), rejoin=True)
+    lab.link_all()
+    lab.run(3)
+
+    for name in "abc":
+        obstacle = lab[name].engine.members.obstacle()
+        assert "recover export" in obstacle
+        assert "empty" not in obstacle.replace("(empty)", "")
+
+
+@pytest.mark.parametrize("order", list(permutations(CLUSTER.names)), ids="-".join)
+def test_all_servers_continue_with_the_most_recent_log(order):
+    ends = {node: json.loads(CLUSTER.export(node))["index"] for node in order}
+    assert len(set(ends.values())) == 3
+    lab = migrated_lab(order)
     lab.link_all()
 
     lab.await_leader().propose("next")
@@ -170,6 +203,21 @@ class TestCommands:
         assert main([*command, file], {}) == 1
         assert "add -unauthenticated" in capsys.readouterr().err
         assert main([*command, "-unauthenticated", file], {}) == 0
+
+    def test_the_way_back_of_the_manual_loses_no_file_also_if_it_is_repeated(self, config, tmp_path):
+        def files(directory):
+            return {name: (directory / name).read_bytes() for name in FILES if (directory / name).exists()}
+
+        data, manual = tmp_path / "data", (ROOT / "caserver/docs/upgrading.md").read_text()
+        (script,) = re.findall(r"```sh\n(.+?)```", manual, re.DOTALL)
+        assert main(["operator", "migrate", config, "-without-acls"], {}) == 0
+        later = files(data)
+
+        assert subprocess.call(["sh", "-c", script], cwd=data) == 0
+        assert files(data) == files(SINGLE.path / "n1")
+        assert [files(each) for each in data.glob("later.*")] == [later]
+        assert subprocess.call(["sh", "-c", script], cwd=data) == 1
+        assert files(data) == files(SINGLE.path / "n1")
 
     @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
     def test_root_leaves_the_files_to_the_owner(self, config, tmp_path):
