@@ -305,3 +305,17 @@ def test_this_release_stays_away_from_a_cluster_at_a_later_level(tmp_path):
         n3.extra = ["-rejoin"]
         cluster.start(n3)
         check_excluded(n3, f"runs caserver 9.0.0, this server runs {release()}; the cluster is at level 9")
+
+
+def test_one_word_in_the_table_gives_an_operation_its_level(tmp_path):
+    row = "AuditRead, OPERATOR_READ, _READ_TIMEOUT"
+    gated = altered(tmp_path / "gated", "9.0.0", "operations/table.py", row, f"{row}, level=9")
+    with Cluster(tmp_path, ["n1"], dev=True) as cluster:
+        (node,) = cluster
+        node.prefix = prefix(gated)
+        cluster.start_ready()
+        reply = node.get("/v1/operator/audit")
+
+    assert reply.status == 409
+    assert reply.text.startswith("ReadAudit needs cluster level 9")
+    assert reply.text.endswith(f"upgrade n1 (9.0.0); then {FINISH}")

@@ -173,9 +173,10 @@ async def test_a_change_shows_caller_and_old_and_new_values_but_no_secret(tmp_pa
         "BeginChange",
         "ActivateRoot",
     ]
-    assert ["accessor" in line for line in lines] == [False, False, False, True, True, True]
-    assert lines[3]["changed"]["LeafCertTTL"] == ["72h", "48h"]
-    rotated = lines[5]["changed"]
+    assert ["accessor" in line for line in lines] == [False, False, False, False, True, True, True]
+    assert lines[4]["changed"]["LeafCertTTL"] == ["72h", "48h"]
+    assert lines[0]["changed"] == {"level": [1, 2]}
+    rotated = lines[6]["changed"]
     assert rotated["active_root"][0] == first.id != rotated["active_root"][1]
     assert rotated["PrivateKey"] == [None, "<redacted>"]
     key = key_pem("ec-384").splitlines()[1]
