@@ -248,8 +248,14 @@ class Client:
             headers["X-Consul-Token"] = self._settings.token.reveal()
         context = _tls_context(self._settings) if self._https else None
         name = self._settings.tls_server_name or self._host
-        connection = Connection(self._host, self._port or None, socket_path=self._socket, tls=context, server_name=name)
-        connection.timeout = CONNECT_TIMEOUT
+        connection = Connection(
+            self._host,
+            self._port or None,
+            socket_path=self._socket,
+            tls=context,
+            server_name=name,
+            timeout=CONNECT_TIMEOUT,
+        )
         self._open.add(connection)
         try:
             self._connect(connection, method, target)

@@ -26,9 +26,16 @@ class Connection(http.client.HTTPConnection):
     """A connection over TCP or a Unix socket, with or without TLS."""
 
     def __init__(
-        self, host: str, port: int | None, *, socket_path: str | None, tls: ssl.SSLContext | None, server_name: str
+        self,
+        host: str,
+        port: int | None,
+        *,
+        socket_path: str | None,
+        tls: ssl.SSLContext | None,
+        server_name: str,
+        timeout: float,
     ) -> None:
-        super().__init__(host, port)
+        super().__init__(host, port, timeout=timeout)
         self._socket_path = socket_path
         self._tls = tls
         self._server_name = server_name
