@@ -136,13 +136,10 @@ def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:
     """Report an HTTPS certificate that is not valid now, or is in the last tenth of its lifetime."""
     begin, end = validity
     remedy = "replace cert_file, then `caserver reload`"
+    if begin <= now < end - (end - begin) / 10:
+        return []
     if begin <= now < end:
-        ends_soon = now >= end - (end - begin) / 10
-        return (
-            [("CertificateExpires", f"the certificate of HTTPS expires at {format_time(end)}: {remedy}")]
-            if ends_soon
-            else []
-        )
+        return [("CertificateExpires", f"the certificate of HTTPS expires at {format_time(end)}: {remedy}")]
     fault = f"is not valid before {format_time(begin)}" if now < begin else f"expired at {format_time(end)}"
     reason = f"the certificate of HTTPS {fault}: {remedy}"
     return [("CertificateInvalid", reason), ("CertificateExpires", reason)]
