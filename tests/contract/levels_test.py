@@ -1,7 +1,6 @@
 """The bytes and the behaviour of each cluster level stay as recorded. Release 41916ca itself recorded level 1."""
 
 import json
-import shutil
 import subprocess
 import sys
 from typing import get_args
@@ -13,6 +12,7 @@ from caserver.operations.table import OPERATIONS
 from caserver.state.commands import Command, RaiseLevel
 from tests.testkit import levels
 from tests.testkit.cluster import ROOT
+from tests.testkit.other_releases import altered
 
 LEVELS = range(1, HIGHEST_LEVEL + 1)
 RECIPE = "see 'Keep releases compatible' in development.md"
@@ -65,8 +65,7 @@ def test_the_recording_applies_every_command_of_its_level(level):
     ids=["member of the state", "member of a request", "behaviour"],
 )
 def test_a_planted_change_of_level_1_is_found(tmp_path, file, old, new, shapes, behaviour):
-    planted = shutil.copytree(ROOT / "caserver", tmp_path / "caserver") / file
-    planted.write_text(planted.read_text().replace(old, new))
+    altered(tmp_path, "9.0.0", file, old, new)
     (tmp_path / "tests").symlink_to(ROOT / "tests")
     program = "from tests.testkit.levels import *; print(json.dumps([shape_faults(1), behaviour_faults(1)]))"
 
