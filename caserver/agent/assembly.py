@@ -14,7 +14,7 @@ from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.acl.gate import Gate, TokenHasher
 from caserver.acl.refusals import Refusal, Refusals, log_refusal
 from caserver.agent.acl_upkeep import ACLUpkeep
-from caserver.agent.health import Health, Problem, Validity
+from caserver.agent.health import Health, Problem, Validity, trust_problems
 from caserver.api.agent_documents import Reloaded
 from caserver.api.call import BlockedQueries, NodeView
 from caserver.api.metrics import Telemetry
@@ -90,7 +90,7 @@ def assemble(
         audit.refused(refusal, count)
 
     def problems() -> tuple[Problem, ...]:
-        return (*authority.degraded, *audit.degraded)
+        return (*trust_problems(log.state), *authority.degraded, *audit.degraded)
 
     def certificates() -> tuple[Expiry, ...]:
         if (validity := certificate()) is None:
@@ -228,7 +228,7 @@ def assemble(
         leaf_cache=leaf_cache,
         blocked=lambda: blocked.count,
         token_expires_at=lambda: authority.token_expires_at,
-        degraded=problems,
+        ready=health.readiness,
         expiring=health.expiring,
         audited=lambda: audit.seq,
         tls_end=lambda: None if (validity := certificate()) is None else validity[1],

@@ -1,6 +1,6 @@
 """Tells whether this server is ready, and every known problem with its code.
 
-``/v1/status/ready`` shows the answer.
+``/v1/status/ready`` shows the answer, and the metric ``caserver.degraded`` its codes.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time
 from caserver.state.lifecycle import leader_of
 from caserver.state.log import Log, Raft
+from caserver.state.model import CAState
 from caserver.state.sealing import keys_in_state
 
 EXPIRY_CHECK = 600.0  # seconds between two checks of what expires
@@ -130,6 +131,12 @@ class Health:
             return []
         reason = "this server has no vote until it has caught up with a leader; do not stop another server until then"
         return [("NotAVoter", reason)]
+
+
+def trust_problems(state: CAState) -> list[Problem]:
+    """Report each distrusted root that is still in the trust bundle."""
+    reason = "proxies still trust a root whose key is compromised; run: caserver connect ca withdraw"
+    return [("RootDistrusted", f"{reason} {root.id}") for root in state.roots if root.distrusted_at is not None]
 
 
 def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:

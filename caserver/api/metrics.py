@@ -11,10 +11,12 @@ from datetime import datetime
 from msgspec import Struct
 
 from caserver.api.documents import Count, Document, go_float
+from caserver.api.server_documents import Readiness
 from caserver.authority.ca_keys import issuer_of
 from caserver.authority.cluster_servers import are_healthy, failure_tolerance, servers
 from caserver.authority.dispatch import Dispatcher
 from caserver.environment import Clock
+from caserver.errors import Unavailable
 from caserver.node.leaf_cache import LeafCache
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
@@ -109,24 +111,30 @@ class Telemetry(Struct, frozen=True):
     leaf_cache: LeafCache
     blocked: Callable[[], int]  # queries
     token_expires_at: Callable[[], float | None]  # of the CA provider's token, in epoch seconds
-    degraded: Callable[[], Sequence[tuple[str, str]]]  # codes and reasons of readiness
+    ready: Callable[[], Readiness]
     tls_end: Callable[[], datetime | None]  # expiry of the HTTPS certificate
     expiring: Callable[[], Sequence[Expiry]]  # what a person must replace soon
     audited: Callable[[], int]  # sequence number of the last line in the audit trail
 
     async def prometheus(self) -> bytes:
         """Return all metrics in Prometheus' text format."""
-        return prometheus(self._readings(await self.raft.status())).encode()
+        return prometheus(self._readings(await self._raft_status())).encode()
 
     async def document(self) -> Metrics:
         """Return all metrics in Consul's shape."""
-        status = await self.raft.status()
-        return Metrics.of(self._readings(status), now=self.clock.now(), seconds=status.running_for)
+        status = await self._raft_status()
+        return Metrics.of(self._readings(status), now=self.clock.now(), seconds=status.running_for if status else 0.0)
 
-    def _readings(self, status: RaftStatus) -> list[Reading]:
+    async def _raft_status(self) -> RaftStatus | None:
+        try:
+            return await self.raft.status()
+        except Unavailable:  # the disk hangs, and the other metrics must report that
+            return None
+
+    def _readings(self, status: RaftStatus | None) -> list[Reading]:
         now = self.clock.now().timestamp()
-        found = _of_state(self.log.state, now) + _of_raft(status)
-        if status.leadership.is_leader:
+        found = _of_state(self.log.state, now) + (_of_raft(status) if status else [])
+        if status and status.leadership.is_leader:
             cluster = servers(status, now=now)
             found.append(Reading(metrics.AUTOPILOT_HEALTHY, int(are_healthy(cluster))))
             found.append(Reading(metrics.FAILURE_TOLERANCE, failure_tolerance(cluster)))
@@ -134,7 +142,7 @@ class Telemetry(Struct, frozen=True):
         if expires is not None:
             found.append(Reading(metrics.TOKEN_EXPIRY, float(int(expires - now))))
         found += [
-            *readings_of(metrics.DEGRADED, {code: 1 for code, _ in self.degraded()}),
+            *readings_of(metrics.DEGRADED, {each.code: 1 for each in self.ready().degraded}),
             Reading(metrics.LEAVES_SIGNED, self.dispatcher.signed),
             *readings_of(metrics.CSR_REFUSED, self.dispatcher.refused),
             Reading(metrics.AUDIT_LINES, self.audited()),

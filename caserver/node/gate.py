@@ -1,7 +1,7 @@
 """Access control for requests that a server answers itself, by its own copy of tokens and policies.
 
 The copy of a follower may be outdated. Before it refuses a token, it catches up with the leader, because the token may be
-new. Without a leader, ``acl.down_policy`` decides: use the copy, or refuse everything that needs a permission.
+new. Without a leader, ``acl.down_policy`` decides: use the copy, or refuse all permissions but ``agent:read``.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Sequence
 
 from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, recorded
-from caserver.acl.permissions import Caller, Permission
+from caserver.acl.permissions import AGENT_READ, Caller, Permission
 from caserver.environment import Clock, within
 from caserver.errors import CaserverError, PermissionDenied
 from caserver.fields import Secret
@@ -88,7 +88,8 @@ class NodeGate:
         return self.down_deny and self.mode.enabled and self._log.leadership.leader is None
 
     def _refusal_now(self, caller: Caller, permission: Permission | None) -> PermissionDenied | None:
-        if permission is not None and self.is_shut:
+        # The metrics stay readable: they report the missing leader.
+        if permission is not None and self.is_shut and permission.of("") != AGENT_READ:
             return PermissionDenied(f"{DENIED}: this server knows no leader, and its acl.down_policy is deny")
         return self._gate.refusal(caller, permission)
 

@@ -54,7 +54,7 @@ SIGNING_EXPIRY = _gauge("consul.mesh.active-signing-ca.expiry", "seconds until t
 TOKEN_EXPIRY = _gauge(
     "caserver.provider.token_expiry_seconds", "seconds until the token of the CA provider expires, on the leader"
 )
-DEGRADED = _gauge("caserver.degraded", "1 for each problem of the CA that this server sees", "code")
+DEGRADED = _gauge("caserver.degraded", "1 for each code that /v1/status/ready of this server lists", "code")
 EXPIRING = _gauge(
     "caserver.expiring_seconds", "seconds until a person must have replaced this, from 90 days before on", "subject"
 )

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
 from caserver.environment import CURVES, Clock, PrivateKey, release
-from caserver.errors import CaserverError, NotLeader
+from caserver.errors import CaserverError, NotLeader, Unavailable
 from caserver.fields import Secret
 from caserver.internode.releases import HIGHEST_LEVEL, Release
 from caserver.providers.ports import (
@@ -430,6 +430,8 @@ class FakeRaft:
 
     async def status(self) -> RaftStatus:
         self.asked += 1
+        if self.silent_for:
+            raise Unavailable("the Raft thread did not answer in time")
         index = len(self._log.entries)
         leadership = self._log.leadership
         well = PeerStatus(
