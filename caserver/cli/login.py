@@ -219,7 +219,8 @@ def _host_rows(host: Document) -> list[tuple[str, object]]:
 
 
 def _host_text(host: Document, _meta: bool) -> str:  # noqa: FBT001
-    return _rows([("ID", host["ID"]), ("JoinToken", host["JoinToken"]), *_host_rows(host)])
+    proxies = ", ".join(f"{service}-sidecar-proxy" for service in host["Services"])
+    return _rows([("ID", host["ID"]), ("JoinToken", host["JoinToken"]), *_host_rows(host), ("Also Allows", proxies)])
 
 
 def _hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
@@ -387,7 +388,7 @@ COMMANDS = {
             "Consul has no such command.",
             "join-token create -service=web -service=db",
             _create_join_token,
-            Flag("service", "Service that runs on the host.", Takes.VALUES),
+            Flag("service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES),
             DESCRIPTION,
             Flag("ttl", "Time in which the host must join: 1m to 24h. The default is 1h."),
             FORMAT[0],

@@ -188,6 +188,7 @@ def test_a_join_token_is_shown_with_its_services(session: Session) -> None:
     assert session.run("join-token", "create", *words, answers=(HOST,)) == 0
     assert session.sent() == {"Services": ["web", "db"], "Description": "rack 7", "TTL": "1h"}
     assert "JoinToken:    00a3d4e5-0000-4000-8000-000000000001\n" in session.out
+    assert "Also Allows:  web-sidecar-proxy, db-sidecar-proxy\n" in session.out
     session.run("host", "list", answers=([HOST | {"Joined": True, "LastProofTime": "2026-11-23T12:00:00Z"}],))
     assert "   Services:     web, db\n   Last Proof:   2026-11-23 12:00:00 +0000 UTC\n" in session.out
 
