@@ -13,7 +13,7 @@ from caserver import untrusted_json
 from caserver.cli.api import API, api_flags
 from caserver.cli.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, unreadable
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, format_flag, say, table
+from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.client import Answer
 from caserver.fields import fold, nearest
 
@@ -136,7 +136,7 @@ def _report(parsed: Parsed, answer: Answer, done: str, *, dry_run: bool) -> int:
         if plan.get("Effect") == "nothing":
             unchanged = "Nothing changes: the configuration is already in force."
             head = unchanged if dry_run else f"{done}\n\n{unchanged}"  # scripts look for Consul's line
-        say("\n".join([head, *_details(plan, dry_run=dry_run)]))
+        say("\n".join([head, *_details(escaped(plan), dry_run=dry_run)]))
     return 1 if plan.get("Faults") else 0
 
 

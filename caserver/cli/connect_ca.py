@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -74,7 +75,7 @@ def _sign(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except OSError as exc:
         raise unreadable("CSR file", name, exc) from exc
     if not csr.isascii():
-        remedy = f"convert it with: openssl req -inform DER -in {name}"
+        remedy = f"convert it with: openssl req -inform DER -in {shlex.quote(name)}"
         raise CommandFailed(f"Error reading CSR file: {name} is not PEM; {remedy}")
     failure = "Error signing the certificate request"
     _show_leaf(parsed, API(parsed, environ).call(failure, "PUT", "/v1/connect/ca/sign", body=csr))

@@ -9,6 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from caserver.quoting import printable
+
 _WIDTH = 74
 # Last words of the commands that only warn of an argument without a meaning: scripts pass one, as in `-stale true`.
 _HARMLESS = {"get-config", "info", "keygen", "list", "list-peers", "members", "read", "reload", "roots", "status"}
@@ -92,7 +94,7 @@ class Command:
             fault = f'unexpected argument "{parsed.arguments[0]}"; flags begin with a dash'
             if self.words.split()[-1] not in _HARMLESS and set(parsed.arguments) != {"true"}:  # as in `-local true`
                 raise UsageError(fault)
-            sys.stderr.write(f"Warning: ignored the {fault}\n")
+            sys.stderr.write(f"Warning: ignored the {printable(fault)}\n")
         return parsed
 
     def help(self) -> str:

@@ -1,4 +1,7 @@
-"""Printing: tables and JSON in Consul's layout, and the remaining time of certificates."""
+"""Printing: tables and JSON in Consul's layout, and the remaining time of certificates.
+
+Everything that is printed here has its control characters escaped, because it may contain text from users.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +12,23 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.flags import Flag, Parsed
+from caserver.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
     from email.message import Message
 
+_BLOCKS = {"Rules", "Config", "Faults"}  # members of answers that are printed as several lines
 _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 
 def say(text: str) -> None:
     """Print to standard output, ending the line."""
-    sys.stdout.write(text if text.endswith("\n") else text + "\n")
+    sys.stdout.write(printable_lines(text.removesuffix("\n") + "\n"))
 
 
 def complain(text: str) -> None:
     """Print to standard error, ending the line."""
-    sys.stderr.write(text if text.endswith("\n") else text + "\n")
+    sys.stderr.write(printable_lines(text.removesuffix("\n") + "\n"))
 
 
 def format_flag(*formats: str) -> Flag:
@@ -33,16 +38,26 @@ def format_flag(*formats: str) -> Flag:
 
 def show(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
     """Print a document: as JSON with ``-format=json``, otherwise as text."""
-    say(as_json(document) if parsed.text("format") == "json" else as_text(document))
+    say(as_json(document) if parsed.text("format") == "json" else as_text(escaped(document)))
+
+
+def escaped(document: Any) -> Any:
+    """Return a text or JSON document with each value in one printable line, so that no value can forge a row."""
+    if isinstance(document, dict):
+        return {key: value if key in _BLOCKS else escaped(value) for key, value in document.items()}
+    if isinstance(document, list):
+        return [escaped(each) for each in document]
+    return printable(document) if isinstance(document, str) else document
 
 
 def as_json(document: Any, indent: str = "    ") -> str:
     """Return indented JSON."""
-    return json.dumps(document, indent=indent, ensure_ascii=False) + "\n"
+    return printable_lines(json.dumps(document, indent=indent, ensure_ascii=False)) + "\n"
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Return rows with aligned columns, two spaces apart, as Consul prints them."""
+    rows = [[printable(cell) for cell in row] for row in rows]
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     lines = ("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"

@@ -5,6 +5,7 @@ Every file that cannot be used is reported at once, with the setting that names 
 
 from __future__ import annotations
 
+import shlex
 import ssl
 from datetime import datetime
 from pathlib import Path
@@ -90,7 +91,8 @@ def _read(name: str, path: Path, faults: list[Fault]) -> str:
     except OSError as exc:
         faults.append(Fault(name, f"cannot read {path} ({exc.strerror})", "check the path and its permissions"))
     except UnicodeDecodeError:
-        faults.append(Fault(name, f"{path} is not PEM text", f"convert it with openssl: -inform DER -in {path}"))
+        remedy = f"convert it with openssl: -inform DER -in {shlex.quote(str(path))}"
+        faults.append(Fault(name, f"{path} is not PEM text", remedy))
     return ""
 
 
@@ -103,7 +105,7 @@ def _pair_faults(files: TLSFiles, chain: str, key: str) -> list[Fault]:
     try:
         held = _public_der(load_pem_private_key(key.encode(), password=None).public_key())
     except TypeError:  # an encrypted key
-        remedy = f"decrypt it with `openssl pkey -in {files.key_file} -out FILE`"
+        remedy = f"decrypt it with `openssl pkey -in {shlex.quote(str(files.key_file))} -out FILE`"
         return [*faults, Fault("key_file", f"the key in {files.key_file} is encrypted", remedy)]
     except (ValueError, UnsupportedAlgorithm):
         problem = f"{files.key_file} contains no readable private key"

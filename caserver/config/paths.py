@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from caserver.fields import Fields
+from caserver.quoting import last_argument
 
 
 def closed_directory(path: Path) -> Path | None:
@@ -19,5 +20,5 @@ def may_reach(fields: Fields, key: str, path: Path) -> bool:
     closed = closed_directory(path)
     if closed is not None:
         problem = f"the user of the agent may not enter {closed}"
-        fields.fault(key, problem, f"run chmod o+x {closed}, or give a path outside it")
+        fields.fault(key, problem, f"run chmod o+x {last_argument(closed)}, or give a path outside it")
     return closed is None

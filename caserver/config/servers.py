@@ -14,6 +14,7 @@ from caserver.config.reader import ConfigReader
 from caserver.config.sources import excess_mode
 from caserver.fields import Fault, Fields, Secret
 from caserver.internode.keyring import decode_secret
+from caserver.quoting import last_argument
 
 SERVER_PORT = 8300
 FORWARD_PORT = 8303
@@ -217,7 +218,7 @@ def _lines(reader: ConfigReader, top: Fields, file: Path) -> tuple[str, ...]:
     if not lines:
         top.fault("cluster_secret_file", f"{file} is empty", "write the output of `caserver keygen` into it")
     if excess:
-        reader.warnings.append(f"cluster_secret_file: other users can read {file}; run chmod 600 {file}")
+        reader.warnings.append(f"cluster_secret_file: other users can read {file}; run chmod 600 {last_argument(file)}")
     return lines
 
 

@@ -20,6 +20,7 @@ from caserver.config import document
 from caserver.config.document import KeyPath
 from caserver.config.paths import closed_directory
 from caserver.fields import Fault, fold, nearest
+from caserver.quoting import last_argument
 
 PREFIX = "CASERVER_"
 # Read by the client commands, not by the agent.
@@ -170,7 +171,7 @@ def _warn_of_readers(path: Path, settings: Settings) -> None:
     found = path.stat()
     mode, excess = stat.S_IMODE(found.st_mode), excess_mode(found)
     if excess:
-        remedy = f"run chmod {mode & ~excess:o} {path}"
+        remedy = f"run chmod {mode & ~excess:o} {last_argument(path)}"
         settings.warnings.append(f"{path}: contains a secret and other users can read it ({mode:04o}); {remedy}")
 
 

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import socket
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
@@ -21,6 +20,7 @@ from caserver.pki.certificates import extension, format_time, key_id, load_certi
 from caserver.pki.chain import leads_to, time_fault, unexpired
 from caserver.pki.csr import read_csr
 from caserver.pki.spiffe import ServiceID, parse_service_uri
+from caserver.quoting import last_argument
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 
@@ -118,7 +118,7 @@ def check_certificate(pem: str, bundle: TrustBundle, now: datetime, *, key: Secr
     checks = [_check_name(leaf, bundle, now)]
     if not checks[0].remedy:
         service = parse_service_uri(uri_sans(leaf)[0]).service
-        renewal = f"get a new leaf, and let the service load it: {_GET_LEAF} {shlex.quote(service)}"
+        renewal = f"get a new leaf, and let the service load it: {_GET_LEAF} {last_argument(service)}"
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
     return checks if key is None else [*checks, _check_key(public_key_der(leaf), key)]
 

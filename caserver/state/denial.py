@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from caserver.errors import PermissionDenied
+from caserver.quoting import last_argument
 from caserver.state.lifecycle import unexpired
 from caserver.state.model import CAState, Ledger
 
@@ -15,7 +16,7 @@ def denial(state: CAState, service: str) -> PermissionDenied | None:
         return None
     return PermissionDenied(
         f'Permission denied: an operator has denied the service "{service}" new leaves; '
-        f"to allow them again, run: caserver connect ca allow {service}"
+        f"to allow them again, run: caserver connect ca allow {last_argument(service)}"
     )
 
 

@@ -2,7 +2,7 @@
 
 Loggers come from ``structlog.get_logger("connect")``; data are keyword arguments. Records of libraries that use
 ``logging`` have the same format. Every line, tracebacks included, is searched for secrets: ``Secret`` values, PEM private
-keys and the texts given to ``configure`` are replaced.
+keys and the texts given to ``configure`` are replaced. Control characters are escaped, so that no client can forge a line.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from structlog.typing import EventDict, Processor, WrappedLogger
 
 from caserver.environment import Clock
 from caserver.fields import REDACTED, Secret
+from caserver.quoting import printable
 
 LEVELS: Mapping[str, int] = {
     "trace": 5,
@@ -155,7 +156,7 @@ def _json_line(_: WrappedLogger, __: str, event: EventDict) -> str:
         "@timestamp": event.pop("timestamp"),
         "@node": event.pop("@node"),
     }
-    return json.dumps({**named, **event}, ensure_ascii=False, default=str)
+    return printable(json.dumps({**named, **event}, ensure_ascii=False, default=str))
 
 
 def _text_line(*, colours: bool) -> Processor:
@@ -167,8 +168,8 @@ def _text_line(*, colours: bool) -> Processor:
         tag = f"[{label}]".ljust(_LABEL_WIDTH)
         if colours and label in _COLOURS:
             tag = f"{_COLOURS[label]}{tag}{_RESET}"
-        line = f"{stamp} {tag} {logger}: {_one_line(message)}" + (f": {data}" if data else "")
-        return f"{line}\n{trace.rstrip()}" if trace else line
+        line = f"{stamp} {tag} {logger}: {printable(message)}" + (f": {printable(data)}" if data else "")
+        return "\n  ".join([line, *map(printable, trace.splitlines())])
 
     return render
 
@@ -178,11 +179,6 @@ def _shown(value: Any) -> str:
         return f"[{', '.join(map(_shown, value))}]"
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
     return text if _PLAIN.fullmatch(text) else json.dumps(text, ensure_ascii=False)
-
-
-def _one_line(text: str) -> str:
-    # A client must not be able to forge log lines with a line break.
-    return text.replace("\r", "\\r").replace("\n", "\\n")
 
 
 class _Bridge(logging.Handler):

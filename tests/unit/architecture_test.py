@@ -45,6 +45,7 @@ ROOMS = (
     "errors",
     "environment",
     "fields",
+    "quoting",
 )
 # Forbidden although they go downwards: (importer, imported).
 FORBIDDEN = {

@@ -181,3 +181,16 @@ def test_bound_context_is_in_every_line() -> None:
         structlog.get_logger("a").info("x")
 
     assert stream.getvalue().rstrip().endswith("a: x: request_id=r1")
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+@pytest.mark.parametrize("text", ["\x1b[2J", "\x9b\u202e\u2028\x7f", "\udcff", "a\n2026-11-23 forged"], ids=range(4))
+def test_text_from_users_cannot_forge_or_hide_a_line(text: str, as_json: bool) -> None:
+    stream = configured(as_json=as_json)
+
+    structlog.get_logger("acl").info(text, value=text, meta={text: [text]}, exc_info=ValueError(text))
+
+    first, *others = stream.getvalue().removesuffix("\n").split("\n")
+    assert first.isprintable()
+    assert all(line.isprintable() and line.startswith(" ") for line in others)
+    assert not as_json or json.loads(first)["value"] == text
