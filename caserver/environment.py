@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
+import threading
 import time
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
 from functools import cache
@@ -125,6 +126,24 @@ class ThreadWorkers:
     def close(self) -> None:
         """Close the pool without waiting for running calls."""
         self._pool.shutdown(wait=False, cancel_futures=True)
+
+
+class DetachedWorkers:
+    """Runs each function in a thread of its own. Unlike with a pool, the process ends even if a call hangs."""
+
+    async def run(self, function: Callable[..., T], *args: object) -> T:
+        """Run ``function(*args)`` in a new thread."""
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def call() -> None:
+            try:
+                future.set_result(function(*args))
+            except Exception as exc:  # noqa: BLE001 - the caller gets it
+                future.set_exception(exc)
+
+        threading.Thread(target=call, name="detached", daemon=True).start()
+        return await asyncio.wrap_future(future)
 
 
 class InlineWorkers:

@@ -24,6 +24,13 @@ bind_addr = "0.0.0.0"
 # key_file    = "/etc/caserver/tls/server.key"
 # HTTPS beyond this machine also needs ACLs (acl.hcl) or client certificates (verify_incoming, ca_file).
 
+# Automatic backups. Copy them to another machine, and keep the cluster secret in a third place.
+# snapshot {
+#   dir      = "/var/lib/caserver-backups"
+#   interval = "1h"
+#   retain   = 48
+# }
+
 connect {
   enabled = true
 

@@ -14,9 +14,11 @@ from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.acl.gate import Gate, TokenHasher
 from caserver.acl.refusals import Refusal, Refusals, log_refusal
 from caserver.agent.acl_upkeep import ACLUpkeep
+from caserver.agent.backup_schedule import BackupSchedule
 from caserver.agent.health import Health, Problem, Validity, trust_problems
 from caserver.api.agent_documents import Reloaded
 from caserver.api.call import BlockedQueries, NodeView
+from caserver.api.freshness import confirm
 from caserver.api.metrics import Telemetry
 from caserver.audit.audit import Audit, Execute
 from caserver.audit.recent import RecentEvents
@@ -56,6 +58,7 @@ class Server(Struct, frozen=True):
     dispatcher: Dispatcher
     execute: Execute  # runs requests of other servers while this one leads
     background: Mapping[str, Callable[[], Awaitable[None]]]  # must run as long as the server does, by name
+    backup_schedule: BackupSchedule
 
 
 def assemble(
@@ -75,6 +78,7 @@ def assemble(
     reload: Callable[[], Awaitable[Reloaded]],
     certificate: Callable[[], Validity | None] = lambda: None,
     trail: Trail | None = None,
+    backup_disk: Workers | None = None,
     leader_type: type[LeaderClient] = LeaderClient,
     snapshot_piece: int = PIECE,
 ) -> Server:
@@ -90,7 +94,7 @@ def assemble(
         audit.refused(refusal, count)
 
     def problems() -> tuple[Problem, ...]:
-        return (*trust_problems(log.state), *authority.degraded, *audit.degraded)
+        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *schedule.problems())
 
     def certificates() -> tuple[Expiry, ...]:
         if (validity := certificate()) is None:
@@ -101,6 +105,12 @@ def assemble(
     def expiries() -> tuple[Expiry, ...]:
         return (*authority.expiries, *certificates())
 
+    async def confirmed_snapshot() -> list[bytes]:
+        await confirm(node, consistent=True)
+        return await backups.save(log.state)
+
+    disk = backup_disk or workers
+    schedule = BackupSchedule(log, confirmed_snapshot, keyring=keyring, clock=clock, disk=disk, trail=trail)
     hasher = TokenHasher(keyring)
     refusals = Refusals(clock, report)
     gate = Gate(
@@ -149,6 +159,7 @@ def assemble(
         **hosts.handlers,
         **cluster_servers.handlers,
         **recent.handlers,
+        **schedule.handlers,
     }
     dispatcher = Dispatcher(log, handlers=handlers, gate=gate)
     execute = audit.of_leader(dispatcher.execute)
@@ -231,6 +242,7 @@ def assemble(
         ready=health.readiness,
         expiring=health.expiring,
         audited=lambda: audit.seq,
+        backup_age=schedule.age,
         tls_end=lambda: None if (validity := certificate()) is None else validity[1],
     )
     node = NodeView(
@@ -260,6 +272,7 @@ def assemble(
         "authority": authority.run,
         "ACL upkeep": upkeep.run,
         "leaf cache": leaf_cache.run,
+        "backups": schedule.run,
         "keys of auth methods": key_sets.run,
         "count of refusals": refusals.run,
         "leader watch": health.watch_leader,
@@ -267,7 +280,7 @@ def assemble(
         "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
         "audit watch": lambda: audit.watch(log, clock, raft.transfer_leadership),
     }
-    return Server(node, gate, tokens, authority, dispatcher, execute, background)
+    return Server(node, gate, tokens, authority, dispatcher, execute, background, schedule)
 
 
 def _servers(config: AgentConfig) -> dict[str, tuple[str, int]]:

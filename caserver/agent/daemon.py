@@ -33,7 +33,7 @@ from caserver.agent.reloading import Reloading
 from caserver.agent.supervision import Supervisor
 from caserver.api.server import ApiServer
 from caserver.config.agent_config import AgentConfig
-from caserver.environment import SystemClock, SystemEntropy, ThreadWorkers, first
+from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, ThreadWorkers, first
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.net.descriptors import Shares, raise_limit
 from caserver.node.to_leader import NoPeers
@@ -129,6 +129,7 @@ class _Agent:
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
             trail=trail,
+            backup_disk=DetachedWorkers(),
         )
         if channel is not None:
             await channel.start(server.execute)
@@ -173,6 +174,7 @@ class _Agent:
             restrictions=endpoints.restrictions,
             unauthenticated_per_second=config.limits.http_unauthenticated_per_second,
         )
+        server.backup_schedule.configure(config.snapshot)
         node = server.node
         node.gate.down_deny = config.acl.down_deny
         node.blocked.limit = config.limits.http_max_blocked_queries

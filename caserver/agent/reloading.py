@@ -19,7 +19,7 @@ from caserver.environment import Workers
 from caserver.errors import InvalidConfig, ReloadFailed
 
 # Fields of AgentConfig that a reload applies. HTTPS itself cannot be turned on or off.
-RELOADABLE = frozenset({"acl", "http", "limits", "log_json", "log_level", "tls"})
+RELOADABLE = frozenset({"acl", "http", "limits", "log_json", "log_level", "snapshot", "tls"})
 _NOT_SETTINGS = frozenset({"warnings"})
 # Fields whose keys in a file have another name.
 _KEYS = {

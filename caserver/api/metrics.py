@@ -115,6 +115,7 @@ class Telemetry(Struct, frozen=True):
     tls_end: Callable[[], datetime | None]  # expiry of the HTTPS certificate
     expiring: Callable[[], Sequence[Expiry]]  # what a person must replace soon
     audited: Callable[[], int]  # sequence number of the last line in the audit trail
+    backup_age: Callable[[], float | None]  # seconds
 
     async def prometheus(self) -> bytes:
         """Return all metrics in Prometheus' text format."""
@@ -151,6 +152,8 @@ class Telemetry(Struct, frozen=True):
         ]
         ends = {each.subject: each.act_at - now for each in self.expiring()}
         found += readings_of(metrics.EXPIRING, ends)
+        if (age := self.backup_age()) is not None:
+            found.append(Reading(metrics.BACKUP_AGE, age))
         if (end := self.tls_end()) is not None:
             found.append(Reading(metrics.TLS_EXPIRY, end.timestamp() - now))
         for (path, method, code), count in sorted(self.requests.items()):

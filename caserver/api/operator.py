@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from http import HTTPStatus
 
+from msgspec.structs import replace
+
+from caserver.acl.permissions import Caller
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents import Success
 from caserver.api.freshness import fresh_state
@@ -18,8 +22,8 @@ from caserver.api.server_documents import (
     contact_text,
 )
 from caserver.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
-from caserver.errors import InvalidRequest, NoLeader
-from caserver.operations.cluster import ReadAudit, ReadServers, ServersRead, TransferLeadership
+from caserver.errors import CaserverError, InvalidRequest, NoLeader
+from caserver.operations.cluster import ReadAudit, ReadBackups, ReadServers, ServersRead, TransferLeadership
 from caserver.state.key_change import keyring_status
 
 AUDIT_ENTRIES = 20  # in an answer, by default
@@ -88,8 +92,21 @@ async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
     """Return the health of the servers as the leader sees it; 429 if one is unhealthy."""
     call.check_datacenter(node)
     found = await _servers(node, call)
+    followers = (
+        each.name for each in found.servers if each.healthy and not each.leader and each.name != node.node_name
+    )
+    backups = await asyncio.gather(*(_backup_problems(node, name) for name in followers))
+    found = replace(found, problems=sum(backups, found.problems))
     code = HTTPStatus.OK if are_healthy(found) else HTTPStatus.TOO_MANY_REQUESTS
     return json_reply(node, call, Health.of(found, node.cluster), status=code)
+
+
+async def _backup_problems(node: NodeView, server: str) -> tuple[tuple[str, str], ...]:
+    """Ask another server about its backups. It cannot answer at cluster level 1."""
+    try:
+        return (await node.leader.ask(server, Caller(source=node.node_name), ReadBackups())).problems
+    except CaserverError:
+        return ()
 
 
 async def get_autopilot_configuration(node: NodeView, call: Call) -> Reply:

@@ -33,6 +33,7 @@ from caserver.config.log_settings import read_log_level
 from caserver.config.paths import may_reach
 from caserver.config.reader import ConfigReader
 from caserver.config.servers import Peer, check_joins, read_node_name, read_own_address, read_peers, read_secrets
+from caserver.config.snapshot_settings import SnapshotSettings, read_snapshot
 from caserver.config.sources import Keys
 from caserver.config.tls_settings import CheckTLS, TLSFiles, read_tls
 from caserver.errors import InvalidConfig
@@ -72,6 +73,9 @@ KEYS = Keys(
         "acl.tokens.agent",
         "audit.file",
         "audit.required",
+        "snapshot.dir",
+        "snapshot.interval",
+        "snapshot.retain",
         "connect.enabled",
         "connect.ca_provider",
         "connect.file_dir",
@@ -145,6 +149,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
     log_level: str  # trace, debug, info, warn or error
     log_json: bool
     warnings: tuple[str, ...] = ()
+    snapshot: SnapshotSettings = SnapshotSettings()
 
     @property
     def exposed(self) -> tuple[str, ...]:
@@ -222,6 +227,7 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
         connect=_connect(reader, top, check_ca),
         acl=read_acl(reader, top.mapping("acl")),
         audit=read_audit(reader, top.mapping("audit")),
+        snapshot=read_snapshot(reader, top.mapping("snapshot")),
         tls=tls,
         raft_multiplier=multiplier,
         rpc_hold_timeout=hold_timeout,
@@ -247,6 +253,9 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
             "to accept the risk, set http_config { allow_unauthenticated_https = true }"
         )
         reader.faults.append(Fault(key, problem, remedy))
+    if config.snapshot.dir is not None and not config.cluster_secrets:
+        remedy = "set cluster_secret" if config.dev else "copy the file cluster_secret of data_dir to another machine"
+        reader.warnings.append(f"snapshot: backups are useless without the secret that this server generates; {remedy}")
     if reader.ignored:
         reader.warnings.append(
             f"ignored settings of Consul, which have no meaning here: {', '.join(sorted(reader.ignored))}"

@@ -48,6 +48,16 @@ class ReadServers(Request[ServersRead], frozen=True):
     consistent: bool = False
 
 
+class BackupsRead(Answer, frozen=True):
+    """Code and reason of each problem with the automatic backups of one server."""
+
+    problems: tuple[tuple[str, str], ...]
+
+
+class ReadBackups(Request[BackupsRead], frozen=True):
+    """Read the health of a server's automatic backups."""
+
+
 class LeadershipMoved(Answer, frozen=True):
     """``leader`` is the leader now."""
 

@@ -1,7 +1,7 @@
 """Every operation between the servers, in one table of how the servers treat it.
 
 Any server sends requests of its clients to the leader (``node.to_leader``), which checks the permission again and calls
-the handler (``authority.dispatch``). ``ReadCertificates`` is for every server. To add an operation, declare its request
+the handler (``authority.dispatch``). Rows with ``anywhere`` are for any server. To add an operation, declare its request
 and answer in one of the modules beside this one, add a row to ``_ROWS``, and a handler to one of the classes in
 ``authority`` that have ``handlers``.
 """
@@ -63,11 +63,13 @@ from caserver.operations.cluster import (
     AbortRestore,
     AdmitRestore,
     AuditRead,
+    BackupsRead,
     CommitRestore,
     FinishUpgrade,
     LeadershipMoved,
     ReadAt,
     ReadAudit,
+    ReadBackups,
     ReadIndex,
     ReadServers,
     RestoreProgress,
@@ -134,6 +136,7 @@ _ROWS: tuple[Operation[Any], ...] = (
     Operation(AbortRestore, RestoreProgress, MANAGEMENT, _STEP_TIMEOUT),
     Operation(ReadIndex, ReadAt, None, _READ_TIMEOUT),
     Operation(ReadServers, ServersRead, OPERATOR_READ, _READ_TIMEOUT),
+    Operation(ReadBackups, BackupsRead, None, 1.0, anywhere=True, level=2),
     Operation(TransferLeadership, LeadershipMoved, OPERATOR_WRITE, _STEP_TIMEOUT),
     Operation(FinishUpgrade, UpgradeFinished, OPERATOR_WRITE, _STEP_TIMEOUT, keep_unknown=True, level=2),
     Operation(ReadAudit, AuditRead, OPERATOR_READ, _READ_TIMEOUT),

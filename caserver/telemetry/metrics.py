@@ -63,6 +63,7 @@ LEDGER_LEAVES = _gauge("caserver.ledger.leaves", "leaves in the ledger")
 LEAVES_SIGNED = _counter("caserver.leaves.signed", "leaves signed by this server as leader")
 CSR_REFUSED = _counter("caserver.csr.refused", "signing requests refused by this server as leader", "reason")
 AUDIT_LINES = _gauge("caserver.audit.sequence", "sequence number of the last line in the audit trail of this server")
+BACKUP_AGE = _gauge("caserver.backup.age_seconds", "seconds since the last good automatic backup of this server")
 CACHE_ENTRIES = _gauge("consul.cache.entries_count", "leaves in the cache of this server")
 
 HTTP_REQUESTS = _counter("caserver.http.requests", "answered requests", "path", "method", "status")

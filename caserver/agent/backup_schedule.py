@@ -1,0 +1,153 @@
+"""Writes a backup whenever one is due, and reports when that fails. Every server does so on its own."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import structlog
+
+from caserver.acl.gate import TokenHasher
+from caserver.acl.permissions import Caller
+from caserver.agent.health import Problem
+from caserver.audit.trail import Trail
+from caserver.authority.backoff import Backoff
+from caserver.config.snapshot_settings import SnapshotSettings
+from caserver.environment import Clock, Workers, first
+from caserver.errors import CaserverError
+from caserver.fields import Secret
+from caserver.internode.keyring import Keyring
+from caserver.node.backup_files import Backup, BackupFiles, essentials
+from caserver.operations.cluster import BackupsRead, ReadBackups
+from caserver.operations.table import Handlers
+from caserver.pki.certificates import format_time
+from caserver.state.log import Log
+
+CHECK = 0.5  # seconds between two checks whether a backup is due
+RETRY_MAX = 60.0  # seconds between two attempts, unless the interval is shorter
+HANGS_AFTER = (10.0, 120.0)  # seconds; an attempt may take one interval, within these bounds
+LARGE = 0.75  # share of the size limit of a restore from which a warning is shown
+
+_log = structlog.get_logger("caserver.agent")
+
+
+class BackupSchedule:
+    """The automatic backups of one server."""
+
+    def __init__(
+        self,
+        log: Log,
+        save: Callable[[], Awaitable[list[bytes]]],
+        *,
+        keyring: Keyring,
+        clock: Clock,
+        disk: Workers,
+        trail: Trail | None,
+    ) -> None:
+        """``save`` returns a snapshot of a state that a quorum confirmed. Calls on ``disk`` may never return."""
+        self._log = log
+        self._save = save
+        self._keyring = keyring
+        self._clock = clock
+        self._disk = disk
+        self._trail = trail
+        self._hasher = TokenHasher(keyring)
+        self._settings = SnapshotSettings()
+        self._moved = asyncio.Event()
+        self._retry = Backoff(clock, CHECK, RETRY_MAX)
+        self._files: BackupFiles | None = None
+        self._last: Backup | None = None
+        self._last_at = 0.0  # monotonic
+        self._fault = ""
+        self.handlers: Handlers = {ReadBackups: self._read}
+
+    def configure(self, settings: SnapshotSettings) -> None:
+        """Put ``settings`` into force, and retry a failed backup at once."""
+        if settings.dir != self._settings.dir:
+            self._moved.set()
+        self._settings = settings
+        self._retry = Backoff(self._clock, CHECK, min(RETRY_MAX, settings.interval))
+
+    def age(self) -> float | None:
+        """Return the seconds since the last good backup; None if none is known."""
+        if self._last is None:
+            return None
+        # The wall clock may be set back, and the monotonic one stops while the machine is suspended.
+        return max(self._clock.monotonic() - self._last_at, (self._clock.now() - self._last.at).total_seconds())
+
+    def problems(self) -> tuple[Problem, ...]:
+        """Return code and reason of each problem. Reasons name the server, because the others show them, too."""
+        found, last, server = list[Problem](), self._last, self._log.leadership.node
+        if self._fault:
+            since = f"its last good one is from {format_time(last.at)}" if last else "it knows no good one"
+            found.append(("BackupOverdue", f"{server} cannot write a backup, and {since}: {self._fault}"))
+        if last is not None and last.fullness >= LARGE:
+            reason = f"the backup of {server} has {last.fullness:.0%} of the size that a restore accepts"
+            found.append(("BackupNearLimit", reason))
+        return tuple(found)
+
+    async def run(self) -> None:
+        """Write backups until cancelled. Another directory starts afresh, also if the former one hangs."""
+        while True:
+            self._moved.clear()
+            self._files, self._last, self._fault = None, None, ""
+            directory = self._settings.dir
+            await (self._moved.wait() if directory is None else first(self._moved.wait(), self._keep(directory)))
+
+    async def _read(self, _caller: Caller, _request: ReadBackups) -> BackupsRead:
+        return BackupsRead(self.problems())
+
+    async def _keep(self, directory: Path) -> None:
+        while True:
+            if self._log.state.active_root is not None and not self._retry.remaining:
+                try:
+                    await first(self._write_if_due(directory), self._report_hang(directory))
+                except (CaserverError, OSError) as exc:
+                    self._fail(f"{directory}: {exc.strerror}" if isinstance(exc, OSError) else str(exc))
+                else:
+                    self._fault = ""
+                    self._retry.reset()
+            await self._clock.sleep(CHECK)
+
+    async def _write_if_due(self, directory: Path) -> None:
+        files = self._files_in(directory)
+        if files != self._files:
+            self._last = None
+            self._note(await self._disk.run(files.newest))
+            self._files = files
+        current = self._last and self._last.essentials == essentials(self._log.state, self._keyring.key_ids[0])
+        if current and (self.age() or 0.0) < self._settings.interval:
+            return
+        at, pieces = self._clock.now(), await self._save()
+        if files != self._files_in(directory):  # a restore has just brought another CA
+            return
+        backup = await self._disk.run(files.add, pieces, at, self._settings.retain)
+        self._note(backup)
+        _log.info("backup written", file=str(backup.path))
+        if self._trail is not None:
+            self._trail.write("backup written", file=str(backup.path))
+
+    def _files_in(self, directory: Path) -> BackupFiles:
+        # The key of the token hashes identifies a CA: it outlasts rotations, restores and changes of the cluster secret.
+        # An empty cluster has another one, even with the same ClusterID and root.
+        ca = self._hasher.hash(self._log.state, Secret("name of backups")).hex()[:8]
+        return BackupFiles(directory, f"{self._log.leadership.node}-{ca}", self._keyring)
+
+    def _note(self, backup: Backup | None) -> None:
+        """Remember the last good backup. One from the future has an unknown age, and does not count."""
+        if backup is not None and (age := (self._clock.now() - backup.at).total_seconds()) >= 0:
+            self._last, self._last_at = backup, self._clock.monotonic() - age
+
+    async def _report_hang(self, directory: Path) -> None:
+        """Report an attempt that takes too long. It goes on, because another one would only block another thread."""
+        limit = min(max(self._settings.interval, HANGS_AFTER[0]), HANGS_AFTER[1])
+        while True:
+            await self._clock.sleep(limit)
+            self._fail(f"it takes more than {limit:g} s; the disk of {directory} may hang")
+
+    def _fail(self, fault: str) -> None:
+        if fault != self._fault:
+            _log.error("backup failed", error=fault)
+        self._fault = fault
+        self._retry.failed(fault)

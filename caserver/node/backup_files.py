@@ -1,0 +1,106 @@
+"""The files of automatic backups: ``<time>-<server>-<CA>-<number>.snap``. Every call may block on the disk."""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+import re
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import BinaryIO
+
+import structlog
+from msgspec import Struct
+
+from caserver.client.files import replacing
+from caserver.errors import InvalidArchive
+from caserver.internode.keyring import Keyring, sealed_key_id
+from caserver.node import archive
+from caserver.node.snapshots import _verify
+from caserver.state.codec import decode_state
+from caserver.state.model import CAState
+
+RESERVE = 2 * archive.STATE_MAX  # bytes that stay free, because the journal or the audit trail may use the same disk
+
+_log = structlog.get_logger(__name__)
+
+
+def essentials(state: CAState, key_id: str) -> tuple[object, ...]:
+    """Return the facts whose change outdates a backup at once; ``key_id`` names the key that seals the file."""
+    distrusted = tuple(root.distrusted_at for root in state.roots)  # that of a former root does not raise roots_index
+    return state.roots_index, distrusted, state.restored_index, state.acl.bootstrap_index, state.sealed_hmac_key, key_id
+
+
+class Backup(Struct, frozen=True):
+    """A file that a restore accepts."""
+
+    path: Path
+    at: datetime
+    essentials: tuple[object, ...]
+    fullness: float  # share of the largest size that a restore accepts
+
+
+class BackupFiles(Struct, frozen=True):
+    """The backups of one server and one CA. Other files in the directory are never touched."""
+
+    directory: Path
+    series: str  # names the server and the CA
+    keyring: Keyring
+
+    def newest(self) -> Backup | None:
+        """Return the newest backup that a restore accepts; OSError if the directory cannot be read."""
+        for _, path in reversed(self._numbered(".snap")):
+            with suppress(InvalidArchive, OSError, ValueError), path.open("rb") as file:
+                return self._verified(path, file)
+        return None
+
+    def add(self, pieces: Sequence[bytes], at: datetime, retain: int) -> Backup:
+        """Write and verify a backup; only then remove all but ``retain``. OSError or InvalidArchive."""
+        former = self._numbered(".snap")
+        for _, draft in self._numbered(".snap.new"):  # left by a crash
+            draft.unlink()
+        disk = shutil.disk_usage(self.directory)
+        reserve = min(RESERVE, disk.total // 4)
+        if disk.total and disk.free - sum(map(len, pieces)) < reserve:  # some network file systems report no size
+            raise OSError(errno.ENOSPC, f"the disk is full: a backup must leave {reserve >> 20} MiB free")
+        path = self.directory / f"{at:%Y%m%dT%H%M%SZ}-{self.series}-{former[-1][0] + 1 if former else 1:06}.snap"
+        with replacing(path) as file:
+            file.writelines(pieces)
+            file.flush()
+            os.fsync(file.fileno())
+            if hasattr(os, "posix_fadvise"):  # read from the disk, not from the cache
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            with open(file.fileno(), "rb", closefd=False) as stored:  # without the buffer of the writer
+                stored.seek(0)
+                backup = self._verified(path, stored)
+        for _, old in former[::-1][retain - 1 :]:
+            try:
+                old.unlink(missing_ok=True)
+            except OSError as exc:
+                _log.warning("an old backup cannot be removed", error=str(exc))
+        return backup
+
+    def _numbered(self, suffix: str) -> list[tuple[int, Path]]:
+        """Return the files, oldest first. The number decides, because the clock may have jumped."""
+        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        name = re.compile(rf"\d{{8}}T\d{{6}}Z-{re.escape(self.series)}-(\d+){re.escape(suffix)}")
+        return sorted(
+            (int(match[1]), path) for path in self.directory.iterdir() if (match := name.fullmatch(path.name))
+        )
+
+    def _verified(self, path: Path, file: BinaryIO) -> Backup:
+        data = file.read(archive.ARCHIVE_MAX + 1)
+        if len(data) > archive.ARCHIVE_MAX:
+            raise InvalidArchive(f"the file is larger than the {archive.ARCHIVE_MAX} bytes that a restore accepts")
+        _verify(data, self.keyring)
+        meta, encoded = archive.read(io.BytesIO(data))
+        return Backup(
+            path,
+            at=datetime.fromisoformat(path.name.partition("-")[0]),
+            essentials=essentials(decode_state(encoded), sealed_key_id(meta.seal)),
+            fullness=max(meta.size / archive.STATE_MAX, len(data) / archive.ARCHIVE_MAX),
+        )

@@ -1,0 +1,208 @@
+"""Automatic backups on a manual clock, with real files."""
+
+import asyncio
+import contextlib
+import io
+from dataclasses import dataclass
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.acl.permissions import Caller
+from caserver.agent.assembly import Server
+from caserver.agent.supervision import Supervisor
+from caserver.config.agent_config import AgentConfig
+from caserver.config.snapshot_settings import SnapshotSettings
+from caserver.environment import InlineWorkers
+from caserver.errors import InvalidArchive, InvalidConfig
+from caserver.internode.keyring import Keyring
+from caserver.node import archive
+from caserver.node.backup_files import BackupFiles
+from caserver.operations.ca import DistrustRoot, RotateRoot, WithdrawRoot
+from caserver.state.codec import decode_state
+from tests.testkit.assembled import assembled
+from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.nodes import DAY, KEYRING, WithoutHandshakes, initial_configuration
+
+INTERVAL = 20
+
+
+class Disk(InlineWorkers):
+    hangs = False
+
+    async def run(self, function, *args):
+        if self.hangs:
+            await asyncio.Event().wait()
+        return function(*args)
+
+
+@dataclass
+class Rig:
+    server: Server
+    log: FakeLog
+    clock: ManualClock
+    disk: Disk
+
+    @property
+    def problems(self):
+        return {each.code: each.reason for each in self.server.node.ready().degraded if "Backup" in each.code}
+
+    @property
+    def age(self):
+        return self.server.backup_schedule.age()
+
+    async def change(self, request):
+        await self.server.node.leader.execute(Caller(), request)
+        await self.clock.advance(1)
+
+
+@contextlib.asynccontextmanager
+async def started(directory, *, log=None, clock=None, seed=1, keyring=KEYRING, connect=True):
+    log, clock, disk = log or FakeLog(), clock or ManualClock(), Disk()
+    server = assembled(
+        log,
+        keyring=keyring,
+        clock=clock,
+        entropy=SeededEntropy(seed),
+        workers=WithoutHandshakes(),
+        initial=initial_configuration() if connect else None,
+        backup_disk=disk,
+    )
+    server.backup_schedule.configure(SnapshotSettings(directory, INTERVAL, retain=2))
+    async with contextlib.AsyncExitStack() as stack:
+        for name in ("authority", "backups"):
+            await stack.enter_async_context(Supervisor().running(name, server.background[name]))
+            await settle()
+        yield Rig(server, log, clock, disk)
+
+
+def files(directory):
+    return dict(sorted((int(path.stem.rpartition("-")[2]), path) for path in directory.iterdir()))
+
+
+def newest(directory):
+    return [*files(directory).values()][-1]
+
+
+async def test_the_newest_files_are_kept_and_private(tmp_path):
+    async with started(tmp_path / "new") as rig:
+        await rig.clock.advance(3 * INTERVAL + 5)
+
+        assert list(files(tmp_path / "new")) == [3, 4]
+        assert newest(tmp_path / "new").stat().st_mode & 0o777 == 0o600
+        assert (rig.problems, rig.age) == ({}, 5)
+
+
+async def test_a_server_without_a_ca_writes_nothing(tmp_path):
+    async with started(tmp_path, connect=False) as rig:
+        await rig.clock.advance(2 * INTERVAL)
+
+        assert (files(tmp_path), rig.problems, rig.age) == ({}, {}, None)
+
+
+async def test_each_change_of_the_roots_is_saved_at_once(tmp_path):
+    async with started(tmp_path) as rig:
+        root = rig.log.state.active_root.id
+        for request in (RotateRoot(), DistrustRoot(root_id=root), WithdrawRoot(root_id=root)):
+            before = rig.log.state.roots
+            await rig.change(request)
+
+            saved = decode_state(archive.read(io.BytesIO(newest(tmp_path).read_bytes()))[1])
+            assert saved.roots == rig.log.state.roots != before
+
+
+async def test_an_empty_cluster_with_the_same_id_removes_nothing_and_a_restored_one_continues(tmp_path):
+    async with started(tmp_path) as lost:
+        real = newest(tmp_path)
+    async with started(tmp_path, seed=2, clock=lost.clock) as rig:
+        await rig.clock.advance(4 * INTERVAL)
+        assert rig.log.state.trust_domain == lost.log.state.trust_domain
+
+        await rig.server.node.backups.restore(Caller(), real.read_bytes())
+        await rig.clock.advance(1)
+
+        assert list(files(tmp_path)) == [1, 2, 4, 5]
+
+
+async def test_a_leader_without_a_quorum_is_overdue_also_after_a_restart(tmp_path):
+    async with started(tmp_path) as rig:
+        rig.log.unproven = True
+        await rig.clock.advance(2 * INTERVAL)
+        assert "its last good one is from 2026-03-01T12:00:00Z" in rig.problems["BackupOverdue"]
+    async with started(tmp_path, log=rig.log, clock=rig.clock) as rig:
+        await rig.clock.advance(10)
+        assert (list(rig.problems), rig.age, list(files(tmp_path))) == (["BackupOverdue"], 2 * INTERVAL + 10, [1])
+
+        rig.log.unproven = False
+        await rig.clock.advance(INTERVAL)
+        assert not rig.problems
+
+
+@pytest.mark.parametrize("event", ["nothing", "damage", "clock set back", "new secret"])
+async def test_a_restart_writes_only_if_the_last_file_does_not_count(tmp_path, event):
+    async with started(tmp_path) as rig:
+        await rig.clock.advance(1)
+    if event == "damage":
+        newest(tmp_path).write_bytes(newest(tmp_path).read_bytes()[:-40])
+    if event == "clock set back":
+        rig.clock.set_wall(-DAY)
+    keyring = Keyring([b"n" * 32, b"k" * 32]) if event == "new secret" else KEYRING
+    async with started(tmp_path, log=rig.log, clock=rig.clock, keyring=keyring):
+        assert list(files(tmp_path)) == ([1] if event == "nothing" else [1, 2])
+
+
+async def test_a_clock_that_is_set_back_neither_delays_nor_removes_new_backups(tmp_path):
+    async with started(tmp_path) as rig:
+        rig.clock.set_wall(-DAY)
+        await rig.clock.advance(2 * INTERVAL + 1)
+
+        assert (list(files(tmp_path)), rig.age) == ([2, 3], 1)
+
+
+async def test_a_hanging_disk_is_reported_and_left_by_a_reload(tmp_path):
+    async with started(tmp_path / "a") as rig:
+        rig.disk.hangs = True
+        await rig.clock.advance(2 * INTERVAL + 1)
+        assert "may hang" in rig.problems["BackupOverdue"]
+
+        rig.disk.hangs = False
+        rig.server.backup_schedule.configure(SnapshotSettings(tmp_path / "b"))
+        await rig.clock.advance(1)
+
+        assert (rig.problems, list(files(tmp_path / "b"))) == ({}, [1])
+
+
+@pytest.mark.parametrize("fault", ["cut short", "no CA", "larger than"])
+async def test_a_file_that_a_restore_refuses_replaces_nothing(tmp_path, fault):
+    async with started(None) as rig:
+        save, now, series = rig.server.node.backups.save, rig.clock.now(), BackupFiles(tmp_path, "n1-ca", KEYRING)
+        pieces = await save(rig.log.state)
+        good = series.add(pieces, now, 1)
+        good.path.with_suffix(".snap.new").write_text("left by a crash")
+        bad = {
+            "cut short": pieces[:-1],
+            "no CA": await save(replace(rig.log.state, roots=())),
+            "larger than": [*pieces, bytes(archive.ARCHIVE_MAX)],
+        }
+
+        with pytest.raises(InvalidArchive, match=fault):
+            series.add(bad[fault], now, 1)
+
+        assert list(tmp_path.iterdir()) == [good.path]
+
+
+def load(block):
+    return AgentConfig.load([], flags={"dev": True, "hcl": [f"snapshot {{ {block} }}"]}, environ={}, hostname="n1")
+
+
+@pytest.mark.parametrize(
+    ("block", "key"),
+    [("", "dir"), ("retain = 3", "dir"), ('dir = "b", retain = 0', "retain"), ('dir = "b", interval = 60', "interval")],
+)
+def test_invalid_settings_are_named(block, key):
+    with pytest.raises(InvalidConfig, match=f"snapshot.{key}"):
+        load(block)
+
+
+def test_a_generated_secret_causes_a_warning():
+    assert any("backups are useless without the secret" in each for each in load('dir = "b"').warnings)
