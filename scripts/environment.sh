@@ -14,6 +14,10 @@ need_packages() { # PACKAGE...
     say "installing Debian packages: $*"
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+    if [[ " $* " == *" prometheus "* ]]; then # tests start their own on loopback; Debian's service listens everywhere
+        invoke-rc.d --quiet prometheus stop
+        update-rc.d prometheus disable
+    fi
 }
 
 is_suitable() { # PYTHON: the lock files have hashes for its version

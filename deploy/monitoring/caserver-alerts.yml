@@ -1,0 +1,132 @@
+# Alerts for one cluster and its workload agents; see `caserver help monitoring`.
+# Each runbook_url is a path in the repository. Put the address of your copy in front of it.
+groups:
+  - name: caserver
+    interval: 15s
+    rules:
+      - alert: CaserverAllServersDown
+        expr: absent(up{job="caserver"} == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No server answers Prometheus. Services work until their leaves expire.
+          runbook_url: caserver/docs/recovery.md#no-server-answers
+
+      - alert: CaserverNoLeader
+        expr: max(up{job="caserver"}) == 1 unless max(consul_server_isLeader{job="caserver"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No server that answers is the leader. Without a leader, no leaf is signed.
+          runbook_url: caserver/docs/recovery.md#recover-from-a-lost-majority
+
+      - alert: CaserverServerDown
+        expr: up{job="caserver"} == 0 and on () up{job="caserver"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is down or hangs."
+          runbook_url: caserver/docs/recovery.md#a-server-is-down-or-hangs
+
+      - alert: CaserverServerBehind
+        expr: min(consul_autopilot_healthy{job="caserver"}) == 0 unless on () up{job="caserver"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: All servers answer, but one does not keep up with the leader.
+          runbook_url: caserver/docs/recovery.md#a-server-is-down-or-hangs
+
+      - alert: CaserverRootDistrusted
+        expr: max(caserver_degraded{job="caserver", code="RootDistrusted"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: Services still accept a compromised root. Withdraw it.
+          runbook_url: caserver/docs/recovery.md#replace-a-compromised-root
+
+      # Without the instance, so that a change of the leader does not restart the wait.
+      - alert: CaserverSigningAtRisk
+        expr: >-
+          max by (code) (
+            caserver_degraded{job="caserver", code=~"CANotInitialized|CATrouble|CARootExpired|ClockSkew"}
+            or caserver_degraded{job="caserver", code=~"CertificateInvalid|KeyNotHeld|ProviderUnavailable"}
+            or caserver_degraded{job="caserver", code=~"VaultUnavailable|VaultMisconfigured|VaultRefused|VaultTokenRejected"}
+            or caserver_degraded{job="caserver", code=~"VaultIssuerMissing|VaultMountChanged|VaultIntermediateExpiring"}
+          ) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A server reports {{ $labels.code }}. Services may get no new leaf."
+          runbook_url: caserver/docs/operations.md#codes
+
+      - alert: CaserverBackupOverdue
+        expr: caserver_degraded{job="caserver", code="BackupOverdue"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not written its backup."
+          runbook_url: caserver/docs/recovery.md#automatic-backups
+
+      # Every code that no rule above covers, also those of later releases.
+      - alert: CaserverDegraded
+        expr: >-
+          caserver_degraded{job="caserver", code!~"RootDistrusted|BackupOverdue"} == 1
+          unless on (code) ALERTS{alertname="CaserverSigningAtRisk"}
+          unless (caserver_degraded{code="NoLeader"} and on () ALERTS{alertname="CaserverNoLeader"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.code }}."
+          runbook_url: caserver/docs/operations.md#codes
+
+      - alert: CaserverReplaceSoon
+        expr: min by (subject) (caserver_expiring_seconds{job="caserver"}) >= 86400 < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replace within 30 days: {{ $labels.subject }}."
+          runbook_url: caserver/docs/operations.md#what-expires
+
+      - alert: CaserverReplaceNow
+        expr: min by (subject) (caserver_expiring_seconds{job="caserver"}) < 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "Replace today: {{ $labels.subject }}."
+          runbook_url: caserver/docs/operations.md#what-expires
+
+  - name: caserver-workload
+    interval: 15s
+    rules:
+      - alert: CaserverWorkloadAgentDown
+        expr: up{job="caserver-workload"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The workload agent at {{ $labels.instance }} does not answer. Its leaves may expire unnoticed."
+          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem
+
+      - alert: CaserverWorkloadProblem
+        expr: caserver_workload_problem{job="caserver-workload"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot keep the identity of {{ $labels.service }} up to date."
+          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem
+
+      - alert: CaserverWorkloadCommandFails
+        expr: caserver_workload_commands{job="caserver-workload"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A service at {{ $labels.instance }} was not reloaded. It uses its former leaf and roots."
+          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem
+
+      # This fits every LeafCertTTL: even a leaf of one hour is renewed before its last 20 minutes.
+      - alert: CaserverWorkloadLeafExpires
+        expr: >-
+          caserver_workload_expiry_seconds{job="caserver-workload"} < 20 * 60
+          or (caserver_workload_expiry_seconds{job="caserver-workload"} < 86400 and caserver_workload_problem == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The leaf of {{ $labels.service }} at {{ $labels.instance }} is missing or expires soon."
+          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem

@@ -1,0 +1,134 @@
+"""The files of ``deploy/monitoring``, checked by promtool. ``tests/fault/drill_test.py`` runs them against real servers."""
+
+import re
+import shutil
+import subprocess
+
+import pytest
+import yaml
+
+from caserver.cli.help import remedies
+from caserver.telemetry.metrics import METRICS
+from tests.testkit.manual import section
+from tests.testkit.prometheus import ALERTS, MONITORING, PANELS, RULES
+
+needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
+DAY = 86400
+GONE = "_"  # no sample
+
+
+def server(metric, number=1, **labels):
+    more = "".join(f', {name}="{value}"' for name, value in labels.items())
+    return f'{metric}{{job="caserver", instance="ca{number}"{more}}}'
+
+
+def host(metric, labels=', service="web"'):
+    return f'{metric}{{job="caserver-workload", instance="host1"{labels}}}'
+
+
+def code(name, number=1):
+    return server("caserver_degraded", number, code=name)
+
+
+UP1, UP2, UP3 = (server("up", number) for number in (1, 2, 3))
+LEADS, AUTOPILOT = server("consul_server_isLeader"), server("consul_autopilot_healthy")
+EXPIRING = server("caserver_expiring_seconds", subject="Root")
+AGENT, COMMANDS = host("up", ""), host("caserver_workload_commands", "")
+EXPIRY, PROBLEM = host("caserver_workload_expiry_seconds"), host("caserver_workload_problem")
+HEALTHY = {UP1: 1, UP2: 1, UP3: 1, LEADS: 1, AUTOPILOT: 1, AGENT: 1, COMMANDS: 0, EXPIRY: 2 * DAY, PROBLEM: 0}
+LEADERLESS = {LEADS: 0, AUTOPILOT: GONE, code("NoLeader"): 1}
+# What differs from HEALTHY, as a constant or a value for each minute; and all alerts that fire within ten minutes.
+SITUATIONS = {
+    "healthy": ({}, ""),
+    "all servers gone": ({UP1: 0, UP2: 0, UP3: 0, LEADS: GONE, AUTOPILOT: GONE}, "AllServersDown"),
+    "no targets": (dict.fromkeys((UP1, UP2, UP3, LEADS, AUTOPILOT), GONE), "AllServersDown"),
+    "majority gone": ({UP2: 0, UP3: 0, **LEADERLESS}, "NoLeader ServerDown"),
+    "all cut off": (LEADERLESS, "NoLeader"),
+    "one cut off": ({code("NoLeader", 2): 1, AUTOPILOT: 0}, "Degraded ServerBehind"),
+    "one gone": ({UP2: 0, AUTOPILOT: 0}, "ServerDown"),
+    "restart": ({UP2: "1 0 1x8", LEADS: "1 0 1x8", code("NoLeader"): "_ 1 stale"}, ""),
+    "distrusted": ({code("RootDistrusted"): 1}, "RootDistrusted"),
+    "no backup": ({code("BackupOverdue"): 1}, "BackupOverdue"),
+    "vault sealed": ({code("VaultUnavailable"): 1}, "SigningAtRisk"),
+    "trouble follows the leader": (
+        {code("CATrouble"): "1 stale " * 5, code("CATrouble", 2): "stale 1 " * 5},
+        "SigningAtRisk",
+    ),
+    "two codes": ({code("ClockSkew"): 1, code("AuditFailed"): 1}, "SigningAtRisk Degraded"),
+    "unknown code": ({code("SomethingNew"): 1}, "Degraded"),
+    "two months left": ({EXPIRING: 60 * DAY}, ""),
+    "a week left": ({EXPIRING: 7 * DAY}, "ReplaceSoon"),
+    "too late": ({EXPIRING: -60}, "ReplaceNow"),
+    "agent gone": ({AGENT: 0, EXPIRY: GONE, PROBLEM: GONE, COMMANDS: GONE}, "WorkloadAgentDown"),
+    "problem": ({PROBLEM: 1}, "WorkloadProblem"),
+    "long problem": ({PROBLEM: 1, EXPIRY: DAY // 2}, "WorkloadProblem WorkloadLeafExpires"),
+    "leaf of one hour": ({EXPIRY: 26 * 60}, ""),
+    "no leaf": ({EXPIRY: 0}, "WorkloadLeafExpires"),
+    "reload": ({COMMANDS: "0 1 0x8"}, ""),
+    "failing reload": ({COMMANDS: 1}, "WorkloadCommandFails"),
+}
+FIRED = 'group by (alertname) (count_over_time(ALERTS{alertstate="firing"}[10m]))'
+
+
+def promtool(*arguments):
+    done = subprocess.run(["promtool", *arguments], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def case(name, changes, query, expected):
+    series = [
+        {"series": series, "values": values if isinstance(values, str) else f"{values}x10"}
+        for series, values in (HEALTHY | changes).items()
+    ]
+    samples = [{"labels": labels, "value": 1} for labels in expected]
+    check = {"expr": f"{query} # {name}", "eval_time": "10m", "exp_samples": samples}
+    return {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+
+
+def run_cases(directory, cases):
+    file = directory / "cases.yml"
+    file.write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": cases}))
+    promtool("test", "rules", file)
+
+
+@needs_promtool
+def test_prometheus_accepts_the_configuration(tmp_path):
+    shutil.copytree(MONITORING, tmp_path, dirs_exist_ok=True)
+    (tmp_path / "caserver.token").touch()
+
+    promtool("check", "config", "--lint-fatal", tmp_path / "prometheus.yml")
+
+
+@needs_promtool
+def test_each_situation_raises_its_alerts_and_no_other(tmp_path):
+    cases = [
+        case(name, changes, FIRED, [f'{{alertname="Caserver{alert}"}}' for alert in alerts.split()])
+        for name, (changes, alerts) in SITUATIONS.items()
+    ]
+    raised = {f"Caserver{alert}" for _, alerts in SITUATIONS.values() for alert in alerts.split()}
+
+    run_cases(tmp_path, cases)
+    assert raised == {rule["alert"] for rule in RULES}
+
+
+@needs_promtool
+def test_every_code_of_ready_raises_exactly_one_alert(tmp_path):
+    run_cases(tmp_path, [case(name, {code(name): 1}, f"count({FIRED})", ["{}"]) for name in remedies()])
+
+
+def test_the_manual_lists_every_alert_with_its_remedy():
+    listed = re.findall(r"^\| \[(\w+)\]\((.+?)\) \| (\w+) \| (\w+) ", section("monitoring.md#alerts"), re.MULTILINE)
+
+    assert [(name, f"caserver/docs/{link}", *rest) for name, link, *rest in listed if section(link)] == [
+        (rule["alert"], rule["annotations"]["runbook_url"], rule["labels"]["severity"], rule.get("for", "0m"))
+        for rule in RULES
+    ]
+
+
+def test_queries_name_only_metrics_and_codes_that_exist():
+    text = " ".join(each["expr"] for each in (*RULES, *(target for panel in PANELS for target in panel["targets"])))
+    metrics = re.findall(r"\b((?:caserver|consul)_\w+?)(?:_sum|_count)?\b", text)
+    codes = "|".join(re.findall(r'code[=!~]+"(.+?)"', text)).split("|")
+
+    assert set(metrics) <= {each.prometheus_name for each in METRICS}
+    assert set(codes) <= set(remedies())
