@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import TypeVar
 
 import structlog
 
@@ -24,9 +25,11 @@ from caserver.operations.table import Handlers
 from caserver.pki.certificates import format_time
 from caserver.state.log import Log
 
+T = TypeVar("T")
+
 CHECK = 0.5  # seconds between two checks whether a backup is due
 RETRY_MAX = 60.0  # seconds between two attempts, unless the interval is shorter
-HANGS_AFTER = (10.0, 120.0)  # seconds; an attempt may take one interval, within these bounds
+HANGS_AFTER = (10.0, 120.0)  # seconds; a step may take one interval, within these bounds
 LARGE = 0.75  # share of the size limit of a restore from which a warning is shown
 
 _log = structlog.get_logger("caserver.agent")
@@ -102,7 +105,7 @@ class BackupSchedule:
         while True:
             if self._log.state.active_root is not None and not self._retry.remaining:
                 try:
-                    await first(self._write_if_due(directory), self._report_hang(directory))
+                    await self._write_if_due(directory)
                 except (CaserverError, OSError) as exc:
                     self._fail(f"{directory}: {exc.strerror}" if isinstance(exc, OSError) else str(exc))
                 else:
@@ -111,18 +114,18 @@ class BackupSchedule:
             await self._clock.sleep(CHECK)
 
     async def _write_if_due(self, directory: Path) -> None:
-        files = self._files_in(directory)
+        files, disk = self._files_in(directory), f"the disk of {directory}, which may hang"
         if files != self._files:
             self._last = None
-            self._note(await self._disk.run(files.newest))
+            self._note(await self._watched(self._disk.run(files.newest), disk))
             self._files = files
         current = self._last and self._last.essentials == essentials(self._log.state, self._keyring.key_ids[0])
         if current and (self.age() or 0.0) < self._settings.interval:
             return
-        at, pieces = self._clock.now(), await self._save()
+        pieces = await self._watched(self._save(), "a majority to confirm the state, and for its snapshot")
         if files != self._files_in(directory):  # a restore has just brought another CA
             return
-        backup = await self._disk.run(files.add, pieces, at, self._settings.retain)
+        backup = await self._watched(self._disk.run(files.add, pieces, self._clock.now(), self._settings.retain), disk)
         self._note(backup)
         _log.info("backup written", file=str(backup.path))
         if self._trail is not None:
@@ -139,12 +142,16 @@ class BackupSchedule:
         if backup is not None and (age := (self._clock.now() - backup.at).total_seconds()) >= 0:
             self._last, self._last_at = backup, self._clock.monotonic() - age
 
-    async def _report_hang(self, directory: Path) -> None:
-        """Report an attempt that takes too long. It goes on, because another one would only block another thread."""
+    async def _watched(self, step: Awaitable[T], awaited: str) -> T:
+        """Await a step, and report if it takes too long. It goes on, because a retry would only block another thread."""
+        result: T = (await first(step, self._report_wait(awaited))).result()
+        return result
+
+    async def _report_wait(self, awaited: str) -> None:
         limit = min(max(self._settings.interval, HANGS_AFTER[0]), HANGS_AFTER[1])
         while True:
             await self._clock.sleep(limit)
-            self._fail(f"it takes more than {limit:g} s; the disk of {directory} may hang")
+            self._fail(f"it has waited more than {limit:g} s for {awaited}")
 
     def _fail(self, fault: str) -> None:
         if fault != self._fault:

@@ -20,7 +20,7 @@ from caserver.node import archive
 from caserver.node.backup_files import BackupFiles
 from caserver.operations.ca import DistrustRoot, RotateRoot, WithdrawRoot
 from caserver.state.codec import decode_state
-from tests.testkit.assembled import assembled
+from tests.testkit.assembled import agent_settings, assembled
 from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.nodes import DAY, KEYRING, WithoutHandshakes, initial_configuration
 
@@ -57,10 +57,11 @@ class Rig:
 
 
 @contextlib.asynccontextmanager
-async def started(directory, *, log=None, clock=None, seed=1, keyring=KEYRING, connect=True):
+async def started(directory, *, log=None, clock=None, seed=1, keyring=KEYRING, connect=True, **settings):
     log, clock, disk = log or FakeLog(), clock or ManualClock(), Disk()
     server = assembled(
         log,
+        config=agent_settings(**settings),
         keyring=keyring,
         clock=clock,
         entropy=SeededEntropy(seed),
@@ -136,6 +137,14 @@ async def test_a_leader_without_a_quorum_is_overdue_also_after_a_restart(tmp_pat
         rig.log.unproven = False
         await rig.clock.advance(INTERVAL)
         assert not rig.problems
+
+
+async def test_a_long_wait_for_a_leader_is_not_blamed_on_the_disk(tmp_path):
+    async with started(tmp_path, rpc_hold_timeout=60) as rig:
+        rig.log.step_down()
+        await rig.clock.advance(2 * INTERVAL + 1)
+
+        assert rig.problems["BackupOverdue"].endswith("s for a majority to confirm the state, and for its snapshot")
 
 
 @pytest.mark.parametrize("event", ["nothing", "damage", "clock set back", "new secret"])
