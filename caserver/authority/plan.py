@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from caserver.authority.barred_roots import require_not_barred
 from caserver.authority.former_roots import distrust_warnings
 from caserver.authority.intent import Intent
 from caserver.authority.plan_texts import effects, steps
@@ -14,7 +15,7 @@ from caserver.authority.root_change import expected_root_change, root_public_key
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, fault_text
 from caserver.operations.ca import Effect, Plan
-from caserver.pki.certificates import format_time, load_certificate
+from caserver.pki.certificates import format_time
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration, same_meaning
@@ -46,6 +47,8 @@ def plan_change(
     if _ORDER.index(effect) <= _ORDER.index(intent.at_least) and intent.at_least is not Effect.NOTHING:
         effect, reason = intent.at_least, intent.reason
     _check(active, wanted, stored, inspection, effect)
+    if effect is Effect.ROTATE:
+        require_not_barred(state, inspection.root_pem, now, key=root_public_key(wanted, inspection.root_pem))
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
     rotation = expected_root_change(state, wanted, inspection, now) if effect is Effect.ROTATE else None
@@ -131,14 +134,10 @@ def _check(
 
 
 def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now: int) -> None:
-    """Refuse a compromised key, also in another certificate, and a former root that ends before a new leaf.
+    """Refuse a former root that ends before a new leaf.
 
     Refuse DNS names that any root excludes, too: a proxy that trusts only this root would reject new leaves.
     """
-    key = root_public_key(intent.configuration, inspection.root_pem)
-    for root in state.roots:
-        if root.distrusted_at is not None and load_certificate(root.pem).public_key() == key:
-            raise InvalidConfig(f"the root {root.id} is distrusted because its key is compromised; use another key")
     for pem in dict.fromkeys(filter(None, (inspection.root_pem, *(root.pem for root in state.roots)))):
         if faults := dns_name_faults(pem, intent.configuration.effective.leaf_domains):
             raise InvalidConfig(fault_text(faults))

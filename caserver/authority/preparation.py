@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 
 from msgspec import Struct
 
+from caserver.authority.barred_roots import require_not_barred
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, cross_signed, seal_root_key
 from caserver.authority.chain_proof import ChainProof, NewIssuer
 from caserver.authority.root_change import cross_signed_until, cross_signs
@@ -60,6 +61,7 @@ class Preparation:
         self, state: CAState, change: Change, configuration: CAConfiguration, new: NewIssuer
     ) -> PreparedChange:
         prepared = new.prepared
+        require_not_barred(state, prepared.root_pem, self._now())  # the provider may have changed since the plan
         old = self._cross_signer(state, configuration, prepared.root_pem)
         crossed = None if old is None else await self._cross_sign(state, old, prepared, configuration)
         chain = await self._proof.of_rotation(state, old, new, crossed)

@@ -13,6 +13,7 @@ from typing import assert_never
 import structlog
 
 from caserver.acl.permissions import Caller
+from caserver.authority.barred_roots import checked_restore
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.environment import Clock
 from caserver.errors import Conflict, InvalidArchive
@@ -25,6 +26,7 @@ from caserver.operations.cluster import (
     RestoreRequest,
     StageRestore,
 )
+from caserver.raft.ports import Leadership
 from caserver.state.commands import Applied, Reason, Refused, RestoreAbort, RestoreChunk, RestoreCommit, Result
 from caserver.state.key_change import reports
 from caserver.state.lifecycle import is_idle
@@ -72,7 +74,7 @@ class Restoration:
 
     async def _stage(self, caller: Caller, request: StageRestore) -> RestoreProgress:
         if request.number == 0:
-            self._require_keys(request.key_ids)
+            require_keys(request.key_ids, self._log.leadership, self._keyring)
             _log.info("restore started", source=caller.source, request_id=caller.request_id)
         command = RestoreChunk(
             request_id=caller.request_id,
@@ -88,7 +90,9 @@ class Restoration:
         if caller.request_id not in state.requests:  # after a restore, the caller's token may be gone
             admit()
         if state.restoring is not None and state.restoring.request_id == caller.request_id:
-            self._require_keys(state.restoring.key_ids)
+            require_keys(state.restoring.key_ids, self._log.leadership, self._keyring)
+            # Again, because a root may have been distrusted while the pieces arrived.
+            checked_restore(state, state.restoring.state, self._log.leadership, self._now())
         command = RestoreCommit(
             request_id=caller.request_id, at=self._now(), pieces=request.pieces, digest=request.digest
         )
@@ -123,21 +127,21 @@ class Restoration:
             case Refused(detail=detail):
                 raise InvalidArchive(f"the snapshot cannot be restored, nothing has changed: {detail}")
 
-    def _require_keys(self, key_ids: tuple[str, ...]) -> None:
-        """Raise InvalidArchive if a server lacks a key that the snapshot needs."""
-        leadership = self._log.leadership
-        held = {name: report.held for name, report in reports(leadership).items() if report is not None}
-        held[leadership.node] = self._keyring.key_ids
-        for name, keys in sorted(held.items()):
-            missing = sorted(set(key_ids) - set(keys))
-            if missing:
-                raise InvalidArchive(
-                    f"the snapshot has secrets sealed with key {', '.join(missing)}, which {name} does not have: list that "
-                    "cluster_secret after the current one on every server, restart them, and restore again"
-                )
-
     def _now(self) -> int:
         return int(self._clock.now().timestamp())
+
+
+def require_keys(key_ids: tuple[str, ...], leadership: Leadership, keyring: Keyring) -> None:
+    """Raise InvalidArchive if a server lacks a key that the snapshot needs."""
+    held = {name: report.held for name, report in reports(leadership).items() if report is not None}
+    held[leadership.node] = keyring.key_ids
+    for name, keys in sorted(held.items()):
+        missing = sorted(set(key_ids) - set(keys))
+        if missing:
+            raise InvalidArchive(
+                f"the snapshot has secrets sealed with key {', '.join(missing)}, which {name} does not have: list that "
+                "cluster_secret after the current one on every server, restart them, and restore again"
+            )
 
 
 def _present_progress(state: CAState, request_id: str) -> RestoreProgress:

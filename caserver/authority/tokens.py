@@ -45,6 +45,7 @@ from caserver.operations.request import Answer
 from caserver.operations.table import Handlers
 from caserver.state.acl import (
     ANONYMOUS_ID,
+    INITIAL_DESCRIPTION,
     MANAGEMENT_DESCRIPTION,
     MANAGEMENT_ID,
     MANAGEMENT_NAME,
@@ -71,10 +72,10 @@ from caserver.state.commands import (
 )
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState
+from caserver.state.removals import REMOVALS_LEVEL, may_create_initial
 
 EXPIRES_MIN, EXPIRES_MAX = 60, 24 * 3600  # seconds (Consul's defaults)
 BOOTSTRAP_DESCRIPTION = "Bootstrap Token (Global Management)"
-INITIAL_DESCRIPTION = "Initial Management Token"
 DESCRIPTION_MAX = 1024
 SECRET_MISSING = (
     f"Permission denied: show the bootstrap secret as the token; it is in the file {FILE} in the data_dir of every server: "
@@ -167,7 +168,12 @@ class Tokens:
     def _initial(self, state: CAState, secret: Secret | None) -> Token | None:
         if secret is None:
             return None
-        return self._management_token(state, new_id(self._entropy.bytes(16)), secret, description=INITIAL_DESCRIPTION)
+        token = self._management_token(state, new_id(self._entropy.bytes(16)), secret, description=INITIAL_DESCRIPTION)
+        if state.acl.token_of(token.secret_hash) is not None or may_create_initial(state, token.secret_hash):
+            return token
+        _log.warning("ignored acl.tokens.initial_management: its token may have been deleted; remove the setting")
+        # From level 2 on, ``apply`` only remembers the secret. Below, it would create the token.
+        return token if state.level >= REMOVALS_LEVEL else None
 
     # -- the mode
 
@@ -290,6 +296,12 @@ class Tokens:
             return Removed(state.index)
         if caller.token is not None and self._hasher.hash(state, caller.token) == token.secret_hash:
             raise InvalidRequest("Deletion of the request's authorization token is not permitted")
+        secret, held = self._settings().initial_management, token.secret_hash
+        if secret is not None and self._hasher.hash(state, secret) == held and may_create_initial(state, held):
+            raise Conflict(
+                "the next leader would create this token again: first remove acl.tokens.initial_management from the "
+                "files of all servers, and reload them"
+            )
         return DeleteToken(caller.request_id, self._writes.now, accessor_id)
 
     def _live(self, state: CAState, accessor_id: str) -> Token | None:

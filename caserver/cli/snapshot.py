@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from io import BytesIO
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Parsed
-from caserver.cli.output import format_flag, say, show
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
+from caserver.cli.output import complain, format_flag, say, show, table
 from caserver.client.files import replacing
 from caserver.errors import InvalidArchive
 
 if TYPE_CHECKING:
     from caserver.node.archive import Meta
 
-_COLUMN = 13  # width of Consul's first column
+_COLUMN = 11  # width of Consul's first column, without the gap
 
 
 def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -35,27 +36,42 @@ def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    source = _file(parsed)
+    source, dry_run = _file(parsed), parsed.switch("dry-run")
+    path, query = ("/v1/snapshot/plan", {}) if dry_run else ("/v1/snapshot", {"report": "true"})
+    failure = "Error planning the restore" if dry_run else "Error restoring snapshot"
     try:
         with source.open("rb") as file:
-            API(parsed, environ).call("Error restoring snapshot", "PUT", "/v1/snapshot", body=file)
+            answer = API(parsed, environ).call(failure, "PUT", path, query=query, body=file)
     except OSError as exc:
         raise _unopened(source, exc) from exc
-    say("Restored snapshot")
+    say("Nothing has changed yet. The plan:" if dry_run else "Restored snapshot")
+    if not answer.body:  # Consul and earlier releases send no report
+        return
+    report, columns = answer.json(), ("Kind", "ID", "Effect", "Description")
+    if report["Changes"]:
+        say(table([columns, *([each[name] for name in columns] for each in report["Changes"])]))
+    elif dry_run:
+        say("No root, token, policy or host returns or vanishes.")
+    for warning in report["Warnings"]:
+        complain(f"Warning: {warning}")
 
 
 def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
-    from caserver.node.archive import read_meta  # noqa: PLC0415 - loads the certificate library
+    from caserver.node.archive import ARCHIVE_MAX, read, read_meta  # noqa: PLC0415 - loads the certificate library
 
     source = _file(parsed)
     try:
         with source.open("rb") as file:
-            meta = read_meta(file)
+            data = file.read(ARCHIVE_MAX)
+        meta = read_meta(BytesIO(data))
+        facts = _facts(meta) | (_content(*read(BytesIO(data))) if meta.seal else {})
     except OSError as exc:
         raise _unopened(source, exc) from exc
     except InvalidArchive as exc:
         raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
-    show(parsed, _facts(meta), _rows)
+    show(parsed, facts, _rows)
+    if not meta.seal:
+        complain("Warning: caserver did not save this snapshot and cannot restore it; it may be one of Consul")
 
 
 def _facts(meta: Meta) -> dict[str, object]:
@@ -63,8 +79,33 @@ def _facts(meta: Meta) -> dict[str, object]:
     return {"ID": meta.id, "Size": meta.size, "Index": meta.index, "Term": meta.term, "Version": meta.version}
 
 
-def _rows(facts: Mapping[str, object]) -> str:
-    return "".join(f"{name.ljust(_COLUMN)}{value}\n" for name, value in facts.items()) + "\n"
+def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
+    """Describe the CA in a snapshot. Its seal is not checked: that needs the cluster secret."""
+    from caserver.node.snapshots import decoded  # noqa: PLC0415 - loads the certificate library
+    from caserver.pki.certificates import format_time  # noqa: PLC0415
+
+    saved: dict[str, object] = {"Saved": format_time(meta.saved_at) if meta.saved_at else "unknown"}
+    try:
+        _, state = decoded(encoded)
+    except InvalidArchive as exc:  # the file is whole, and a later release may read it
+        complain(f"Warning: {exc.detail}")
+        return saved
+    roots = [
+        {
+            "ID": root.id,
+            "Status": "active" if root.active else "former" if root.distrusted_at is None else "distrusted",
+            "NotAfter": format_time(root.not_after),
+        }
+        for root in sorted(state.roots, key=lambda root: -root.epoch)
+    ]
+    counts = {"Tokens": len(state.acl.tokens), "Hosts": len(state.acl.hosts)}
+    return {**saved, "TrustDomain": state.trust_domain or "", "Level": state.level, **counts, "Roots": roots}
+
+
+def _rows(facts: Mapping[str, Any]) -> str:
+    rows = [(name.ljust(_COLUMN), str(value)) for name, value in facts.items() if name != "Roots"]
+    rows += [("Root", "{ID}  {Status}, expires {NotAfter}".format(**root)) for root in facts.get("Roots", ())]
+    return table(rows) + "\n"
 
 
 def _file(parsed: Parsed) -> Path:
@@ -96,7 +137,7 @@ COMMANDS = {
         Command(
             words="snapshot inspect",
             usage="[options] FILE",
-            description="Verify a snapshot file and show its metadata. No server is needed.",
+            description="Verify a snapshot file and show its date, trust domain and roots. No server is needed.",
             example="caserver snapshot inspect backup.snap",
             flags=(("Options", (format_flag("table", "json"),)),),
             run=_inspect,
@@ -106,9 +147,14 @@ COMMANDS = {
             usage="[options] FILE",
             description="Replace the state of the whole cluster with a snapshot. This includes roots, configuration, ledger, "
             "tokens and policies. Nothing changes if the snapshot is damaged or was saved with an unknown cluster secret. If "
-            "ACLs are enabled, the command needs a management token.",
-            example="caserver snapshot restore backup.snap",
-            flags=api_flags(),
+            "ACLs are enabled, the command needs a management token.\n\n"
+            "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
+            "tokens stay away. For a new cluster, use `caserver agent -restore=FILE`.",
+            example="caserver snapshot restore -dry-run backup.snap",
+            flags=(
+                ("Options", (Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING),)),
+                *api_flags(),
+            ),
             run=_restore,
         ),
     )

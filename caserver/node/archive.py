@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import re
 import struct
 import tarfile
 import zlib
@@ -66,6 +67,12 @@ class Meta(msgspec.Struct, frozen=True, kw_only=True, rename=_go_name):
     configuration_index: int
     size: int  # bytes of state.bin
     seal: Sealed = Sealed(b"")  # Consul's snapshots have none
+
+    @property
+    def saved_at(self) -> int | None:
+        """Epoch seconds from the ID, which is term, index and milliseconds; None for another form."""
+        found = re.fullmatch(r"[0-9]+-[0-9]+-([0-9]{1,14})", self.id)
+        return None if found is None else int(found[1]) // 1000
 
 
 class Making:

@@ -20,7 +20,7 @@ from caserver.client.files import replacing
 from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Keyring, sealed_key_id
 from caserver.node import archive
-from caserver.node.snapshots import _verify
+from caserver.node.snapshots import verify
 from caserver.state.codec import decode_state
 from caserver.state.model import CAState
 
@@ -96,7 +96,7 @@ class BackupFiles(Struct, frozen=True):
         data = file.read(archive.ARCHIVE_MAX + 1)
         if len(data) > archive.ARCHIVE_MAX:
             raise InvalidArchive(f"the file is larger than the {archive.ARCHIVE_MAX} bytes that a restore accepts")
-        _verify(data, self.keyring)
+        verify(data, self.keyring)
         meta, encoded = archive.read(io.BytesIO(data))
         return Backup(
             path,

@@ -12,11 +12,14 @@ import hashlib
 import io
 from collections.abc import Mapping
 
-from msgspec import structs
+import structlog
+from msgspec import Struct, structs
 
 from caserver.acl.permissions import Caller
+from caserver.authority.barred_roots import checked_restore
 from caserver.authority.ca_keys import NONCE_BYTES
 from caserver.authority.resealing import purpose_of
+from caserver.authority.restoration import require_keys
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive
 from caserver.fields import Secret
@@ -26,15 +29,27 @@ from caserver.node.archive import Making, Server
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.cluster import AbortRestore, AdmitRestore, CommitRestore, StageRestore
 from caserver.state.codec import decode_state, encode_state
-from caserver.state.levels import require_level
 from caserver.state.log import Log
 from caserver.state.model import CAState
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
+from caserver.state.restore_report import RestoreReport, restore_report
 from caserver.state.sealing import keys_in_state, sealed_values
 
 SEAL_PURPOSE = "snapshot"  # associated data of the sealed hash
 PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many
 _REQUEST_ID_BYTES = 16
+_LOGGED_MAX = 100  # effects of one restore
+
+_log = structlog.get_logger(__name__)
+
+
+class Verified(Struct, frozen=True):
+    """A snapshot that this server can restore."""
+
+    meta: archive.Meta
+    encoded: bytes
+    state: CAState
+    key_ids: tuple[str, ...]  # of the cluster secrets that it needs
 
 
 class Backups:
@@ -81,26 +96,47 @@ class Backups:
         """Ask the leader whether ``caller`` may restore now; raises its refusal."""
         await self._leader.execute(caller, AdmitRestore())
 
-    async def restore(self, caller: Caller, data: bytes) -> int:
-        """Verify a snapshot and replace the state by it; return the new index. InvalidArchive: nothing was changed."""
-        text, key_ids, level = await self._workers.run(_verify, data, self._keyring)
-        require_level(self._log.state, self._log.leadership, level, "this snapshot")
+    async def plan(self, data: bytes) -> RestoreReport:
+        """Verify a snapshot and return the effects that its restore would have; raises the same refusals."""
+        snapshot = await self._workers.run(verify, data, self._keyring)
+        require_keys(snapshot.key_ids, self._log.leadership, self._keyring)
+        return await self._workers.run(self._report, self._log.state, snapshot.state)
+
+    async def restore(self, caller: Caller, data: bytes) -> tuple[int, RestoreReport]:
+        """Verify a snapshot and replace the state by it; return the new index and the effects.
+
+        InvalidArchive: nothing was changed.
+        """
+        snapshot = await self._workers.run(verify, data, self._keyring)
+        report = await self._workers.run(self._report, self._log.state, snapshot.state)  # refuses before any piece
         caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
         try:
-            return await self._replicate(caller, text, key_ids)
+            commit = await self._stage(caller, snapshot)
+            report = await self._workers.run(self._report, self._log.state, snapshot.state)  # with changes meanwhile
+            index = (await self._leader.execute(caller, commit)).index
         except CaserverError as exc:
             done = await self._abort(caller, exc)
             if done is None:
                 raise
-            return done
+            index = done
+        for each in report.changes[:_LOGGED_MAX]:
+            _log.info("effect of the restore", kind=each.kind, id=each.id, effect=each.effect)
+        for warning in report.warnings:
+            _log.warning("the restore has a warning", warning=warning)
+        return index, report
 
-    async def _replicate(self, caller: Caller, text: str, key_ids: tuple[str, ...]) -> int:
+    def _report(self, state: CAState, snapshot: CAState) -> RestoreReport:
+        now = int(self._clock.now().timestamp())
+        return restore_report(state, snapshot, checked_restore(state, snapshot, self._log.leadership, now), now)
+
+    async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
+        """Store all pieces in the log; return the request that puts them in force."""
         digest, count = EMPTY_DIGEST, 0
-        for start in range(0, len(text), self._piece):
-            piece = text[start : start + self._piece]
-            await self._leader.execute(caller, StageRestore(number=count, piece=Secret(piece), key_ids=key_ids))
+        for start in range(0, len(snapshot.encoded), self._piece):
+            piece = snapshot.encoded[start : start + self._piece].decode("latin-1")
+            await self._leader.execute(caller, StageRestore(count, Secret(piece), snapshot.key_ids))
             digest, count = next_digest(digest, piece), count + 1
-        return (await self._leader.execute(caller, CommitRestore(pieces=count, digest=digest))).index
+        return CommitRestore(pieces=count, digest=digest)
 
     async def _abort(self, caller: Caller, error: CaserverError) -> int | None:
         """Abort the restore. Return its index if it was already committed, None if ``error`` stands."""
@@ -117,17 +153,22 @@ class Backups:
         return None
 
 
-def _verify(data: bytes, keyring: Keyring) -> tuple[str, tuple[str, ...], int]:
-    """Check a snapshot completely; return the encoded state, and the keys and level that it needs. Runs on a thread."""
-    from caserver.legacy.states import current_backup  # noqa: PLC0415 - only a restore needs it
+def decoded(encoded: bytes) -> tuple[bytes, CAState]:
+    """Return the state of a snapshot of any release, in today's encoding and as a value; InvalidArchive."""
+    from caserver.legacy.states import current_backup  # noqa: PLC0415 - few starts need it
 
-    meta, encoded = archive.read(io.BytesIO(data))
-    _check_seal(meta.seal, encoded, keyring)
     try:
         encoded = current_backup(encoded)
-        state = decode_state(encoded)
+        return encoded, decode_state(encoded)
     except Corrupt as exc:
         raise InvalidArchive(f"the state in the snapshot cannot be read: {exc}") from exc
+
+
+def verify(data: bytes, keyring: Keyring) -> Verified:
+    """Check a snapshot completely; InvalidArchive. A large one takes seconds."""
+    meta, encoded = archive.read(io.BytesIO(data))
+    _check_seal(meta.seal, encoded, keyring)
+    encoded, state = decoded(encoded)
     if state.active_root is None:
         raise InvalidArchive("the snapshot contains no CA, because it was saved before there was one; use another one")
     key_ids = keys_in_state(state)
@@ -139,7 +180,7 @@ def _verify(data: bytes, keyring: Keyring) -> tuple[str, tuple[str, ...], int]:
             keyring.open(value, purpose=purpose_of(name))
         except Corrupt as exc:
             raise InvalidArchive(f"the secret {name} in the snapshot cannot be opened: {exc}") from exc
-    return encoded.decode("latin-1"), tuple(sorted(key_ids)), state.level
+    return Verified(meta, encoded, state, tuple(sorted(key_ids)))
 
 
 def _check_seal(seal: Sealed, encoded: bytes, keyring: Keyring) -> None:

@@ -17,6 +17,7 @@ from caserver.state.value import Value
 
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_DESCRIPTION = "Anonymous Token"
+INITIAL_DESCRIPTION = "Initial Management Token"
 MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 MANAGEMENT_NAME = "global-management"
 MANAGEMENT_DESCRIPTION = "Builtin Policy that grants unlimited access"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar, assert_never
 
+from immutables import Map
 from msgspec.structs import replace
 
 from caserver.state.acl import (
@@ -40,6 +41,7 @@ from caserver.state.commands import (
 from caserver.state.ledger import without
 from caserver.state.login import HOST_METHOD, AuthMethod, BindingRule, Host
 from caserver.state.model import CAState, Index, RequestRecord
+from caserver.state.removals import REMOVALS_LEVEL, bar_host, may_create_initial, with_initial
 from caserver.state.request_ids import refuse_duplicate, with_request
 
 MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other results are IDs, which have no space
@@ -62,6 +64,8 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     acl, subject = changed
     record = RequestRecord(command.at, index, subject)
     requests = with_request(state, command.request_id, record)
+    if (deleted := _deleted_host(state.acl, command)) is not None:
+        state = bar_host(state, deleted)
     return replace(state, index=index, acl=replace(acl, index=index), requests=requests), Applied(index)
 
 
@@ -69,6 +73,22 @@ def _changed(state: CAState, command: _Write, index: Index) -> Refused | _Change
     if isinstance(command, LoginCommand):
         return _refuse_login_change(state.acl, command) or _with_login_change(state.acl, command, index)
     return _refuse_token_change(state, command) or _with_token_change(state.acl, command, index)
+
+
+def _deleted_host(acl: ACLState, command: _Write) -> Host | None:
+    """Return the host that a command deletes, or replaces because its machine joins again."""
+    if isinstance(command, SetHost):
+        other = acl.hosts.get(command.host.credential)
+        return None if other is None or other.id == command.host.id else other
+    return acl.host(command.host_id) if isinstance(command, DeleteHost) else None
+
+
+def with_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
+    """Return ``acl`` with other hosts, and without the tokens of hosts that are gone."""
+    gone = {each.id for each in acl.hosts.values()} - {each.id for each in hosts.values()}
+    tokens = [each for each in acl.tokens.values() if each.auth_method == HOST_METHOD and each.subject in gone]
+    left = _without_tokens(replace(acl, hosts=hosts), tokens)
+    return replace(left, next_expiry=earliest_expiry(left))
 
 
 def without_expired(acl: ACLState, now: int) -> ACLState:
@@ -92,15 +112,18 @@ def _initialize(state: CAState, command: ACLInitialize) -> Step:
     if ANONYMOUS_ID not in acl.tokens:
         acl = _with_token(acl, _anonymous(command.at), index)
     initial = command.initial
+    noted = with_initial(state) if initial is None else with_initial(state, initial.secret_hash)
+    if initial is not None and state.level >= REMOVALS_LEVEL and not may_create_initial(state, initial.secret_hash):
+        initial = None
     if initial is not None and acl.token_of(initial.secret_hash) is None:
         refusal = _refuse_new_token(acl, initial)
         if refusal is not None:
             return state, refusal
         acl = _with_token(acl, initial, index)
         acl = replace(acl, bootstrap_index=acl.bootstrap_index or index)
-    if acl is state.acl:
+    if acl is state.acl and noted is state:
         return state, Refused(Reason.DUPLICATE_REQUEST, "everything exists already")
-    return replace(state, index=index, acl=replace(acl, index=index)), Applied(index)
+    return replace(noted, index=index, acl=replace(acl, index=index)), Applied(index)
 
 
 def _with_management(acl: ACLState, policy: Policy, index: Index) -> ACLState:

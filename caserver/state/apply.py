@@ -60,6 +60,7 @@ from caserver.state.model import (
     RootID,
     StoredConfiguration,
 )
+from caserver.state.removals import bar_roots
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
 from caserver.state.sealing import sealed_values, with_sealed_values
@@ -291,14 +292,15 @@ def prune_roots(state: CAState, command: PruneRoots) -> Step:
     requests = state.requests
     if command.request_id:
         requests = with_request(state, command.request_id, RequestRecord(command.at, index, "withdrawn"))
+    leaving = [root for root in state.roots if root.id in gone]
     return replace(
-        state,
+        bar_roots(state, (root for root in leaving if command.request_id or root.distrusted_at is not None)),
         index=index,
         # Consul replaces the whole list of roots, so that every root gets the new index.
         roots=tuple(replace(root, modify_index=index) for root in state.roots if root.id not in gone),
         roots_index=index,
         leaves_index=index,
-        ledger=without_roots(state.ledger, [root for root in state.roots if root.id in gone]),
+        ledger=without_roots(state.ledger, leaving),
         requests=requests,
     ), Applied(index)
 

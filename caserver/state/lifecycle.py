@@ -69,7 +69,7 @@ def due(state: CAState, now: int) -> Due | None:
     for cleanup in state.cleanups:
         if now >= cleanup.not_before:
             return CleanUp(cleanup)
-    prunable = tuple(root.id for root in state.roots if may_prune(root, now))
+    prunable = tuple(root.id for root in state.roots if (kept := listed_until(state, root)) is not None and now > kept)
     if prunable and state.change is None:
         return Prune(prunable)
     return Expire() if any(instant <= now for instant in _expiries(state)) else None
@@ -81,7 +81,7 @@ def next_due(state: CAState, now: int) -> float:
     if state.restoring is not None:
         instants.append(now if is_idle(state.restoring, now) else state.restoring.at + RESTORE_IDLE)
     if state.change is None:
-        instants += [kept + 1 for root in state.roots if (kept := kept_until(root)) is not None]
+        instants += [kept + 1 for root in state.roots if (kept := listed_until(state, root)) is not None]
     instants += _expiries(state)
     return max(0.0, min([float(instant - now) for instant in instants] + [IDLE]))
 
@@ -100,6 +100,17 @@ def kept_until(root: CARoot) -> int | None:
     if root.active or root.rotated_out_at is None:
         return None
     return max(root.rotated_out_at + 2 * root.leaf_ttl_max, root.leaf_not_after_max)
+
+
+def listed_until(state: CAState, root: CARoot) -> int | None:
+    """Like ``kept_until``, but a distrusted root stays as long as any root that may have cross-signed it.
+
+    Proxies accept its leaves until then, so the warning must last, and ``withdraw`` must find it.
+    """
+    if root.distrusted_at is None or root.active:
+        return kept_until(root)
+    earlier = (each for each in state.roots if each is root or (each.rotated_out_at or 0) <= root.distrusted_at)
+    return max(kept_until(each) or 0 for each in earlier)
 
 
 def kept_because(root: CARoot) -> str:

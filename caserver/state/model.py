@@ -186,6 +186,26 @@ class Restoring(Value, frozen=True):
     state: CAState  # as far as it was read
 
 
+class BarredRoot(Value, frozen=True):
+    """A root that must not be trusted again."""
+
+    id: RootID
+    pem: str
+    intermediates: tuple[str, ...]  # of a distrusted root; with them, other roots accept its leaves
+    distrusted: bool  # False: it was only withdrawn
+    generated: bool  # by the built-in provider
+
+
+class Removals(Value, frozen=True):
+    """Objects that must not return; ``state.removals`` has the rules and limits."""
+
+    roots: tuple[BarredRoot, ...] = ()  # that have left the trust bundle
+    hosts: Map[str, int] = Map()  # ID of a deleted host -> instant of its creation
+    hosts_since: int = 0  # deletions of hosts that were created earlier may be forgotten
+    used_join_tokens: Map[str, int] = Map()  # like ``hosts``, for joined hosts that a restore removed
+    initial_tokens: tuple[bytes, ...] | None = None  # secret hashes of ``initial_management``; None: not known yet
+
+
 class CAState(Value, frozen=True):
     """Everything that the servers replicate."""
 
@@ -209,6 +229,7 @@ class CAState(Value, frozen=True):
     denied: Map[str, int] = Map()  # service that gets no new leaf -> instant of the denial
     # Members of later levels are UNSET below their level, so they add no bytes there.
     raised_to: int | UnsetType = UNSET
+    removals: Removals | UnsetType = UNSET
 
     @property
     def level(self) -> int:

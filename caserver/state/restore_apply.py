@@ -13,6 +13,7 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
+from caserver.state.acl_apply import with_hosts
 from caserver.state.codec import with_lines
 from caserver.state.commands import (
     Applied,
@@ -35,6 +36,7 @@ from caserver.state.model import (
     Restoring,
     RootID,
 )
+from caserver.state.removals import REMOVALS_LEVEL, merged_removals, predates_removal, restored_hosts, with_removals
 from caserver.state.request_ids import refuse_duplicate, with_request
 from caserver.state.trust_apply import distrusted
 
@@ -121,10 +123,32 @@ def restore_commit(state: CAState, command: RestoreCommit) -> Step:
         return state, Refused(Reason.INVALID, f"the {restoring.pieces} received pieces are not those that were sent")
     if restoring.state.active_root is None:  # the roots come last: without them the state is incomplete
         return state, Refused(Reason.INVALID, "the snapshot is incomplete or holds no CA")
-    return _restored(state, restoring.state, command)
+    restored = restored_state(state, restoring.state, command.at)
+    record = RequestRecord(command.at, restored.index, "restored")
+    return replace(restored, requests=with_request(state, command.request_id, record)), Applied(restored.index)
 
 
-def _restored(state: CAState, restored: CAState, command: RestoreCommit) -> Step:
+def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
+    """Return the result of restoring ``snapshot`` into ``state``."""
+    if state.level < REMOVALS_LEVEL:
+        return _replaced(state, snapshot, now)
+    kept = _with_present_ca(state, snapshot) if predates_removal(snapshot, state) else snapshot
+    restored = _replaced(state, replace(kept, acl=with_hosts(kept.acl, restored_hosts(state, snapshot))), now)
+    return with_removals(restored, merged_removals(state, snapshot, restored, now))
+
+
+def _with_present_ca(state: CAState, snapshot: CAState) -> CAState:
+    """Return the snapshot with the roots and leaves of the cluster.
+
+    To leave out the removed roots is not enough: any root of the snapshot may have cross-signed one of them since. The
+    configuration of the snapshot fits only its own issuing certificate.
+    """
+    issuers = {(root.id, root.epoch) for root in (*state.roots, *snapshot.roots) if root.active}
+    configuration = snapshot.configuration if len(issuers) == 1 else state.configuration
+    return replace(snapshot, roots=state.roots, configuration=configuration, ledger=state.ledger, cleanups=())
+
+
+def _replaced(state: CAState, restored: CAState, now: int) -> CAState:
     # Clients wait for an index, or write on the condition of one: the new index must be above those of both states.
     index = Index(max(state.index, restored.index) + 1)
     epoch = max(state.ca_epoch, state.epoch_given, restored.ca_epoch, restored.epoch_given) + 1
@@ -144,8 +168,8 @@ def _restored(state: CAState, restored: CAState, command: RestoreCommit) -> Step
         leaves_index=index,
         # A change in progress ends, in either state: nothing of it was visible.
         change=None,
-        cleanups=_cleanups(state, restored, command.at + CLEANUP_AFTER),
-        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "restored")),
+        cleanups=_cleanups(state, restored, now + CLEANUP_AFTER),
+        requests=state.requests,
         # If either state had a bootstrap, the next one needs the reset file. The new index invalidates the bootstrap
         # secrets of both. The cluster keeps its ACL mode; without one, it takes that of the snapshot.
         acl=replace(
@@ -157,7 +181,7 @@ def _restored(state: CAState, restored: CAState, command: RestoreCommit) -> Step
         restoring=None,
         # A backup from before a denial must not give the service leaves again.
         denied=restored.denied.update(state.denied),
-    ), Applied(index)
+    )
 
 
 def _cleanups(state: CAState, restored: CAState, not_before: int) -> tuple[PendingCleanup, ...]:

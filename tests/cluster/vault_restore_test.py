@@ -66,7 +66,7 @@ class Rig:
         return b"".join(await self.backups.save(self.state))
 
     async def restore(self, data: bytes) -> None:
-        index = await self.backups.restore(Caller(source="test"), data)
+        index, _ = await self.backups.restore(Caller(source="test"), data)
         await self.cluster.everywhere(lambda state: state.index >= index)
 
     async def sign_eventually(self) -> IssuedLeaf:

@@ -69,6 +69,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/catalog/nodes"): Line("node:read"),
     ("GET", "/v1/health/node/"): Line("node:read", "/v1/health/node/n1"),
     ("GET", "/v1/snapshot"): Line("acl:write"),
+    ("PUT", "/v1/snapshot/plan"): Line("acl:write"),
     ("PUT", "/v1/snapshot"): Line("acl:write"),
     ("GET", "/v1/agent/metrics"): Line("agent:read"),
     ("PUT", "/v1/agent/reload"): Line("agent:write"),

@@ -14,7 +14,7 @@ from caserver.client.login import HostLogin
 from caserver.config.acl_settings import ACLSettings
 from caserver.fields import Secret
 from caserver.legacy.migration import any_export, migrate
-from caserver.node.snapshots import _verify
+from caserver.node.snapshots import verify
 from caserver.pki.host_proof import checked_proof
 from caserver.pki.keys import load_private_key
 from caserver.raft.storage.recovery import export
@@ -47,8 +47,7 @@ def from_export(sample):
 
 
 def from_backup(sample):
-    text, *_ = _verify((sample.path / "backup.snap").read_bytes(), sample.keyring)
-    return decode_state(text.encode("latin-1"))
+    return verify((sample.path / "backup.snap").read_bytes(), sample.keyring).state
 
 
 def samples_with(file):

@@ -44,7 +44,7 @@ class Rig:
         while not restoring.done():
             await settle()
             await self.world.clock.advance(0.1)
-        return restoring.result()
+        return restoring.result()[0]
 
     @property
     def state(self) -> CAState:

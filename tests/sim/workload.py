@@ -272,7 +272,7 @@ class Clients:
     async def restore(self, life: Life) -> None:
         """Restore the last snapshot."""
         data = self.saved or b""
-        index = await self.ask(life, lambda: life.backups.restore(life.caller(), data))
+        index, _ = await self.ask(life, lambda: life.backups.restore(life.caller(), data))
         if index not in self.setting.witness.restored:
             self.setting.witness.fail(f"a restore was acknowledged at index {index}, but took no effect there")
         self.setting.witness.client_saw(index)

@@ -77,6 +77,17 @@ async def test_acls_are_initialized_once() -> None:
     assert first.bootstrap_index == first.index
 
 
+async def test_level_1_refuses_to_delete_a_token_that_the_next_leader_would_create_again():
+    log, _own = await initialized(structs.replace(ON, initial_management=Secret(S)))
+    config = agent_settings(acl=structs.replace(ON, initial_management=Secret(T)))
+    changed = assembled(log, keyring=KEYRING, clock=ManualClock(), entropy=SeededEntropy(2), config=config)
+    await changed.tokens.initialize()
+    second = changed.gate.accessor(Caller(token=Secret(T)))
+
+    with pytest.raises(Conflict, match="initial_management"):
+        await write(changed, Caller(token=Secret(S), request_id="r1"), RemoveToken(second))
+
+
 async def test_a_failed_initialization_can_be_repeated() -> None:
     log, _own = await initialized(structs.replace(ON, initial_management=Secret(S)))
     other = assembled(

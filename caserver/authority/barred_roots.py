@@ -1,0 +1,58 @@
+"""Refuses every rotation and restore after which proxies would trust a distrusted or withdrawn key again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
+
+from caserver.errors import InvalidArchive, InvalidConfig
+from caserver.pki.certificates import describe, load_certificate
+from caserver.pki.chain import accepts
+from caserver.raft.ports import Leadership
+from caserver.state.levels import require_level
+from caserver.state.model import BarredRoot, CAState
+from caserver.state.removals import REMOVALS_LEVEL, barred_roots, merged_removals, removals_of
+from caserver.state.restore_apply import restored_state
+
+
+def require_not_barred(state: CAState, root_pem: str | None, now: int, *, key: object = None) -> None:
+    """Raise InvalidConfig if a root must not become active. ``key`` is the public key of a root that does not exist yet."""
+    for fault in _faults(state, barred_roots(state).values(), root_pem, key, now):
+        raise InvalidConfig(f"{fault}; use another key")
+
+
+def checked_restore(state: CAState, snapshot: CAState, leadership: Leadership, now: int) -> CAState:
+    """Return the state that a restore leads to; InvalidArchive or Conflict if it would bring a barred root back."""
+    require_level(state, leadership, snapshot.level, "this snapshot")
+    after = restored_state(state, snapshot, now)
+    faults = _bundle_faults(after, merged_removals(state, snapshot, after, now).roots, now)
+    for each in (state, snapshot):  # the restore does not cause their own faults
+        faults -= _bundle_faults(each, removals_of(each).roots, now)
+    if faults:
+        require_level(state, leadership, REMOVALS_LEVEL, "a snapshot from before a root was distrusted")
+        raise InvalidArchive(f"the snapshot cannot be restored, nothing has changed: {min(faults)}; use a later one")
+    return after
+
+
+def _bundle_faults(state: CAState, barred: tuple[BarredRoot, ...], now: int) -> set[str]:
+    return {fault for root in state.roots if barred for fault in _faults(state, barred, root.pem, None, now)}
+
+
+def _faults(state: CAState, barred: Iterable[BarredRoot], pem: str | None, key: object, now: int) -> Iterator[str]:
+    """Yield each way in which trust in one root means trust in a barred one."""
+    root_id, key = (None, key) if pem is None else (describe(pem).id, _key(pem))
+    crossed, at = [each for root in state.roots for each in root.intermediates], datetime.fromtimestamp(now, UTC)
+    for each in barred:
+        has_key = _key(each.pem) == key
+        if not each.distrusted:
+            # An operator may withdraw one certificate of a key and keep another one.
+            if each.id == root_id or (has_key and all(_key(root.pem) != key for root in state.roots)):
+                yield f"the root {each.id} was withdrawn"
+        elif has_key:
+            yield f"the root {each.id} is distrusted because its key is compromised"
+        elif pem is not None and accepts(pem, each.pem, [*each.intermediates, *crossed], at):
+            yield f"the root {root_id} has cross-signed the distrusted root {each.id}, so proxies would accept its leaves"
+
+
+def _key(pem: str) -> object:
+    return load_certificate(pem).public_key()

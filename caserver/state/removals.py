@@ -1,0 +1,130 @@
+"""The memory of removed roots and hosts, which keeps them from coming back. Pure functions for ``apply``.
+
+The memory exists from cluster level 2 on. A restore merges that of the cluster with that of the snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from immutables import Map
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caserver.state.acl import INITIAL_DESCRIPTION
+from caserver.state.ledger import without
+from caserver.state.login import Host
+from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, Removals, RootID
+
+REMOVALS_LEVEL = 2
+ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX = 256, 10_000, 100
+_JOIN_TOKEN_LIFE_MAX = 24 * HOUR
+
+
+def removals_of(state: CAState) -> Removals:
+    """Return the memory of a state, which may be empty."""
+    return Removals() if state.removals is UNSET else state.removals
+
+
+def with_removals(state: CAState, removals: Removals) -> CAState:
+    """Return ``state`` with this memory, cut to its limits; the same object if nothing changes."""
+    if state.level < REMOVALS_LEVEL or removals == removals_of(state):
+        return state
+    # Keys that were generated here go first: no configuration can name them again.
+    roots = sorted(removals.roots, key=lambda root: (not root.generated, root.distrusted))
+    hosts = removals.hosts
+    oldest = sorted(hosts, key=lambda each: (hosts[each], each))[:-HOSTS_MAX] if len(hosts) > HOSTS_MAX else []
+    bounded = replace(
+        removals,
+        roots=tuple(roots[-ROOTS_MAX:]),
+        hosts=without(hosts, oldest),
+        hosts_since=max([removals.hosts_since, *(hosts[each] + 1 for each in oldest)]),
+        initial_tokens=removals.initial_tokens and removals.initial_tokens[-INITIAL_TOKENS_MAX:],
+    )
+    return replace(state, removals=bounded)
+
+
+def barred_roots(*states: CAState) -> dict[RootID, BarredRoot]:
+    """Return the roots that any of these states has withdrawn or distrusted, including those that it still lists."""
+    found = [each for state in states for each in removals_of(state).roots]
+    found += [_barred(root) for state in states for root in state.roots if root.distrusted_at is not None]
+    return {each.id: each for each in sorted(found, key=lambda each: each.distrusted)}
+
+
+def bar_roots(state: CAState, roots: Iterable[CARoot]) -> CAState:
+    """Remember roots that leave the trust bundle and must not return."""
+    removals = removals_of(state)
+    return with_removals(state, replace(removals, roots=(*removals.roots, *map(_barred, roots))))
+
+
+def bar_host(state: CAState, host: Host) -> CAState:
+    """Remember a deleted host."""
+    removals = removals_of(state)
+    return with_removals(state, replace(removals, hosts=removals.hosts.set(host.id, host.created_at)))
+
+
+def _barred(root: CARoot) -> BarredRoot:
+    distrusted, generated = root.distrusted_at is not None, not (root.own or root.backend)
+    return BarredRoot(root.id, root.pem, root.intermediates if distrusted else (), distrusted, generated)
+
+
+def predates_removal(snapshot: CAState, state: CAState) -> bool:
+    """Return whether the cluster has distrusted or withdrawn a root of its trust domain that the snapshot has not."""
+    if snapshot.cluster_id != state.cluster_id or state.active_root is None:
+        return False
+    barred, gone = barred_roots(snapshot), {each.id for each in removals_of(snapshot).roots}
+    return any(each.id not in gone for each in removals_of(state).roots) or bool(barred_roots(state).keys() - barred)
+
+
+def restored_hosts(state: CAState, snapshot: CAState) -> Map[bytes, Host]:
+    """Return the hosts of the snapshot, without deleted ones and used join tokens.
+
+    A host that the cluster has too stays as it is. So it stays joined, and its earlier proofs stay used.
+    """
+    removals, is_same_ca = removals_of(state), state.cluster_id == snapshot.cluster_id
+    joined = {each.id: each for each in state.acl.hosts.values() if is_same_ca and each.expires_at is None}
+    deleted, found = removals_of(snapshot).hosts, {}
+    for host in snapshot.acl.hosts.values():
+        present = joined.get(host.id) or (state.acl.hosts.get(host.credential) if is_same_ca else None)
+        is_used = host.expires_at is not None and host.id in removals.used_join_tokens
+        is_forgotten = is_same_ca and host.created_at < removals.hosts_since
+        if present is not None and present.id not in deleted:
+            found[present.credential] = present
+        elif not (host.id in removals.hosts or is_used or is_forgotten):
+            found[host.credential] = host
+    return Map(found)
+
+
+def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: int) -> Removals:
+    """Return the memory for ``restored``, the result of restoring ``snapshot`` into ``state``."""
+    ours, theirs = removals_of(state), removals_of(snapshot)
+    marked = {root.id for root in restored.roots if root.distrusted_at is not None}
+    listed = marked - {each.id for each in (*ours.roots, *theirs.roots)}
+    vanished = (each for key, each in state.acl.hosts.items() if key not in restored.acl.hosts)
+    used = ours.used_join_tokens.update({each.id: each.created_at for each in vanished if each.expires_at is None})
+    initial = [each.initial_tokens for each in (theirs, ours) if each.initial_tokens is not None]
+    return Removals(
+        roots=tuple(each for each in barred_roots(snapshot, state).values() if each.id not in listed),
+        hosts=theirs.hosts.update(ours.hosts),
+        hosts_since=max(ours.hosts_since, theirs.hosts_since),
+        used_join_tokens=Map({each: at for each, at in used.items() if at + _JOIN_TOKEN_LIFE_MAX >= now}),
+        initial_tokens=tuple(dict.fromkeys(each for some in initial for each in some)) if initial else None,
+    )
+
+
+def may_create_initial(state: CAState, secret_hash: bytes) -> bool:
+    """Return whether this secret of ``initial_management`` is new, so that nobody has deleted its token.
+
+    Without the memory, that is assumed before the first management token, and while the token of another secret exists.
+    """
+    if (known := removals_of(state).initial_tokens) is not None:
+        return secret_hash not in known
+    initial = (each for each in state.acl.tokens.values() if each.description == INITIAL_DESCRIPTION)
+    return not state.acl.bootstrap_index or any(each.secret_hash != secret_hash for each in initial)
+
+
+def with_initial(state: CAState, *secret_hashes: bytes) -> CAState:
+    """Remember the leader's secret of ``initial_management``, or that it has none."""
+    removals = removals_of(state)
+    known = tuple(dict.fromkeys((*(removals.initial_tokens or ()), *secret_hashes)))
+    return with_removals(state, replace(removals, initial_tokens=known))

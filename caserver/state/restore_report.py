@@ -1,0 +1,105 @@
+"""Names the roots, tokens, policies and hosts that a restore brings back, removes or keeps away."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Literal
+
+from msgspec import Struct
+
+from caserver.state.login import HOST_METHOD
+from caserver.state.model import CAState
+from caserver.state.removals import REMOVALS_LEVEL, predates_removal
+
+Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token"]
+Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
+
+UNKNOWN_PAST = (
+    "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "
+    "and delete tokens, hosts and used join tokens again (`caserver help recovery`)"
+)
+
+
+class Difference(Struct, frozen=True):
+    """The effect of a restore on one object."""
+
+    kind: Kind
+    id: str
+    description: str
+    effect: Effect
+
+
+class RestoreReport(Struct, frozen=True):
+    """All effects of a restore."""
+
+    changes: tuple[Difference, ...]
+    warnings: tuple[str, ...]
+
+
+class _Item(Struct, frozen=True):
+    kind: Kind
+    id: str
+    description: str
+    access: object = None  # the permissions that it gives
+
+
+def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int) -> RestoreReport:
+    """Compare the state before a restore with the snapshot and the result."""
+    old, saved, new = (dict(_items(each, now)) for each in (before, snapshot, after))
+    effects: dict[tuple[str, str], Effect] = {key: "stays away" for key in saved if key not in new}
+    effects |= {key: "vanishes" for key in old if key not in new}
+    effects |= {key: "returns" for key in new if key not in old}
+    effects |= {key: "changes" for key in new if key in old and old[key].access != new[key].access}
+    former, active = before.active_root, after.active_root
+    if active is not None and (former is None or former.id != active.id):
+        effects["root", active.id] = "becomes active"
+    items = saved | old | new
+    changes = tuple(
+        Difference(items[key].kind, items[key].id, items[key].description, effect)
+        for key, effect in sorted(
+            effects.items(), key=lambda each: (each[0][0] != "root", each[0][0], each[1], each[0])
+        )
+    )
+    return RestoreReport(changes, tuple(_warnings(before, snapshot, after, changes)))
+
+
+def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
+    """Yield the objects of a state by table and ID. Tokens of hosts are left out: a host gets new ones by itself."""
+    acl = state.acl
+    for root in state.roots:
+        yield ("root", root.id), _Item("root", root.id, root.name)
+    for name, token in acl.tokens.items():
+        if token.auth_method != HOST_METHOD and not token.is_expired(now):
+            yield ("token", name), _Item("token", name, token.description, (token.policies, token.service_identities))
+    for name, policy in acl.policies.items():
+        yield ("policy", name), _Item("policy", name, policy.name, (policy.grants, policy.datacenters))
+    for name, method in acl.auth_methods.items():
+        yield ("method", name), _Item("auth method", method.name, method.description, method.config)
+    for name, rule in acl.binding_rules.items():
+        yield ("rule", name), _Item("binding rule", name, rule.description, (rule.selector, rule.bind_name))
+    for host in acl.hosts.values():
+        if host.expires_at is None or host.expires_at > now:
+            kind: Kind = "host" if host.expires_at is None else "join token"
+            described = f"{host.description} ({', '.join(host.services)})".lstrip()
+            yield ("host", host.id), _Item(kind, host.id, described, kind)
+
+
+def _warnings(before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...]) -> Iterator[str]:
+    if before.cluster_id not in {None, after.cluster_id}:
+        yield f"the trust domain changes from {before.trust_domain} to {after.trust_domain}"
+    if before.cluster_id != snapshot.cluster_id or before.index < snapshot.index:
+        yield UNKNOWN_PAST
+    elif before.level < REMOVALS_LEVEL:
+        yield (
+            "withdrawn roots, deleted hosts and used join tokens return at cluster level 1; "
+            "the cluster remembers them after `caserver operator upgrade finish`"
+        )
+    if before.level >= REMOVALS_LEVEL and predates_removal(snapshot, before):
+        stored = [each.configuration and each.configuration.stored for each in (snapshot, after)]
+        kept = "roots" if stored[0] == stored[1] else "roots and CA configuration"
+        yield f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}"
+    vanishing = {each.kind for each in changes if each.effect == "vanishes"}
+    if "root" in vanishing:
+        yield "proxies may reject leaves under a root that vanishes, until their services have new ones"
+    if "host" in vanishing:
+        yield "a host that vanishes gets no new leaf until it joins with a new join token"
