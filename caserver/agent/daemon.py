@@ -11,6 +11,7 @@ import contextlib
 import signal
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import structlog
@@ -19,6 +20,7 @@ from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.agent.acl_upkeep import ResetFile
 from caserver.agent.assembly import Server, assemble
 from caserver.agent.endpoints import Endpoints
+from caserver.agent.from_snapshot import begin_from_snapshot
 from caserver.agent.machine import (
     RaftLog,
     channel_to_peers,
@@ -50,16 +52,18 @@ WORKERS = 4  # threads for key generation and slow signatures
 _log = structlog.get_logger("caserver.agent")
 
 
-def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None) -> int:
+def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, restore: Path | None = None) -> int:
     """Run one server until SIGTERM or SIGINT; return 0 after an orderly stop, 1 after a failure, which is logged.
 
     ``read`` reads all settings again for a reload; InvalidConfig if they are invalid. Without it, a reload only reads the
-    files again that ``config`` names.
+    files again that ``config`` names. ``restore`` is a snapshot with which an empty data directory begins.
     """
     configure_logs(config, SystemClock())
     for warning in config.warnings:
         _log.warning(warning)
     try:
+        if restore is not None:
+            begin_from_snapshot(config, restore)
         return asyncio.run(_serve(config, read or (lambda: config)))
     except (CaserverError, Corrupt, JournalFailed, OSError, ValueError) as exc:
         _log.error("the agent cannot run", reason=explain(exc))

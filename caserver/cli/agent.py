@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.api import API, api_flags
@@ -95,6 +96,11 @@ _SETTINGS = (
         "Start although this server has lost its data. It becomes a voter again when it has caught up with its peers.",
         takes=Takes.NOTHING,
         key="rejoin",
+    ),
+    Flag(
+        "restore",
+        "Start a new cluster from this snapshot. Give every server the same file. It has no effect if data_dir has data.",
+        placeholder="path",
     ),
     Flag(
         "server-port",
@@ -209,11 +215,14 @@ def loading() -> Iterator[None]:
 
 
 def _agent(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    file = parsed.text("restore")
+    if "restore" in parsed.given and not file:  # an unset variable must not create another CA
+        raise UsageError("-restore needs the path of a snapshot")
     with loading():
         config = load_to_run(parsed, environ)
         # Imported here because it loads the Raft engine and the HTTP server.
         from caserver.agent import daemon  # noqa: PLC0415
-    return daemon.run(config, read=lambda: load_to_run(parsed, environ))
+    return daemon.run(config, read=lambda: load_to_run(parsed, environ), restore=Path(file) if file else None)
 
 
 def _validate(parsed: Parsed, environ: Mapping[str, str]) -> None:

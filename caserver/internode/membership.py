@@ -19,6 +19,8 @@ from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL, UNKNOWN, Rel
 
 PROTOCOL = 3  # of the messages between servers at the first level
 FIRST_FRAMES = 6  # version of the forwarded requests of a server that announces none
+RESTORED = "-restored"  # ends a generation that `agent -restore` began
+_OTHER_RESTORE = "did not begin with the same snapshot (empty its data_dir, and give -restore the same file), "
 FIRST_GENERATION = "0"  # later ones are made by `caserver operator recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
@@ -134,10 +136,11 @@ class Membership:
                 "the same `peer` names on every server; to add or remove one, use `caserver operator recover`"
             )
         if _differ(hello.generation, self._generation):
+            restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
             return (
                 f"it has generation {hello.generation}, this server has generation {self._generation}: one of them "
-                "missed a `caserver operator recover import` (run it there with the same exports), or lost its data "
-                "(start it with -rejoin)"
+                f"{_OTHER_RESTORE if restored else ''}missed a `caserver operator recover import` (run it there with the "
+                "same exports), or lost its data (start it with -rejoin)"
             )
         if _differ(hello.cluster_id, self._cluster_id):
             return (

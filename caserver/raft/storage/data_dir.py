@@ -21,7 +21,7 @@ from msgspec.structs import asdict, replace
 from caserver.errors import Corrupt
 from caserver.internode.file_keys import FileKeys, Unreadable
 from caserver.internode.keyring import Keyring
-from caserver.internode.membership import FIRST_GENERATION, Membership
+from caserver.internode.membership import FIRST_GENERATION, RESTORED, Membership
 from caserver.raft.entries import FIRST_INDEX, Entry
 from caserver.raft.ports import Disk
 from caserver.raft.storage.journal import (
@@ -83,6 +83,11 @@ class Marker(msgspec.Struct, frozen=True):
     def migrated(self) -> bool:
         """Whether `operator migrate` wrote it, and the servers have not met since."""
         return (self.generation or "").endswith(MIGRATED) and not (self.initialised or self.rejoining)
+
+    @property
+    def restored(self) -> bool:
+        """Whether `agent -restore` began its generation."""
+        return (self.generation or "").endswith(RESTORED)
 
     @property
     def has_voters_log(self) -> bool:
@@ -235,7 +240,8 @@ def _judge(
     except ValueError as exc:
         return None, f"{MARKER_FILE} cannot be read ({exc})"
     if marker.importing:
-        return marker, f"`caserver operator {'migrate' if marker.migrated else 'recover import'}` was interrupted here"
+        command = "operator migrate" if marker.migrated else "operator recover import"
+        return marker, f"`caserver {'agent -restore' if marker.restored else command}` was interrupted here"
     if not has_log and (marker.initialised or has_snapshot):
         return marker, f"{JOURNAL_FILE} is gone: term, vote and entries of this server are lost"
     return marker, None
@@ -246,7 +252,7 @@ def _require_sound(marker: Marker | None, fault: str | None, *, single: bool) ->
         return
     remedy = _REMEDY_SINGLE if single else REMEDY
     if marker is not None and marker.importing:
-        remedy = "run it again" if marker.migrated else "run it again with the same exports"
+        remedy = "run it again" if marker.migrated or marker.restored else "run it again with the same exports"
     raise Corrupt(f"{fault}; {remedy}")
 
 

@@ -21,8 +21,8 @@ from msgspec.structs import replace
 from caserver.errors import Corrupt
 from caserver.internode.file_keys import FileKeys, Unreadable
 from caserver.internode.keyring import Keyring
-from caserver.internode.membership import generation_number, next_generation
-from caserver.raft.entries import COMMAND, CONTROL, Entry
+from caserver.internode.membership import FIRST_GENERATION, RESTORED, generation_number, next_generation
+from caserver.raft.entries import COMMAND, CONTROL, FIRST_INDEX, Entry
 from caserver.raft.ports import Disk, StateMachine
 from caserver.raft.storage import data_dir, snapshot_file
 from caserver.raft.storage.data_dir import DataDir, Marker
@@ -217,6 +217,24 @@ def install(disk: Disk, plan: Import, *, keyring: Keyring, node: str, names: Col
         term=max(each.node_term for each in plan.exports),
     )
     return True
+
+
+def is_new(disk: Disk, keyring: Keyring) -> bool:
+    """Lock the directory, and return whether it holds nothing of a cluster, or only an interrupted ``begin``."""
+    disk.lock()
+    stored = data_dir.stored_marker(disk, keyring)
+    return stored is None or not _has_begun(stored) or (stored.importing and stored.restored)
+
+
+def begin(
+    disk: Disk, state: Iterable[bytes], cluster_id: str | None, *, keyring: Keyring, node: str, names: Collection[str]
+) -> None:
+    """Begin the log of a new, locked directory with an encoded state. Only servers with the same state connect."""
+    previous, last = (CONTROL, FIRST_INDEX + 1, 1), (CONTROL, FIRST_INDEX + 2, 1)
+    content = snapshot_file.encode(previous=previous, last=last, slices=state)
+    generation = next_generation(FIRST_GENERATION, content) + RESTORED
+    marker = replace(Marker.of(node, names), generation=generation, cluster_id=cluster_id)
+    data_dir.overwrite(disk, marker, keyring=keyring, snapshot=content, entries=[previous, last], term=1)
 
 
 _MOVE = "move its data directory away first if you need nothing in it"
