@@ -1,4 +1,4 @@
-"""Finds changed, missing and reordered lines of audit trails, also across rotated files.
+"""Finds added, changed, missing and reordered lines of audit trails, also across rotated files.
 
 ``judge`` checks one file, ``gaps`` the transitions between the files of a server. Verification cannot notice lines that are
 missing at the end: compare the last sequence number with the one that the server shows.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import accumulate
 
 from msgspec import Struct, field
 
@@ -17,9 +18,11 @@ from caserver.audit.chain import OPENED, End, Line, mac_of, parse
 _OPENED = re.compile(
     rb'.*?,"event":"'
     + OPENED.encode()
-    + rb'","server":"(.*?)","key":"([0-9a-f]*)","after":"([0-9a-f]*)","torn":([0-9]+)'
+    + rb'","server":"(.*?)","key":"([0-9a-f]*)","after":"([0-9a-f]*)","torn":([0-9]{1,18})'
 )
 _TIME = re.compile(rb'\{"seq":[0-9]+,"time":"([^"]*)"')
+_NO_BRACE = re.compile(rb'"(?:[^"\\]|\\.)*+"?|[^"{}]+')  # braces in strings do not count
+_NO_MAC = "it has no valid MAC: it was added or changed"
 
 
 class Part(Struct):
@@ -30,6 +33,8 @@ class Part(Struct):
     after: str = ""  # MAC of the line before the first one; empty at the start of a chain
     first: int = 0  # sequence number of the first line; 0 without lines
     end: End = field(default_factory=End)  # the last line
+    # The line before it. The chain continues there if the disk became full just before the last line break.
+    previous: End = field(default_factory=End)
     began: str = ""  # time of the first line
     ended: str = ""
     faults: list[str] = field(default_factory=list)
@@ -39,16 +44,20 @@ class Part(Struct):
 def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, bytes]) -> Part:
     """Check one file; ``lines`` have their line breaks, ``keys`` are the audit keys by key ID."""
     part = Part(name)
-    torn = 0  # bytes since the last whole line
+    torn = 0  # bytes since the last line with a MAC
+    added = 0  # number of the first line among them that no failed write explains
     for number, raw in enumerate(lines, 1):
         line = parse(raw.rstrip(b"\n"))
         if line is None:
             torn += len(raw)
+            added = added or (0 if _is_torn(raw, part.end) else number)
             continue
         fault = _fault(part, line, torn, keys)
         if fault is not None:
             part.faults.append(f"line {number}: {fault}")
-        torn = 0
+        elif added:
+            part.faults.append(f"line {added}: {_NO_MAC}")
+        torn = added = 0
         time = _TIME.match(line.body)
         part.ended = "" if time is None else time[1].decode(errors="replace")
         part.began = part.began or part.ended
@@ -56,9 +65,19 @@ def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, bytes]) -> Part:
         part.end = line.end
     if not part.first:
         part.faults.append("it has no line of an audit trail")
+    elif added:
+        part.faults.append(f"line {added}: {_NO_MAC}")
     elif torn:
         part.notes.append(f"the last {torn} bytes are an incomplete line: the server is writing it, or was killed")
     return part
+
+
+def _is_torn(raw: bytes, end: End) -> bool:
+    """Whether a failed write after ``end`` can have left this: the beginning of a line, or zeros after a power loss."""
+    text = raw.removesuffix(b"\n").replace(b"\0", b"")
+    heads = [b'{"seq":%d,' % seq for seq in (end.seq, end.seq + 1)] if end.seq else [b'{"seq":']
+    depths = accumulate(1 if brace == ord("{") else -1 for brace in _NO_BRACE.sub(b"", text))
+    return raw != b"\n" and any(head.startswith(text[: len(head)]) for head in heads) and all(depths)
 
 
 def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str | None:
@@ -71,6 +90,8 @@ def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str 
         if not part.first:
             part.server, part.after = server, after
             before = End(line.end.seq - 1, after)
+        elif after == part.previous.mac and line.end != part.end:
+            before, torn_before = part.previous, torn
         elif not after:
             part.notes.append(f"a new chain of {server} begins after sequence number {before.seq}")
             before = End()
@@ -78,6 +99,7 @@ def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str 
             return f"it was written under key {key_id}, which cluster_secret does not list; add the former secret"
     elif not part.first:
         return "the beginning of the file is missing"
+    part.previous = before
     if torn != torn_before:
         return f"the {torn} bytes before it are no lines of an audit trail"
     if line.end.seq != before.seq + 1:
@@ -85,15 +107,14 @@ def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str 
             f"it has the sequence number {line.end.seq} instead of {before.seq + 1}: lines are missing, repeated or in "
             "another order"
         )
-    if not any(mac_of(key, before.mac, line.body) == line.end.mac for key in keys.values()):
-        return f"it was changed (sequence number {line.end.seq})"
-    return None
+    is_valid = any(mac_of(key, before.mac, line.body) == line.end.mac for key in keys.values())
+    return None if is_valid else f"it was changed (sequence number {line.end.seq})"
 
 
 def gaps(parts: Sequence[Part]) -> tuple[list[str], list[str]]:
     """Return faults and notes about lines that are missing between files; their order does not matter."""
     faults, notes = [], []
-    ends = {part.end.mac for part in parts}
+    ends = {part.end.mac for part in parts} | {part.previous.mac for part in parts if part.previous.mac != part.after}
     heads: dict[str, list[Part]] = defaultdict(list)
     for part in sorted(parts, key=lambda each: (each.began, each.first)):
         if part.first and part.after not in ends:

@@ -87,7 +87,7 @@ COMMANDS = {
     "audit verify": Command(
         words="audit verify",
         usage="[-config-file=FILE] FILE...",
-        description="Find changed, missing and reordered lines in audit trails. Give all files of a server, rotated and "
+        description="Find added, changed, missing and reordered lines in audit trails. Give all files of a server, rotated and "
         "compressed (*.gz) ones included, in any order. The exit code is 1 if anything is wrong.\n\nThe command needs the "
         "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",
         example="caserver audit verify -config-file=/etc/caserver/ca1.hcl /var/log/caserver/audit.log*",

@@ -257,3 +257,63 @@ def test_the_verify_command_reads_compressed_files(tmp_path: Path, capsys: pytes
     assert f"{path}: line 2: it was changed" in capsys.readouterr().err
     assert main(["audit", "verify", str(path)], {}) == 1
     assert "no cluster_secret is known" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize(
+    "added",
+    [
+        b'{"seq":3,"time":"2026","event":"key delivered"}\n',
+        b'{"seq":3,"time":"2026","event":"key delivered"}',
+        b'{"seq":3,"time":"2026","event":"{","mac":"none"} \n',
+        b'{"seq": 3, "time": "2026"}\n',
+        b'\0{"seq":3,"time":"2026"}\r\n',
+        b'{"seq":3,"time":"2026"\n{"seq":4,"time":"2026"\n',
+        b"made up\n",
+        b"\n",
+    ],
+    ids=["no MAC", "no line break", "bad MAC", "spaces", "zero", "several cut", "text", "empty"],
+)
+def test_a_line_without_a_mac_is_a_fault_also_after_a_restart(tmp_path: Path, added: bytes, restart: bool) -> None:
+    path = tmp_path / "audit.log"
+    written(path, "web")
+    path.write_bytes(path.read_bytes() + added)
+    if restart:
+        written(path, "api")
+
+    assert [fault.partition(": ")[2] for fault in faults(path)] == ["it has no valid MAC: it was added or changed"]
+
+
+@pytest.mark.parametrize("then", ["retry", "restart", "rotation"])
+@pytest.mark.parametrize("more", [0, 1, 30])
+def test_a_disk_can_fill_at_any_byte_and_again(tmp_path: Path, more: int, then: str) -> None:
+    for room in range(300):
+        path, clock = tmp_path / f"{room}.log", ManualClock()
+        written(path, "web")
+        file, size = AuditFile(str(path), server="ca1", keyring=KEYRING, clock=clock), path.stat().st_size
+        records = [record(clock.now(), "e", {"a": {"b": '}"\\é'}})] * 9
+        for limit in (room, room + more):
+            with files_limited_to(size + limit), pytest.raises(OSError, match="File too large"):
+                file.write(records)
+            assert faults(path) == [], room
+            clock.jump(1)
+        rotated = [path.rename(f"{path}.1")] if then == "rotation" else []
+        if then == "restart":
+            file = AuditFile(str(path), server="ca1", keyring=KEYRING, clock=clock)
+        file.write(records)
+        file.close()
+
+        assert faults(path, *rotated) == [], room
+
+
+def test_a_file_with_one_line_hides_no_gap_and_no_repetition(tmp_path: Path) -> None:
+    path = tmp_path / "audit.log"
+    file = opened(path)
+    for number in range(3):
+        write(file)
+        last = path.rename(f"{path}.{number}")
+    file.close()
+
+    assert faults(Path(f"{path}.0"), last)
+    last.write_bytes(last.read_bytes() * 2)
+    assert faults(last)
