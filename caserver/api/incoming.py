@@ -45,9 +45,8 @@ class Request:
         self.target = target  # path and query as sent
         self.version = version  # "1.1" or "1.0"
         self.headers = headers
-        self.length = (
-            None if "transfer-encoding" in headers else int(headers.get("content-length", 0))
-        )  # None: in chunks
+        digits = headers.get("content-length", "").lstrip("0")  # the parser limits the value, but not its zeros
+        self.length = None if "transfer-encoding" in headers else int(digits or 0)  # None: in chunks
         options = {each.strip() for each in headers.get("connection", "").lower().split(",")}
         self.is_last = "close" in options if version == "1.1" else "keep-alive" not in options or self.length is None
         self.raw = b""  # the request as sent, if an equal one may get the same answer
