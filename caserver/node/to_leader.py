@@ -236,6 +236,8 @@ class LeaderClient:
         """Retry within the limits of held requests. A write is held even if its client disconnects."""
         size = len(encode_request(caller, request))
         if self._held >= self._held_max or self._held_bytes + size > self._held_bytes_max:
+            if isinstance(first, CommitUnknown) and operation_of(request).keep_unknown:
+                raise first
             raise Unavailable("too many requests are waiting for a leader on this server; try again later") from first
         self._held += 1
         self._held_bytes += size

@@ -367,3 +367,10 @@ async def test_failed_attempts_do_not_keep_the_request_in_memory() -> None:
         assert sys.getrefcount(request) == references
     finally:
         gc.enable()
+
+
+async def test_an_outcome_stays_unknown_if_the_request_cannot_be_held() -> None:
+    node = Node(remote=Script(CommitUnknown("the leader was lost")), held_max=0)
+
+    assert type(await outcome(node, CHANGE)) is CommitUnknown
+    assert type(await outcome(node, SIGN)) is Unavailable
