@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from caserver.acl.permissions import Caller
 from caserver.api import documents
 from caserver.api.agent_documents import Reloaded
+from caserver.api.leader_watch import LeaderWatch
 from caserver.api.metrics import Telemetry
 from caserver.api.options import Options
 from caserver.api.server_documents import Cluster, Readiness
@@ -147,6 +148,7 @@ class NodeView(Struct, frozen=True):
     backups: Backups
     telemetry: Telemetry
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
+    leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, links))
     status_index: LocalIndex = field(default_factory=partial(LocalIndex, status_facts))
     bodies: BodyCache = field(default_factory=BodyCache)

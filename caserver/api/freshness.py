@@ -1,17 +1,22 @@
 """Freshness of reads and blocking queries.
 
 A read is answered from this server's state, once that state is as fresh as the caller asked for. A blocking query waits
-until the index of its answer passes the caller's index.
+until the index of its answer passes the caller's index. Unless it may be stale, the leader confirms this server's state
+during the wait and after it. Queries share these confirmations, and each confirmation waits for an election.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from functools import partial, wraps
+
+from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.api.call import Call, NodeView
+from caserver.api.call import Call, NodeView, Reply
 from caserver.api.options import Options
+from caserver.api.route import Handler
 from caserver.environment import within
 from caserver.errors import NotInitialized, Unavailable
 from caserver.operations.cluster import ReadIndex
@@ -23,6 +28,7 @@ from caserver.state.model import CAState
 WAIT_DEFAULT = 300.0  # seconds that a blocking query waits by default (Consul: DefaultQueryTime)
 WAIT_MAX = 600.0  # seconds (Consul: MaxQueryTime)
 APPLY_DEADLINE = 5.0  # seconds for the local state to reach an index that the leader named
+FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 CONTACT_MAX = 31536000.0  # seconds; the headers show this if the leader was never heard
 
 
@@ -32,16 +38,21 @@ def is_fresh(node: NodeView, options: Options) -> bool:
     That of a leader is while its lease from the quorum lasts; a stopped or isolated leader has to ask first.
     """
     leadership = node.log.leadership
-    if options.stale and not (0 < options.max_stale < leadership.last_contact):
+    if options.stale and not (0 < options.max_stale < _last_contact(node)):
         return True
     return not options.consistent and leadership.is_leader and node.clock.monotonic() < leadership.fresh_until
 
 
 async def fresh_state(node: NodeView, call: Call) -> CAState:
     """Return this server's state once it is as fresh as the options ask."""
-    if not is_fresh(node, call.options):
-        await confirm(node, consistent=call.options.consistent)
+    await refresh(node, call.options)
     return node.log.state
+
+
+async def refresh(node: NodeView, options: Options) -> None:
+    """Wait until this server's state is as fresh as the options ask."""
+    if not is_fresh(node, options):
+        await confirm(node, consistent=options.consistent)
 
 
 async def confirm(node: NodeView, *, consistent: bool = False) -> None:
@@ -77,12 +88,36 @@ async def initialized(node: NodeView, call: Call) -> CAState:
 
 
 async def block(node: NodeView, options: Options, index_of: Callable[[CAState, Leadership], int]) -> bool:
-    """Wait until the index passes the caller's, or until the caller's wait ends; return whether it waited."""
+    """Wait until the index passes the caller's, or until the caller's wait ends, then ``refresh``; return whether it waited."""
     if not options.index or index_of(node.log.state, node.log.leadership) > options.index:
         return False
-    with node.blocked.slot(), suppress(TimeoutError):
-        await within(node.clock, wait_time(options), passed(node.log, index_of, options.index))
+    with node.blocked.slot():
+        with suppress(TimeoutError):
+            async with node.clock.timeout(wait_time(options)), _watched(node, options):
+                await passed(node.log, index_of, options.index)
+        await refresh(node, options)
     return True
+
+
+def confirmed(handler: Handler) -> Handler:
+    """Give the guarantees of ``block`` to a handler that waits by itself for something that only the leader creates."""
+
+    @wraps(handler)
+    async def confirming(node: NodeView, call: Call) -> Reply:
+        if not call.options.index:
+            return await handler(node, call)
+        async with _watched(node, call.options):
+            reply = await handler(node, call)
+        state = node.log.state
+        if int(reply.headers["X-Consul-Index"]) > call.options.index or await fresh_state(node, call) is state:
+            return reply
+        return await handler(node, replace(call, options=replace(call.options, index=0)))
+
+    return confirming
+
+
+def _watched(node: NodeView, options: Options) -> AbstractAsyncContextManager[None]:
+    return nullcontext() if options.stale else node.leader_watch.guard(node.clock, partial(confirm, node))
 
 
 def wait_time(options: Options) -> float:
@@ -91,11 +126,21 @@ def wait_time(options: Options) -> float:
 
 
 def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str]:
-    """Return the X-Consul headers; an answer that is not ``stale`` shows no time since the last contact."""
-    leadership = node.log.leadership
-    contact = min(leadership.last_contact, CONTACT_MAX) if stale and not leadership.is_leader else 0.0
+    """Return the X-Consul headers; with a leader, an answer that is not ``stale`` shows no time since the last contact."""
+    is_known = node.log.leadership.leader is not None and not _frozen_for(node)
+    contact = min(_last_contact(node), CONTACT_MAX) if stale or not is_known else 0.0
     return {
         "X-Consul-Index": str(max(1, index)),
-        "X-Consul-Knownleader": "false" if leadership.leader is None else "true",
+        "X-Consul-Knownleader": "true" if is_known else "false",
         "X-Consul-Lastcontact": str(int(contact * 1000)),
     }
+
+
+def _last_contact(node: NodeView) -> float:
+    return node.log.leadership.last_contact + _frozen_for(node)
+
+
+def _frozen_for(node: NodeView) -> float:
+    """Return the age of the leadership in seconds if the disk hangs or the process was paused, otherwise 0."""
+    age = node.clock.monotonic() - node.log.leadership.seen_at
+    return age if age > FROZEN_AFTER else 0.0

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from caserver.acl.permissions import Resource
 from caserver.api import status
 from caserver.api.call import Call, NodeView, Reply
-from caserver.api.freshness import block, confirm, is_fresh, metadata
+from caserver.api.freshness import block, confirm, is_fresh, metadata, refresh
 from caserver.api.front import Connection
 from caserver.api.incoming import Request
 from caserver.api.leaf_refusal import refused_leaf, without_service
@@ -154,6 +154,7 @@ class Responder:
             or node.clock.monotonic() >= repeat.until
             or node.log.state.acl is not repeat.acl
             or connection.client != repeat.client
+            or (plan.options.index and not is_confirmed and self._must_block(plan, route))
             or not (is_confirmed or not route.fresh or is_fresh(node, plan.options))
             or not repeat.is_current()
             or self._closing is not None
@@ -243,8 +244,7 @@ class Responder:
         route, options = plan.route, plan.options
         if route is None or route.index is None:
             return
-        if route.fresh and not is_fresh(self._node, options):
-            await confirm(self._node, consistent=options.consistent)
+        await refresh(self._node, options)
         await block(self._node, options, route.index)
 
     # -- requests with a task

@@ -86,6 +86,7 @@ class Elections:
         self._clock, self._timing, self._timer, self._refused = clock, timing, timer, refused
         self.campaigns = 0
         self._leader_heard_at = clock.monotonic()
+        self._led_at = float("-inf")  # when a majority last answered this server as its leader
         self._leader_lost = False  # the link to it broke since
         # Until then a leader relies on this server to elect no other (``Reads.fresh_until``).
         self._supports_leader_until = float("-inf")
@@ -134,6 +135,12 @@ class Elections:
     def silence(self) -> float:
         """Seconds since the leader was heard; 0 on the leader."""
         return 0.0 if self._core.is_leader() else self._clock.monotonic() - self._leader_heard_at
+
+    def last_contact(self) -> float:
+        """Like ``silence``, but a former leader counts from the last answers of a majority that a call has seen."""
+        if self._core.is_leader() and (answers := sorted(map(self._core.last_response, self._members.peers))):
+            self._led_at = answers[len(answers) // 2]
+        return min(self.silence(), max(0.0, self._clock.monotonic() - self._led_at))
 
     def known_leader(self) -> str | None:
         """Name of the leader, unless it is silent for too long."""

@@ -90,9 +90,8 @@ class Leadership:
     # Monotonic time until which no other server can be elected, if clocks run at about the same speed. A leader's state is
     # current until then.
     fresh_until: float = field(default=float("inf"), compare=False)
-    last_contact: float = field(
-        default=0.0, compare=False
-    )  # seconds since the last message of the leader; 0 on the leader
+    last_contact: float = field(default=0.0, compare=False)  # seconds since it heard a leader or led; 0 on the leader
+    seen_at: float = field(default=float("inf"), compare=False)  # monotonic time of these facts
     # Seconds by which this server's wall clock is ahead of the median of all connected servers. With an even number there
     # are two medians: ``clock_offset`` uses the one further away, ``clock_outvoted`` the nearer one.
     clock_offset: float = field(default=0.0, compare=False)

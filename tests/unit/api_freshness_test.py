@@ -214,3 +214,16 @@ def test_the_headers_show_the_leader() -> None:
         "X-Consul-Knownleader": "false",
         "X-Consul-Lastcontact": "3000",
     }
+    assert metadata(node, 0, stale=False) == metadata(node, 0)
+
+
+async def test_a_leader_whose_raft_thread_stands_still_does_not_claim_contact() -> None:
+    log = SetLog()
+    node = view(log)
+    lead(log)
+    past = node.clock.monotonic() - 20
+    log.leadership = replace(log.leadership, seen_at=past, fresh_until=past)
+    await fresh_state(node, call("max_stale=10s"))
+
+    assert list(metadata(node, 9).values()) == ["9", "false", "20000"]
+    assert node.leader.requests == [ReadIndex()]  # type: ignore[attr-defined]

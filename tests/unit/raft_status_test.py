@@ -138,3 +138,15 @@ async def test_the_status_counts_commits_and_elections() -> None:
     assert replace(status.commit, count=0).total == 0.0
     with pytest.raises(Unavailable):
         log.status()
+
+
+def test_a_former_leader_counts_its_last_contact_from_the_loss_of_the_majority() -> None:
+    lab = Lab("ABC")
+    lab.elect("A")
+    lab.run(5)
+    assert lab["A"].engine.leadership().last_contact == 0
+    lab.cut("A")
+    lab.run(2)
+
+    leadership = lab["A"].engine.leadership()
+    assert (leadership.leader, leadership.last_contact) == (None, pytest.approx(2, abs=0.3))
