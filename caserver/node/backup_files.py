@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import io
 import os
 import re
 import shutil
@@ -21,7 +20,6 @@ from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Keyring, sealed_key_id
 from caserver.node import archive
 from caserver.node.snapshots import verify
-from caserver.state.codec import decode_state
 from caserver.state.model import CAState
 
 RESERVE = 2 * archive.STATE_MAX  # bytes that stay free, because the journal or the audit trail may use the same disk
@@ -95,12 +93,13 @@ class BackupFiles(Struct, frozen=True):
     def _verified(self, path: Path, file: BinaryIO) -> Backup:
         data = file.read(archive.ARCHIVE_MAX + 1)
         if len(data) > archive.ARCHIVE_MAX:
-            raise InvalidArchive(f"the file is larger than the {archive.ARCHIVE_MAX} bytes that a restore accepts")
-        verify(data, self.keyring)
-        meta, encoded = archive.read(io.BytesIO(data))
+            raise InvalidArchive(
+                f"a restore accepts only {archive.ARCHIVE_MAX >> 20} MiB; delete unused hosts and tokens"
+            )
+        snapshot = verify(data, self.keyring)
         return Backup(
             path,
             at=datetime.fromisoformat(path.name.partition("-")[0]),
-            essentials=essentials(decode_state(encoded), sealed_key_id(meta.seal)),
-            fullness=max(meta.size / archive.STATE_MAX, len(data) / archive.ARCHIVE_MAX),
+            essentials=essentials(snapshot.state, sealed_key_id(snapshot.meta.seal)),
+            fullness=max(snapshot.meta.size / archive.STATE_MAX, len(data) / archive.ARCHIVE_MAX),
         )

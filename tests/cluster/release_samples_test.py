@@ -43,3 +43,13 @@ def test_a_backup_of_the_first_release_brings_its_acls(tmp_path):
         assert main(["snapshot", "restore", f"-http-addr={node.url}", str(FIRST_CLUSTER.path / "backup.snap")], {}) == 0
 
         assert_signs_with_acls(node, FIRST_CLUSTER)
+
+
+@pytest.mark.parametrize("sample", [each for each in SAMPLES if len(each.names) > 1], ids=str)
+def test_a_backup_of_each_release_founds_a_cluster(sample, tmp_path):
+    with Cluster(tmp_path, ["n1"], settings={"cluster_secret": sample.secret}) as cluster:
+        (node,) = cluster.nodes
+        node.extra = (f"-restore={sample.path / 'backup.snap'}",)
+        cluster.start_ready()
+
+        assert_signs_with_acls(node, sample)

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from caserver.acl.permissions import Caller
-from caserver.errors import CaserverError
+from caserver.errors import CaserverError, InvalidConfig
 from caserver.node.snapshots import Backups
-from caserver.operations.ca import IssuedLeaf
+from caserver.operations.ca import DistrustRoot, IssuedLeaf, WithdrawRoot
 from caserver.providers.vault.factory import vault_factory
 from caserver.state.model import CARoot, CAState
 from caserver.state.vault_configuration import VaultLocal
@@ -185,3 +185,24 @@ async def test_a_pending_cleanup_in_a_snapshot_does_not_remove_the_active_issuer
         await rig.cleaned_up()
         assert (await rig.through.sign()).epoch == rig.state.ca_epoch
         assert keys_of(vault.server, rig.state.cluster_id) == {signers: [rig.key_name]}
+
+
+async def test_a_withdrawn_root_in_vault_stays_away_and_the_present_issuer_stays(vault, tmp_path):
+    signers = unique("intermediate")
+    stolen, present = (at_vault(vault.server, unique("root"), signers) for _ in range(2))
+    async with rigged(vault) as rig:
+        await rig.put(stolen)
+        saved, root_id = await rig.save(), rig.active.id
+        await rig.put(present)
+        root = rig.active
+        for request in (DistrustRoot(root_id=root_id), WithdrawRoot(root_id)):
+            await rig.through.server.node.leader.execute(Caller(source="test"), request)
+
+        await rig.restore(saved)
+        await rig.cleaned_up()
+
+        assert [each.id for each in rig.state.roots] == [root.id]
+        assert openssl.accepts(tmp_path, (await rig.through.sign()).chain_pem, root.pem)
+        assert keys_of(vault.server, rig.state.cluster_id) == {signers: [rig.key_name]}
+        with pytest.raises(InvalidConfig, match="is distrusted"):
+            await rig.put(stolen)
