@@ -51,8 +51,9 @@ from caserver.api.documents import (
     SignResults,
     Success,
 )
+from caserver.api.freshness import confirmed
 from caserver.api.metrics import Metrics
-from caserver.api.route import BLOCKING, FRESHNESS, LARGE_BODY_MAX, READ, Parameter, Present, Route
+from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Parameter, Present, Route
 from caserver.api.server_documents import (
     AuditEntries,
     Autopilot,
@@ -229,11 +230,11 @@ ROUTES: tuple[Route, ...] = (
     Route(
         "GET",
         "/v1/agent/connect/ca/leaf/",
-        agent.get_leaf,
+        confirmed(agent.get_leaf),
         SERVICE_WRITE,
         answer=Leaf,
         variable="service",
-        parameters=(*BLOCKING, _CACHED),
+        parameters=(*READ, _CACHED),
         ready=agent.ready_leaf,
         protected=True,
     ),

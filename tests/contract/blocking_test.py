@@ -11,6 +11,7 @@ ROOTS, CACHED_ROOTS, LEAF = "/v1/connect/ca/roots", "/v1/agent/connect/ca/roots"
 PATHS = [
     ROOTS,
     CACHED_ROOTS,
+    LEAF,
     "/v1/connect/ca/status",
     "/v1/catalog/nodes",
     "/v1/health/node/n1",
