@@ -32,7 +32,7 @@ _log = structlog.get_logger("caserver.workload")
 @dataclass(slots=True)
 class _Waiting:
     at: float = 0.0  # monotonic
-    failures: int = 0
+    pause: float = _RETRY[0]  # after the next failure
     done: list[Callable[[], None]] = field(default_factory=list)
 
 
@@ -89,12 +89,12 @@ class Commands:
             _log.info("command succeeded", command=shlex.join(command))
             for each in done:
                 each()
-            waiting.failures = 0
+            waiting.pause = _RETRY[0]
             if command in self._waiting and not self._waiting[command].done:
                 del self._waiting[command]
             return True
-        pause = min(_RETRY[0] * 2**waiting.failures, _RETRY[1])
-        waiting.done[:0], waiting.failures = done, waiting.failures + 1
+        pause = waiting.pause
+        waiting.done[:0], waiting.pause = done, min(2 * pause, _RETRY[1])
         waiting.at = self._clock.monotonic() + pause
         _log.warning("command failed", command=shlex.join(command), problem=problem, retry_after=pause)
         return False

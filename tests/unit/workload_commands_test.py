@@ -140,3 +140,14 @@ async def test_a_program_does_not_delay_the_end_of_the_agent(tmp_path: Path) -> 
 
     with lock.open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)  # the killed child of the shell may hold it for another moment
+
+
+async def test_a_command_can_fail_for_days() -> None:
+    programs = Programs()
+    programs.problems = ["exit code 1"] * 1100
+    commands = Commands(programs.clock, programs.execute)
+    commands.add(RELOAD, lambda: None)
+    while not await commands.run_one(RELOAD):
+        pass
+
+    assert not commands.waiting
