@@ -79,6 +79,13 @@ class Gate:
         """ACL mode in force."""
         return mode_in_force(self._log.state.acl, self._settings())
 
+    def origin(self, state: CAState) -> str:
+        """Return a public name of the key that hashes tokens, or an empty text. A CA keeps that key, also in a restore."""
+        try:
+            return self._hasher.hash(state, Secret("\0origin"))[:8].hex()
+        except Unavailable:
+            return ""
+
     def refusal(self, caller: Caller, permission: Permission | None) -> PermissionDenied | None:
         """Return why the caller lacks the permission; None if it has it. A service permission without a name means any service."""
         state = self._log.state  # read once: the thread of Raft may replace it at any moment

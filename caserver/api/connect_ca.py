@@ -105,6 +105,7 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Datacenter": node.settings().datacenter,
         "X-Caserver-Reissue-Window": str(math.ceil(window)),
         "X-Caserver-Leaf-Domains": ",".join(domains),
+        "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
     }
 
 

@@ -33,6 +33,7 @@ class NodeGate:
         self._leader = leader
         self._clock = clock
         self.down_deny = down_deny
+        self.origin = gate.origin
 
     @property
     def mode(self) -> ACLMode:
