@@ -8,6 +8,9 @@ servers = ["http://10.0.0.1:8500", "http://10.0.0.2:8500", "http://10.0.0.3:8500
 #   key_file   = "/var/lib/caserver-workload/host.key"
 # }
 
+# Lets the agent continue with its CA and its certificates after a reboot. It holds private keys.
+state_file = "/var/lib/caserver-workload/state"
+
 # SPIFFE Workload API and Envoy's SDS: each user gets the services that name it.
 socket       = "/run/caserver/workload.sock"
 metrics_addr = "127.0.0.1:8510"

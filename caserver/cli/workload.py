@@ -39,6 +39,7 @@ _AGENT = (
     Flag("log-json", "Write the log as JSON.", takes=Takes.NOTHING, key="log_json"),
     Flag("log-level", "Log level: trace, debug, info, warn or error. The default is info.", key="log_level"),
     Flag("metrics-addr", "Address with port for Prometheus. The default is none.", key="metrics_addr"),
+    Flag("trust-domain", "Accept only this trust domain. The default is that of the first leaf.", key="trust_domain"),
 )
 _API = (
     Flag(

@@ -260,7 +260,7 @@ class Client:
         try:
             self._connect(connection, method, target)
             response = connection.exchange(method, target, body, headers)
-            answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX)
+            answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
             if into is not None and response.status == _HTTP_OK:
                 copy(response, into)
         except FileFailed as exc:
@@ -275,7 +275,12 @@ class Client:
         if response.status != _HTTP_OK:
             text = answer.decode("utf-8", "replace").strip()
             raise UnexpectedResponse(response.status, text, _seconds(response.headers.get("Retry-After", "")))
-        return Answer(response.headers, answer)
+        return Answer(response.headers, _whole(answer))
+
+    def check_tls(self) -> None:
+        """Raise ClientError if calls need the files with CA, certificate and key, and cannot use them."""
+        if self._https:
+            _tls_context(self._settings)
 
     def interrupt(self) -> None:
         """Let all calls fail with ConnectionFailed: those of other threads at once, later ones when they have connected."""
@@ -313,6 +318,13 @@ class Client:
         # Consul's client shows the path of a socket as the host of a URL.
         shown = self._authority if self._socket is None else quote(self._socket, safe="")
         return f'{method.capitalize()} "{scheme}://{shown}{target}"'
+
+
+def _whole(answer: bytes) -> bytes:
+    if len(answer) > ANSWER_MAX:
+        remedy = "ask for fewer items, or fetch the answer with another HTTP client, such as curl"
+        raise ClientError(f"the answer is larger than {ANSWER_MAX >> 20} MiB, the limit of this client", remedy)
+    return answer
 
 
 def _seconds(header: str) -> float | None:

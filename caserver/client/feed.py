@@ -1,7 +1,8 @@
 """Keep the trust bundle and the leaves of some services current, in two background threads.
 
 One thread waits for changes of the roots, the other one has leaves signed when they are due. Private keys are made here and
-never sent. A new trust bundle is always published before leaves that need it.
+never sent. A new trust bundle is always published before leaves that need it. The trust bundle of another CA is published
+together with its first leaves, if ``trust.py`` allows that CA at all.
 """
 
 from __future__ import annotations
@@ -10,31 +11,36 @@ import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from email.utils import parsedate_to_datetime
+from http import HTTPStatus
 
 import msgspec
-from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
-from caserver.client.renewal import Renewals, is_accepted
-from caserver.client.servers import Servers
+from caserver.client.leaf import Identities, Leaf, TrustBundle, is_accepted, read_leaf
+from caserver.client.renewal import Renewals
+from caserver.client.servers import Servers, is_outage
+from caserver.client.trust import Shown, Trust, fingerprint, followed
 from caserver.environment import Clock, Entropy, PrivateKey, SystemClock, SystemEntropy
+from caserver.errors import InvalidConfig
 from caserver.pki import diagnosis
-from caserver.pki.certificates import load_certificate
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.spiffe import ServiceID
 
 BATCH_MAX = 100  # CSRs in one request; the limit of the API
 THREADS = "caserver identities"  # name of the threads
-WAIT = 300  # seconds of a blocking query; its answer also has the time, which stands still here while the machine is suspended
-_ANSWER_TIME = 30.0  # seconds that an answer may take
+_TICK = 2.0  # seconds between two checks of clock and token
+_JUMP = 5.0  # seconds by which the wall clock must jump to count as a suspension
+_BUNDLE, _TOKEN = (
+    "/the trust bundle",
+    "/a token",
+)  # subjects of problems that concern all services; no service has a slash
 _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
-_RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed question for the roots
+_RETRY = (1.0, 5.0)  # seconds until the first and the last repetition of a failed question for the roots
 
 _log = logging.getLogger("caserver.client")
 
@@ -48,6 +54,9 @@ class _Known(Struct, frozen=True):
     datacenter: str
     window: float  # seconds over which new leaves are spread after a rotation
     domains: tuple[str, ...]  # of the DNS names of leaves
+    roots: TrustBundle
+    trust: Trust
+    is_other_ca: bool  # than that of the present leaves
 
     def signs_like(self, other: _Known | None) -> bool:
         """Whether new leaves have the same issuer and names as at another time."""
@@ -59,6 +68,7 @@ class _Signed(Struct, frozen=True):
 
     chain_pem: str = field(name="CertPEM", default="")
     error: str = field(name="Error", default="")
+    status: int = field(name="Status", default=0)
 
 
 class Feed:
@@ -70,14 +80,19 @@ class Feed:
         services: Iterable[str],
         *,
         start_with: Identities | None = None,
+        trust_domain: str = "",
+        subscribers: Iterable[Callable[[Identities], object]] = (),
         clock: Clock | None = None,
         entropy: Entropy | None = None,
     ) -> None:
-        """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out."""
-        self._servers = servers
+        """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
+
+        With ``trust_domain``, only servers of that trust domain are used, also if the earlier identities have another one.
+        """
+        self._servers, self._trust_domain = servers, trust_domain
         self._clock, self._entropy = clock or SystemClock(), entropy or SystemEntropy()
         # Their clock counts, not that of this machine, which may be wrong or jump.
-        self._ahead = self._clock.now().timestamp() - self._clock.monotonic()
+        self._ahead = self._wall_ahead = self._clock.now().timestamp() - self._clock.monotonic()
         self._renewals = Renewals(services, self._entropy)
         self.identities = Identities()  # the newest snapshot
         if start_with is not None:
@@ -85,12 +100,13 @@ class Feed:
             leaves = {name: leaf for name, leaf in start_with.leaves.items() if name in names and leaf.not_after > now}
             for leaf in leaves.values():
                 self._renewals.received(leaf, leaf.not_before)
-            self.identities = Identities(start_with.version + 1, start_with.bundle, leaves)
+            self.identities = Identities(start_with.version + 1, start_with.bundle, leaves, start_with.trust)
         self._known: _Known | None = None
-        self._problems: dict[str, str] = {}  # by service; empty key: no trust bundle
-        self._subscribers: list[Callable[[Identities], object]] = []
+        self._problems: dict[str, str] = {}  # by service or subject
+        self._subscribers = [*subscribers]
         self._changed = threading.Condition()  # guards everything above
         self._closed = False
+        servers.check = self._read
         for work in (self._follow_roots, self._renew):
             threading.Thread(target=self._keep, args=(work,), name=THREADS, daemon=True).start()
 
@@ -108,7 +124,7 @@ class Feed:
     def problem(self, service: str) -> str:
         """Return why the last attempt to get a leaf for this service failed; empty if it did not."""
         with self._changed:
-            return self._problems.get(service) or self._problems.get("", "")
+            return next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN))), "")
 
     def close(self) -> None:
         """End the threads. The identities stay as they are."""
@@ -131,66 +147,87 @@ class Feed:
     def _follow_roots(self) -> None:
         index, pause = 0, _RETRY[0]
         while not self._closed:
-            query = {"index": str(index), "wait": f"{WAIT}s"}
             try:
-                answer = self._servers.call("GET", "/v1/connect/ca/roots", query=query, timeout=WAIT + _ANSWER_TIME)
-                known = _read_roots(answer)
+                newest = self._learn(self._servers.newer_roots(index) if index else self._servers.roots())
             except ClientError as exc:
-                self._note({"": str(exc)})
+                self._note({_BUNDLE: str(exc)})
                 self._pause(self._entropy.uniform(pause / 2, pause))
                 index, pause = 0, min(2 * pause, _RETRY[1])
-                continue
-            self._learn(known)
-            index, pause = known.index if known.index >= index else 0, _RETRY[0]  # lower after a restore
-            self._pause(_PAUSE)
+            else:
+                self._pause(_RETRY[0] if newest == index else _PAUSE)
+                index, pause = newest, _RETRY[0]
 
-    def _learn(self, known: _Known) -> None:
-        """Publish the trust bundle if it is new, and plan the replacement of leaves."""
-        bundle = TrustBundle(
-            known.bundle.trust_domain,
-            tuple(load_certificate(each.pem).public_bytes(Encoding.DER) for each in known.bundle.roots),
-        )
+    def _read(self, answer: Answer) -> _Known:
+        """Return the roots in an answer; ClientError if they must not be used."""
+        return _read_roots(answer, self.identities.trust, self._trust_domain)
+
+    def _learn(self, answer: Answer) -> int:
+        """Publish the trust bundle if it is new, plan the replacement of leaves, and return the index."""
         with self._changed:
-            if self._closed:
-                return
+            known = self._read(answer)
             self._ahead = known.time - self._clock.monotonic()
             is_new = not known.signs_like(self._known)
             self._known = known
-            self._note({"": ""})
+            self._note({_BUNDLE: ""})
             if is_new:
                 self._follow(self.identities.leaves.values(), known)
-            if bundle != self.identities.bundle:
-                self._publish(replace(self.identities, bundle=bundle))
+            if not known.is_other_ca:
+                self._publish(replace(self.identities, bundle=known.roots, trust=self.identities.trust and known.trust))
             self._changed.notify_all()  # also because of the time
+            return known.index
 
     # -- leaves
 
     def _renew(self) -> None:
-        while order := self._next_order():
-            known, services = order
-            private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
-            csrs = [make_csr(key, _spiffe_id(known, service)) for service, key in private_keys.items()]
-            try:
-                answer = self._servers.call("PUT", "/v1/connect/ca/sign", body=msgspec.json.encode({"CSRs": csrs}))
-                results = _read_signed(answer, len(csrs))
-            except ClientError as exc:
-                retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
-                self._failed(dict.fromkeys(services, str(exc)), retry_after)
-                continue
-            self._receive(known, private_keys, results)
+        orders = 0
+        while not self._closed:
+            self._notice_suspension()
+            with self._changed:
+                known = None if self._problems.get(_BUNDLE) else self._known
+                services = self._renewals.due(self._now(), BATCH_MAX)
+            if known is not None and services:
+                self._order(known, services)
+                orders += 1
+                if self.identities.trust is None and orders > 1:  # perhaps this server belongs to another CA
+                    self._servers.move_on()
+            elif known is not None:
+                self._keep_token()
+            self._await_work()
 
-    def _next_order(self) -> tuple[_Known, list[str]] | None:
-        """Wait until services need a leaf; None when the feed is closed."""
+    def _await_work(self) -> None:
+        """Wait until a leaf is due, something has changed, or for one tick."""
         with self._changed:
-            while not self._closed:
-                pause = None
-                if self._known is not None:
-                    now = self._now()
-                    if services := self._renewals.due(now, BATCH_MAX):
-                        return self._known, services
-                    pause = min(self._renewals.next_due() - now, threading.TIMEOUT_MAX)
-                self._changed.wait(pause)
-            return None
+            has_server = self._known is not None and not self._problems.get(_BUNDLE)
+            if not self._closed:
+                self._changed.wait(min(self._renewals.next_due() - self._now(), _TICK) if has_server else _TICK)
+
+    def _notice_suspension(self) -> None:
+        """Ask for the time of the servers after a jump of the wall clock. The monotonic one stops in a suspended machine."""
+        before, self._wall_ahead = self._wall_ahead, self._clock.now().timestamp() - self._clock.monotonic()
+        if abs(self._wall_ahead - before) > _JUMP:
+            self._servers.move_on()
+
+    def _keep_token(self) -> None:
+        """Log in between renewals, too, so that a refusal shows long before a leaf expires."""
+        try:
+            self._servers.log_in()
+        except ClientError as exc:
+            self._note({_TOKEN: str(exc)})
+        else:
+            self._note({_TOKEN: ""})
+
+    def _order(self, known: _Known, services: Sequence[str]) -> None:
+        private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
+        csrs = [make_csr(key, _spiffe_id(known, service)) for service, key in private_keys.items()]
+        try:
+            answer = self._servers.call("PUT", "/v1/connect/ca/sign", body=msgspec.json.encode({"CSRs": csrs}))
+            results = _read_signed(answer, len(csrs))
+        except ClientError as exc:
+            retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
+            self._failed(dict.fromkeys(services, str(exc)), retry_after, is_outage=is_outage(exc))
+        else:
+            self._note({_TOKEN: ""})
+            self._receive(known, private_keys, results)
 
     def _receive(self, asked: _Known, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> None:
         """Publish the leaves that are as ordered."""
@@ -211,12 +248,18 @@ class Feed:
                 else:
                     del new[service]
                     problems[service] = "the leaf leads to no root of the trust bundle"
-            self._failed(problems)
+            self._failed(problems, is_outage=any(each.status >= HTTPStatus.INTERNAL_SERVER_ERROR for each in results))
             self._note(dict.fromkeys(new, ""))
-            if self._known is not None and not asked.signs_like(self._known):  # perhaps the former root signed them
-                self._follow(new.values(), self._known)
             if new:
-                self._publish(replace(self.identities, leaves={**self.identities.leaves, **new}))
+                self._take(new, asked, self._known or asked)
+
+    def _take(self, new: Mapping[str, Leaf], asked: _Known, known: _Known) -> None:
+        if not asked.signs_like(known):  # perhaps the former root signed them
+            self._follow(new.values(), known)
+        kept = {
+            name: leaf for name, leaf in self.identities.leaves.items() if not known.is_other_ca or self._accepts(leaf)
+        }
+        self._publish(replace(self.identities, bundle=known.roots, leaves={**kept, **new}, trust=known.trust))
 
     def _follow(self, leaves: Iterable[Leaf], known: _Known) -> None:
         self._renewals.follow(leaves, known.bundle, known.domains, known.window, self._now())
@@ -224,15 +267,17 @@ class Feed:
     def _accepts(self, leaf: Leaf) -> bool:
         return self._known is not None and is_accepted(leaf, self._known.bundle)
 
-    def _failed(self, problems: Mapping[str, str], retry_after: float | None = None) -> None:
+    def _failed(self, problems: Mapping[str, str], retry_after: float | None = None, *, is_outage: bool) -> None:
         with self._changed:
             for each in problems:
-                self._renewals.failed(each, self._now(), retry_after)
+                self._renewals.failed(each, self._now(), retry_after, is_outage=is_outage)
             self._note(problems)
 
     # -- both threads
 
     def _publish(self, identities: Identities) -> None:
+        if self._closed or identities == self.identities:
+            return
         self.identities = replace(identities, version=self.identities.version + 1)
         self._changed.notify_all()
         for callback in self._subscribers:
@@ -244,8 +289,8 @@ class Feed:
             changed = {each: problem for each, problem in problems.items() if self._problems.get(each, "") != problem}
             self._problems |= changed
         if changed and not self._closed:
-            what = "the trust bundle" if "" in changed else f"certificates for {_listed([*changed])}"
-            problem = next(iter(changed.values()))
+            first, problem = next(iter(changed.items()))
+            what = first[1:] if first in (_BUNDLE, _TOKEN) else f"certificates for {_listed([*changed])}"
             _log.warning("cannot get %s: %s", what, problem) if problem else _log.info("got %s again", what)
 
     def _pause(self, seconds: float) -> None:
@@ -275,15 +320,26 @@ def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:
     return leaf
 
 
-def _read_roots(answer: Answer) -> _Known:
+def _read_roots(answer: Answer, former: Trust | None, trust_domain: str) -> _Known:
     try:
-        bundle = msgspec.json.decode(answer.body, type=diagnosis.TrustBundle)
-        headers = answer.headers
-        index, datacenter = int(headers["X-Consul-Index"]), headers["X-Caserver-Datacenter"]
-        time = parsedate_to_datetime(headers["Date"]).timestamp()
-        domains = tuple(filter(None, headers["X-Caserver-Leaf-Domains"].split(",")))
-        return _Known(bundle, index, time, datacenter, float(headers["X-Caserver-Reissue-Window"]), domains)
-    except (ValueError, TypeError, AttributeError) as exc:  # a missing header is None
+        headers, shown = answer.headers, msgspec.json.decode(answer.body, type=Shown)
+        shown = replace(shown, index=int(headers["X-Consul-Index"]), origin=headers.get("X-Caserver-Origin", ""))
+        if not any(each.active for each in shown.roots):
+            raise ClientError("the server has no active root")
+        trust = followed(former, shown, trust_domain)
+        roots = tuple(each for each in shown.roots if fingerprint(each.der) in trust.roots)
+        return _Known(
+            bundle=diagnosis.TrustBundle(shown.trust_domain, roots),
+            index=shown.index,
+            time=parsedate_to_datetime(headers["Date"]).timestamp(),
+            datacenter=headers["X-Caserver-Datacenter"],
+            window=float(headers["X-Caserver-Reissue-Window"]),
+            domains=tuple(filter(None, headers["X-Caserver-Leaf-Domains"].split(","))),
+            roots=TrustBundle(shown.trust_domain, tuple(each.der for each in roots)),
+            trust=trust,
+            is_other_ca=former is not None and not former.is_same_ca(shown),
+        )
+    except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc
 
 

@@ -1,12 +1,26 @@
-"""Files that are written completely or not at all."""
+"""Files that are written completely or not at all, and read without blocking."""
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import stat
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
+
+_SIZE_MAX = 1 << 20  # bytes of a file that another user may have written
+_OWN_SIZE_MAX = 64 << 20
+
+
+def read_regular(path: Path, *, own: bool = False) -> bytes:
+    """Read a file; OSError if something that would block has its name, or, with ``own``, a file of another user."""
+    with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK | os.O_NOFOLLOW)) as file:
+        found = os.fstat(file.fileno())
+        if not stat.S_ISREG(found.st_mode) or (own and found.st_uid != os.geteuid()):
+            raise PermissionError(errno.EPERM, "not a file of this user", path)
+        return file.read(min(found.st_size, _OWN_SIZE_MAX if own else _SIZE_MAX))
 
 
 @contextlib.contextmanager

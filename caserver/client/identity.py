@@ -11,12 +11,15 @@ import os
 import socket
 import ssl
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from pathlib import Path
 from typing import Any, ClassVar, Protocol, Self
 
 from caserver.client.client import ClientError
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
 from caserver.client.servers import Servers
+from caserver.client.state_file import read_state, write_state
 from caserver.environment import Clock, SystemClock
 from caserver.errors import InvalidCSR
 from caserver.pki import tls
@@ -63,13 +66,17 @@ class Identity:
         servers: Sequence[str] = (),
         source: Source | None = None,
         timeout: float = FIRST_WITHIN,
+        trust_domain: str = "",
+        state_file: str | Path = "",
     ) -> None:
         """Wait for the first certificate; ClientError after ``timeout`` seconds without one.
 
         It comes from the workload agent at ``socket`` (``unix:///path``), from any of the ``servers``, or from ``source``.
         Without them, SPIFFE_ENDPOINT_SOCKET or CONSUL_HTTP_ADDR names the place.
+
+        ``trust_domain`` is the only one to accept. ``state_file`` keeps certificate, key and roots for the next start.
         """
-        source = source or _source(service, socket, servers)
+        source = source or _source(service, socket, servers, trust_domain, state_file)
         self._service, self._source, self._process = service, source, os.getpid()
         clock = SystemClock()
         end = clock.monotonic() + timeout
@@ -82,6 +89,11 @@ class Identity:
                 reason = f": {problem}" if problem else ""
                 raise ClientError(f"no certificate for service {service} within {timeout:g} seconds{reason}")
             identities = source.wait(identities.version, left)
+
+    @property
+    def problem(self) -> str:
+        """Why certificate or roots cannot be renewed at present; empty if nothing is wrong."""
+        return self._source.problem(self._service)
 
     def context(self, *, peers: str | Collection[str] = (), any_service: bool = False) -> ssl.SSLContext:
         """Return a TLS context that accepts only these services, or any service of the trust domain.
@@ -109,14 +121,27 @@ class Identity:
         self.close()
 
 
-def _source(service: str, socket: str, servers: Sequence[str]) -> Source:
+def _source(service: str, socket: str, servers: Sequence[str], trust_domain: str, state_file: str | Path) -> Source:
     if not servers:
         socket = socket or os.environ.get("SPIFFE_ENDPOINT_SOCKET", "")
     if not socket:
-        return Feed(Servers.from_environ(os.environ, servers), [service])
+        return Feed(
+            Servers.from_environ(os.environ, servers),
+            [service],
+            start_with=read_state(Path(state_file)) if state_file else None,
+            trust_domain=trust_domain,
+            subscribers=[partial(_save, Path(state_file).absolute())] if state_file else [],
+        )
     from caserver.client.workload_api import WorkloadAPI  # noqa: PLC0415 - loads the gRPC library
 
-    return WorkloadAPI(socket)
+    return WorkloadAPI(socket, trust_domain)
+
+
+def _save(path: Path, identities: Identities) -> None:
+    try:
+        write_state(path, identities)
+    except OSError as exc:
+        _log.warning("cannot write the state file %s: %s", path, exc)
 
 
 class PeerContext(ssl.SSLContext):

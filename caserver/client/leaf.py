@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import UTC, datetime
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
+from caserver.client.trust import Trust
 from caserver.errors import CaserverError
 from caserver.fields import Secret
-from caserver.pki import keys
+from caserver.pki import diagnosis, keys
 from caserver.pki.certificates import public_key_der, uri_sans
 from caserver.pki.spiffe import parse_service_uri
 
@@ -24,6 +26,11 @@ class Leaf(Struct, frozen=True):
     key: Secret  # PKCS#8, PEM
     not_before: int
     not_after: int
+
+    @property
+    def trust_domain(self) -> str:
+        """The trust domain of the SPIFFE ID."""
+        return self.spiffe_id.split("/")[2]
 
     @property
     def chain_pem(self) -> str:
@@ -42,6 +49,11 @@ class TrustBundle(Struct, frozen=True):
         """The roots in PEM."""
         return "".join(map(_pem, self.roots))
 
+    def accepts(self, leaf: Leaf) -> bool:
+        """Whether the leaf leads to one of the roots."""
+        roots = tuple(diagnosis.Root("", _pem(each), None, "", active=False) for each in self.roots)
+        return is_accepted(leaf, diagnosis.TrustBundle(self.trust_domain, roots))
+
 
 class Identities(Struct, frozen=True):
     """Everything that is known at one moment; each change makes a new value with a higher version."""
@@ -49,6 +61,16 @@ class Identities(Struct, frozen=True):
     version: int = 0
     bundle: TrustBundle | None = None  # None until a server has answered
     leaves: Mapping[str, Leaf] = {}  # by service; without those that no server has signed yet
+    trust: Trust | None = None  # None until the first leaf
+
+
+def is_accepted(leaf: Leaf, bundle: diagnosis.TrustBundle) -> bool:
+    """Return whether the leaf leads to a root of the bundle."""
+    if leaf.trust_domain != bundle.trust_domain:  # two clusters can have the same root
+        return False
+    first, *rest = map(x509.load_der_x509_certificate, leaf.chain)
+    # Not the present time: the clock of this machine may be wrong. A root is valid as long as its leaves.
+    return bool(bundle.accepting([first], rest, datetime.fromtimestamp(leaf.not_after, UTC)))
 
 
 def read_leaf(chain_pem: str, key: Secret) -> Leaf:

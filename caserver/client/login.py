@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import replacing
+from caserver.client.servers import is_outage
 from caserver.environment import Clock, Entropy, SystemClock, SystemEntropy
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
@@ -24,6 +25,7 @@ from caserver.pki.host_proof import make_proof
 from caserver.pki.keys import load_private_key, pkcs8_pem
 
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
+_OUTAGE_RETRY = 4.0  # seconds until the last repetition while the servers cannot answer
 _WITHOUT_ACLS = 60.0  # seconds for which no token is needed after the cluster said that ACLs are off
 
 
@@ -133,7 +135,7 @@ class Login:
                 self._lock.release()
         secret = self._secret
         if self._clock.monotonic() >= self._ends_at:
-            raise self._problem
+            raise self._problem.with_traceback(None)  # it would grow with each call
         return secret
 
     def refused(self, token: Secret | None) -> None:
@@ -161,6 +163,8 @@ class Login:
             secret, life = Secret(str(token["SecretID"])), (ends - begins).total_seconds()
         except ClientError as exc:
             self._problem = exc
+            if is_outage(exc):
+                self._pause = min(self._pause, _OUTAGE_RETRY)
             if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.UNAUTHORIZED:  # ACLs are off
                 self._secret, self._renew_at = None, now + _WITHOUT_ACLS
                 self._ends_at = self._renew_at

@@ -7,11 +7,10 @@ of the window that the servers name. A leaf that no root of the trust bundle acc
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import UTC, datetime
 
 from cryptography import x509
 
-from caserver.client.leaf import Leaf
+from caserver.client.leaf import Leaf, is_accepted
 from caserver.environment import Entropy
 from caserver.pki.certificates import extension
 from caserver.pki.diagnosis import TrustBundle
@@ -20,6 +19,7 @@ from caserver.pki.dns_names import dns_names
 _HALF_LIFE = (0.45, 0.55)
 _PAUSE_MIN = 5.0  # seconds between two renewals of a leaf that expires soon because its root does
 _RETRY = (1.0, 60.0)  # seconds until the first and the last repetition; doubled each time
+_OUTAGE_RETRY = 7.0  # seconds until the last repetition while the servers cannot sign at all
 _JITTER = 0.5  # share of a pause that is random
 
 
@@ -52,10 +52,10 @@ class Renewals:
         self._due[leaf.service] = max(half, now + _PAUSE_MIN)
         self._failures[leaf.service] = 0
 
-    def failed(self, service: str, now: float, retry_after: float | None = None) -> None:
+    def failed(self, service: str, now: float, retry_after: float | None = None, *, is_outage: bool = False) -> None:
         """Plan another attempt, not earlier than the server allows."""
         first, last = _RETRY
-        pause = min(first * 2 ** self._failures[service], last)
+        pause = min(first * 2 ** self._failures[service], _OUTAGE_RETRY if is_outage else last)
         self._failures[service] = min(self._failures[service] + 1, 10)
         jitter = self._entropy.uniform(0.0, _JITTER)
         self._due[service] = now + max(pause * (1 - jitter), (retry_after or 0.0) * (1 + jitter))
@@ -71,13 +71,6 @@ class Renewals:
             elif _issuer(leaf) != issuer or _dns_names(leaf) != {*dns_names(leaf.service, domains)}:
                 at = now + self._entropy.uniform(0.0, window)
                 self._due[leaf.service] = min(at, self._due[leaf.service])
-
-
-def is_accepted(leaf: Leaf, bundle: TrustBundle) -> bool:
-    """Return whether the leaf leads to a root of the bundle."""
-    first, *rest = map(x509.load_der_x509_certificate, leaf.chain)
-    # Not the present time: the clock of this machine may be wrong. A root is valid as long as its leaves.
-    return bool(bundle.accepting([first], rest, datetime.fromtimestamp(leaf.not_after, UTC)))
 
 
 def _dns_names(leaf: Leaf) -> set[str]:

@@ -1,18 +1,43 @@
-"""The servers of a cluster as one: calls go to one of them, and to the next after a failure."""
+"""The servers of a cluster as one: calls go to one of them, and to the next after a failure.
+
+A server gets tokens and CSRs only after it has shown acceptable roots. Only that question goes to several servers at a time: it
+needs no token and changes nothing.
+"""
 
 from __future__ import annotations
 
+import logging
 import os
-from collections.abc import Mapping, Sequence
+import queue
+import threading
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
 from typing import Protocol
 
-from caserver.client.client import Answer, Client, ClientError, ClientSettings, UnexpectedResponse, variable
+from caserver.client.client import (
+    Answer,
+    Client,
+    ClientError,
+    ClientSettings,
+    ConnectionFailed,
+    UnexpectedResponse,
+    variable,
+)
 from caserver.fields import Secret
 
 _UNKNOWN = "ACL not found"  # answer to an unknown or expired token
+_ROOTS = "/v1/connect/ca/roots"
+# Seconds. A silent server is left after _WAIT + _LATE. Common proxies end a request after 60.
+_WAIT, _WAIT_MIN = 25, 3  # of a blocking query
+_LATE = 10.0  # by which its answer may be late
+_HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
+_ANSWER_TIME = 30.0
+_FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
+
+_log = logging.getLogger("caserver.client")
 
 
 class Credentials(Protocol):
@@ -87,6 +112,12 @@ class Servers:
         self._addresses = tuple(addresses)
         self._credentials = credentials or FixedToken(None)
         self._current = start % len(self._addresses)
+        self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
+        self._checked: int | None = None  # the server that has passed the check, and not failed since
+        self._token: Secret | None = None  # the last one; asking the credentials may take long
+        self._wait = _WAIT
+        self._timeout = _FIRST_ANSWER_TIME if len(self._addresses) > 1 else _ANSWER_TIME
+        self._watching: Client | None = None
         self._calling: set[Client] = set()
         self._closed = False
         for each in self._addresses:
@@ -101,6 +132,57 @@ class Servers:
         # Processes begin at different servers.
         return cls(addresses or [settings.address], settings=settings, credentials=credentials, start=os.getpid())
 
+    def roots(self) -> Answer:
+        """Return the first acceptable roots that any server shows, and use that server from now on."""
+        count, first = len(self._addresses), self._current
+        clients = [self._client(each, None, _ANSWER_TIME) for each in self._addresses]
+        idle, failures = deque((first + step) % count for step in range(count)), dict[int, ClientError]()
+        results = queue.SimpleQueue[tuple[int, Answer | ClientError]]()
+        is_due = True
+        try:
+            while len(failures) < count:
+                if idle and (is_due or idle[0] not in failures):
+                    at = idle.popleft()
+                    threading.Thread(target=self._ask, args=(at, clients[at], results.put), daemon=True).start()
+                try:
+                    at, result = results.get(timeout=_HEAD_START)
+                except queue.Empty:
+                    is_due = True
+                    continue
+                if isinstance(result, Answer):
+                    self._use(at, failures)
+                    return result
+                failures[at], is_due = result, False
+                idle.append(at)  # it may recover while another one hangs
+        finally:
+            for each in clients:
+                each.interrupt()
+        # Refused roots explain more than an error of a server, and that more than no answer.
+        raise min(failures.values(), key=lambda each: (isinstance(each, ConnectionFailed), is_outage(each), str(each)))
+
+    def newer_roots(self, index: int) -> Answer:
+        """Return the roots after a change or a while. If the server fails, return those of any other."""
+        at = self._checked
+        if at is not None:
+            try:
+                # Roots need no token, but servers prefer clients with one.
+                self._watching = self._client(self._addresses[at], self._token, self._wait + _LATE)
+                return self._roots_of(self._watching, {"index": str(index), "wait": f"{self._wait}s"})
+            except ClientError as exc:
+                if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT:
+                    self._wait = max(self._wait // 2, _WAIT_MIN)
+                self._leave(at)
+        return self.roots()
+
+    def move_on(self) -> None:
+        """Prefer the next server, also for the blocking query in progress."""
+        self._leave(self._current)
+
+    def log_in(self) -> Secret | None:
+        """Return the token, after a login if one is due; ClientError if there is none."""
+        self._token = self._credentials.token()
+        return self._token
+
     def call(
         self,
         method: str,
@@ -108,25 +190,28 @@ class Servers:
         *,
         query: Mapping[str, str] | None = None,
         body: bytes | None = None,
-        timeout: float = 30.0,
+        timeout: float | None = None,
+        anonymous: bool = False,
     ) -> Answer:
         """Send a request to one server, and after a failure to the next; ClientError of the last one if all fail.
 
         Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds.
         """
-        token, first = self._credentials.token(), self._current
-        for step in range(len(self._addresses)):
-            at = (first + step) % len(self._addresses)
+        token = None if anonymous else self.log_in()
+        for _ in self._addresses:
+            at = self._usable()
             try:
-                return self._call_one(self._client(self._addresses[at], token, timeout), method, path, query, body)
+                client = self._client(self._addresses[at], token, timeout or self._timeout)
+                return self._call_one(client, method, path, query, body)
             except ClientError as exc:
-                if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.FORBIDDEN and _UNKNOWN in exc.text:
+                if not anonymous and _is_unknown_token(exc):
                     self._credentials.refused(token)
                 if self._closed or not _is_of_one_server(exc):
                     raise
                 failure = exc
-                if self._current == at:  # otherwise another thread has already changed it
-                    self._current = (at + 1) % len(self._addresses)
+                if isinstance(exc.__cause__, TimeoutError):
+                    self._timeout = _ANSWER_TIME
+                self._leave(at)
         raise failure
 
     def close(self) -> None:
@@ -134,6 +219,41 @@ class Servers:
         self._closed = True
         for client in tuple(self._calling):
             client.interrupt()
+
+    def _usable(self) -> int:
+        """Return the server for the next call."""
+        while self.check is not None:
+            if (at := self._checked) is not None:
+                return at
+            self.roots()
+        return self._current
+
+    def _use(self, at: int, failures: Mapping[int, ClientError]) -> None:
+        self._current = self._checked = at
+        for other, failure in failures.items():
+            if not is_outage(failure):
+                _log.warning("skipped the server %s: %s", self._addresses[other], failure)
+
+    def _leave(self, at: int) -> None:
+        if self._current == at:  # otherwise another thread has already left it
+            self._current, self._checked = (at + 1) % len(self._addresses), None
+            if self._watching is not None:
+                self._watching.interrupt()
+
+    def _ask(self, at: int, client: Client, report: Callable[[tuple[int, Answer | ClientError]], None]) -> None:
+        result: Answer | ClientError = ClientError("unexpected error")
+        try:
+            result = self._roots_of(client, None)
+        except ClientError as exc:
+            result = exc
+        finally:
+            report((at, result))
+
+    def _roots_of(self, client: Client, query: Mapping[str, str] | None) -> Answer:
+        answer = self._call_one(client, "GET", _ROOTS, query, None)
+        if self.check is not None:
+            self.check(answer)
+        return answer
 
     def _call_one(
         self, client: Client, method: str, path: str, query: Mapping[str, str] | None, body: bytes | None
@@ -148,6 +268,17 @@ class Servers:
 
     def _client(self, address: str, token: Secret | None, timeout: float) -> Client:
         return Client(replace(self._settings, address=address, token=token, read_timeout=timeout))
+
+
+def is_outage(error: ClientError) -> bool:
+    """Whether the servers failed, rather than refused the request."""
+    if isinstance(error, UnexpectedResponse):
+        return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+    return isinstance(error, ConnectionFailed)
+
+
+def _is_unknown_token(error: ClientError) -> bool:
+    return isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.FORBIDDEN and _UNKNOWN in error.text
 
 
 def _is_of_one_server(error: ClientError) -> bool:

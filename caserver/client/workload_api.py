@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -14,12 +14,19 @@ from grpclib.exceptions import GRPCError
 
 from caserver.client.client import ClientError
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
-from caserver.client.spiffe_messages import SECURITY_HEADER, SVID_PATH, X509SVIDRequest, X509SVIDResponse
+from caserver.client.spiffe_messages import (
+    BUNDLES_PATH,
+    SECURITY_HEADER,
+    SVID_PATH,
+    X509BundlesResponse,
+    X509SVIDRequest,
+    X509SVIDResponse,
+)
 from caserver.environment import SystemEntropy
 from caserver.fields import Secret
 from caserver.net.unix_socket import SCHEME
 from caserver.pki.keys import encode_pem
-from caserver.pki.spiffe import parse_service_uri
+from caserver.pki.spiffe import parse_service_uri, signing_uri
 
 _RETRY = (0.1, 5.0)  # seconds until the first and the last repetition of a failed call
 
@@ -31,12 +38,12 @@ _log = logging.getLogger("caserver.client")
 class WorkloadAPI:
     """Keeps the identities of this process current in a background thread, until it is closed.
 
-    The workload agent decides which services there are.
+    The workload agent decides which services there are, and their trust domain unless ``trust_domain`` names it.
     """
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, trust_domain: str = "") -> None:
         """Start the thread. ``address`` is the value of SPIFFE_ENDPOINT_SOCKET; ClientError if it is invalid."""
-        self._path = address.removeprefix(SCHEME)
+        self._path, self._trust_domain = address.removeprefix(SCHEME), trust_domain
         if not address.startswith(SCHEME) or not self._path.startswith("/"):
             raise ClientError(f'the socket of the workload agent is "{address}"; write it as unix:///absolute/path')
         self.identities = Identities()  # the newest snapshot
@@ -87,11 +94,13 @@ class WorkloadAPI:
                 async with call.open(metadata=[SECURITY_HEADER]) as stream:
                     await stream.send_message(X509SVIDRequest(), end=True)
                     async for message in stream:
-                        self._publish(message)
+                        self._receive(message)
                         pause = _RETRY[0]
                 problem = "the workload agent has ended the call"
             except GRPCError as exc:
                 problem = f"the workload agent refused: {exc.message}"
+                with suppress(Exception):  # the refusal is the problem to report
+                    await asyncio.wait_for(self._fetch_roots(channel), _RETRY[1])
             except Exception as exc:  # noqa: BLE001 - nothing may end the renewal
                 problem = f"cannot use the workload agent at {self._path}: {str(exc) or type(exc).__name__}"
             finally:
@@ -103,15 +112,33 @@ class WorkloadAPI:
             await asyncio.sleep(SystemEntropy().uniform(pause / 2, pause))
             pause = min(2 * pause, _RETRY[1])
 
-    def _publish(self, message: Any) -> None:
+    async def _fetch_roots(self, channel: Channel) -> None:
+        """Take the roots alone. An agent that gets no leaf after its restart still learns of a withdrawal."""
+        call = UnaryStreamMethod[Any, Any](channel, BUNDLES_PATH, X509SVIDRequest, X509BundlesResponse)
+        async with call.open(metadata=[SECURITY_HEADER]) as stream:
+            await stream.send_message(X509SVIDRequest(), end=True)  # both requests are empty
+            former = self.identities.bundle
+            for each in (await anext(stream)).bundles:
+                if former is not None and each.key == signing_uri(former.trust_domain):
+                    self._publish(TrustBundle(former.trust_domain, tuple(_split(each.value))), self.identities.leaves)
+            await stream.cancel()
+
+    def _receive(self, message: Any) -> None:
         """Publish a message, unless it is the last one again; ValueError if it is invalid."""
         if not message.svids:
             raise ValueError("its answer has no certificate")
         leaves = {leaf.service: leaf for leaf in map(_leaf, message.svids)}
         default = message.svids[0]
         bundle = TrustBundle(parse_service_uri(default.spiffe_id).trust_domain, tuple(_split(default.bundle)))
+        if self._trust_domain not in ("", bundle.trust_domain):
+            raise ValueError(
+                f'it has the trust domain {bundle.trust_domain}, but trust_domain is "{self._trust_domain}"'
+            )
+        self._problem = ""
+        self._publish(bundle, leaves)
+
+    def _publish(self, bundle: TrustBundle, leaves: Mapping[str, Leaf]) -> None:
         with self._changed:
-            self._problem = ""
             if (bundle, leaves) == (self.identities.bundle, self.identities.leaves):
                 return
             self.identities = Identities(self.identities.version + 1, bundle, leaves)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from msgspec import Struct
 
-from caserver.client.client import ClientSettings
+from caserver.client.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
 from caserver.environment import SystemEntropy
+from caserver.errors import InvalidConfig
 
 
 class PlatformLogin(Struct, frozen=True):
@@ -33,14 +36,23 @@ class Access(Struct, frozen=True):
     credentials: Path | PlatformLogin | HostKey | None = None  # a path is that of a file with the token
 
 
+def check_tls(access: Access) -> None:
+    """Raise InvalidConfig if the files for HTTPS cannot be used."""
+    try:
+        for each in access.servers:
+            Client(replace(access.client, address=each)).check_tls()
+    except ClientError as exc:
+        raise InvalidConfig(f"ca_file {access.client.ca_file}: {exc}; {exc.remedy}") from exc
+
+
 def servers_of(access: Access, credentials: Credentials | None = None) -> Servers:
     """Return the servers. Each host begins at another one."""
     start = int(SystemEntropy().uniform(0, len(access.servers)))
     return Servers(access.servers, settings=access.client, credentials=credentials, start=start)
 
 
-def credentials_of(access: Access) -> Credentials:
-    """Return the source of the token."""
+def credentials_of(access: Access, call: Callable[..., Answer]) -> Credentials:
+    """Return the source of the token; ``call`` sends a login."""
     given = access.credentials
     if given is None:
         return FixedToken(access.client.token)
@@ -50,5 +62,5 @@ def credentials_of(access: Access) -> Credentials:
     from caserver.client.login import AuthMethodLogin, HostLogin, Login  # noqa: PLC0415
 
     if isinstance(given, HostKey):
-        return Login(servers_of(access).call, HostLogin(given.join_token_file, given.key_file))
-    return Login(servers_of(access).call, AuthMethodLogin(given.auth_method, given.bearer_token_file))
+        return Login(call, HostLogin(given.join_token_file, given.key_file))
+    return Login(call, AuthMethodLogin(given.auth_method, given.bearer_token_file))

@@ -64,10 +64,11 @@ class Caller(Struct, frozen=True):
     services: Services
     source: Source
 
-    def granted(self) -> Granted:
+    def granted(self, *, needs_leaf: bool = True) -> Granted:
         """Decide which identities the caller may have; PermissionDenied if there are none, Unavailable until they arrive.
 
-        The default identity must have arrived. Otherwise another service would take its place for a while.
+        The default identity must have arrived. Otherwise another service would take its place for a while. Without
+        ``needs_leaf``, the roots of a known CA are enough: the caller may have a leaf from before a restart of the agent.
         """
         services = sorted(self.services(self.user))
         if not services:
@@ -75,6 +76,8 @@ class Caller(Struct, frozen=True):
                 f"no identity for user {self.user}; name the user in a workload block of the workload agent"
             )
         known = self.source.identities
+        if known.bundle and known.trust and not needs_leaf and services[0] not in known.leaves:
+            return Granted(known.version, known.bundle, ())
         if known.bundle is None or services[0] not in known.leaves:
             raise Unavailable(f"the workload agent has no certificate for {services[0]} yet")
         leaves = tuple(known.leaves[each] for each in services if each in known.leaves)

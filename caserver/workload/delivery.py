@@ -9,18 +9,29 @@ from functools import partial
 from pathlib import Path
 
 import structlog
+from msgspec import Struct
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.trust import fingerprint
 from caserver.environment import Clock, Workers, within
 from caserver.pki.certificates import format_time
 from caserver.workload.attestation import Source
 from caserver.workload.commands import Commands
-from caserver.workload.files import is_applied, set_applied, write_files
+from caserver.workload.files import are_written, is_applied, read_files, set_applied, write_files
 from caserver.workload.settings import Workload
 
-_RETRY = 30.0  # seconds until files that could not be written are tried again
+CHECK = 5.0  # seconds between two comparisons of the files with the identities
 
 _log = structlog.get_logger("caserver.workload")
+
+
+class Held(Struct, frozen=True):
+    """The identity that a service finds in its files, or at its socket if it has no files."""
+
+    leaf: Leaf | None = None
+    bundle: TrustBundle | None = None  # None unless the agent has delivered it
+    is_sound: bool = False  # the roots accept the leaf, and none of them is withdrawn
+    error: str = ""  # why the files are not as they should be
 
 
 class Delivery:
@@ -29,55 +40,84 @@ class Delivery:
     def __init__(self, source: Source, commands: Commands, *, clock: Clock, workers: Workers) -> None:
         # May be changed at any time; a new version of the identities must follow.
         self.workloads: Sequence[Workload] = ()
-        self.complete = asyncio.Event()  # every service has its identity
+        self.complete = asyncio.Event()  # every service has the newest leaf
         self._source = source
         self._commands = commands
         self._clock, self._workers = clock, workers
-        self._delivered: dict[Workload, tuple[Leaf, TrustBundle]] = {}
+        self._held: dict[Workload, Held] = {}
 
     async def run(self) -> None:
-        """Deliver each change, until cancelled."""
+        """Deliver each change, and repair the files, until cancelled."""
         while True:
             identities, workloads = self._source.identities, self.workloads
-            self._delivered = {each: found for each, found in self._delivered.items() if each in workloads}
             results = await asyncio.gather(*(self._deliver(each, identities) for each in workloads))
+            self._held = dict(zip(workloads, results, strict=True))
             if self.missing():
                 self.complete.clear()
             else:
                 self.complete.set()
-            newer = self._source.changed(identities.version)
-            if all(results):
-                await newer
-            else:
-                with contextlib.suppress(TimeoutError):
-                    await within(self._clock, _RETRY, newer)
+            with contextlib.suppress(TimeoutError):
+                await within(self._clock, CHECK, self._source.changed(identities.version))
+
+    def held(self, workload: Workload) -> Held:
+        """Return what a service had at the last check."""
+        return self._held.get(workload, Held())
+
+    def seconds_left(self, workload: Workload) -> int:
+        """Return for how long the leaf of a service is valid; 0 without one."""
+        leaf = self.held(workload).leaf
+        return 0 if leaf is None else max(0, int(leaf.not_after - self._clock.now().timestamp()))
+
+    def is_ready(self, workload: Workload) -> bool:
+        """Whether a service has an identity that works."""
+        return self.held(workload).is_sound and self.seconds_left(workload) > 0
 
     def missing(self) -> list[str]:
-        """Return the services without their identity."""
-        return [each.service for each in self.workloads if each not in self._delivered]
+        """Return the services without their newest leaf."""
+        leaves, held = self._source.identities.leaves, {each.service: self.held(each) for each in self.workloads}
+        return [name for name, each in held.items() if each.bundle is None or each.leaf != leaves.get(name)]
 
-    async def _deliver(self, workload: Workload, identities: Identities) -> bool:
-        """Deliver one identity if it is new; return False if its files cannot be written."""
-        leaf, bundle = identities.leaves.get(workload.service), identities.bundle
-        if leaf is None or bundle is None or self._delivered.get(workload) == (leaf, bundle):
-            return True
-        if workload.directory is not None and not await self._write(workload, workload.directory, leaf, bundle):
-            return False
-        before = self._delivered.get(workload)
-        self._delivered[workload] = leaf, bundle
-        if before is None or before[0] != leaf:
-            files = {} if workload.directory is None else {"directory": workload.directory}
+    async def _deliver(self, workload: Workload, identities: Identities) -> Held:
+        leaf, bundle, before = identities.leaves.get(workload.service), identities.bundle, self.held(workload)
+        directory = workload.directory
+        if directory is not None and leaf is None and identities.trust is not None:
+            found = await self._workers.run(read_files, workload)
+            if found and found[0].trust_domain == identities.trust.trust_domain:
+                leaf = found[0]  # a service that gets no new leaf still needs the new roots
+        if leaf is None or bundle is None:
+            return await self._workers.run(_found, workload, identities, "")
+        is_same = (before.leaf, before.bundle) == (leaf, bundle)
+        if directory is not None and (error := await self._write(workload, directory, leaf, bundle, is_same=is_same)):
+            if error != before.error:
+                _log.error("cannot write the files", service=workload.service, directory=directory, error=error)
+            return await self._workers.run(_found, workload, identities, error)
+        if before.leaf != leaf or before.error:
+            files = {} if directory is None else {"directory": directory}
             _log.info("leaf in use", service=workload.service, valid_until=format_time(leaf.not_after), **files)
-        return True
+        return before if is_same else Held(leaf, bundle, bundle.accepts(leaf))
 
-    async def _write(self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> bool:
+    async def _write(
+        self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, *, is_same: bool
+    ) -> str:
+        """Write the files if they are new or damaged; return why that failed, or an empty text."""
+        if is_same and await self._workers.run(are_written, workload, directory, leaf, bundle):
+            return ""
         try:
             version = await self._workers.run(write_files, workload, directory, leaf, bundle)
-            is_needed = workload.command and not is_applied(directory, version)
+            if workload.command and not is_applied(directory, version):
+                self._commands.add(workload.command, partial(set_applied, directory, version))
         except (OSError, ValueError) as exc:
-            problem = {"service": workload.service, "directory": directory, "error": str(exc)}
-            _log.error("cannot write the files", **problem, retry_after=_RETRY)
-            return False
-        if is_needed:
-            self._commands.add(workload.command, partial(set_applied, directory, version))
-        return True
+            return str(exc)
+        if is_same:
+            _log.warning("files written again", service=workload.service, directory=directory)
+        return ""
+
+
+def _found(workload: Workload, identities: Identities, error: str) -> Held:
+    """Judge files that the agent cannot bring up to date."""
+    found = read_files(workload)
+    if found is None or workload.directory is None or not are_written(workload, workload.directory, *found):
+        return Held(error=error)
+    leaf, bundle = found
+    is_trusted = identities.trust is None or identities.trust.roots.issuperset(map(fingerprint, bundle.roots))
+    return Held(leaf, None, is_trusted and bundle.accepts(leaf), error)

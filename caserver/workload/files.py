@@ -1,6 +1,6 @@
 """The files of one service: certificate, key, roots, and the same in other forms.
 
-Each version has a directory of its own, which is never changed. The link ``current`` leads to the newest one; one rename
+Each version has a directory of its own, which only a repair changes. The link ``current`` leads to the newest one; one rename
 exchanges it. The other names are links through ``current``:
 
     DIR/cert.pem -> current/cert.pem
@@ -15,19 +15,20 @@ agent to the files of others, or block it.
 from __future__ import annotations
 
 import contextlib
-import errno
 import hashlib
 import os
 import shutil
-import stat
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from pathlib import Path
+from statistics import mode
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, pkcs12
-from msgspec.structs import replace
 
+from caserver.client.files import read_regular
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
+from caserver.client.trust import Trust, fingerprint
 from caserver.fields import Secret
 from caserver.pki.keys import load_private_key
 from caserver.workload.settings import Workload
@@ -37,10 +38,10 @@ KEYSTORE, TRUSTSTORE = "keystore.p12", "truststore.p12"
 _NAMES = (CERT, KEY, ROOTS, COMBINED, KEYSTORE, TRUSTSTORE)
 _PUBLIC = frozenset({CERT, ROOTS, TRUSTSTORE})
 _PUBLIC_MODE = 0o644
-_SIZE_MAX = 1 << 20  # bytes of a file
 _CURRENT = "current"
 _PREFIX = ".caserver-"  # of the names of versions
 _LINK = f"{_PREFIX}link"
+_DRAFT = f"{_PREFIX}draft"  # a version until it is complete
 _APPLIED = f"{_PREFIX}applied"  # a link to the version for which the command has succeeded
 
 
@@ -52,7 +53,11 @@ def read_identities(workloads: Iterable[Workload], newer: Identities) -> Identit
     found = [*filter(None, (read_files(each) for each in workloads if each.service not in newer.leaves))]
     bundles = {bundle for _, bundle in found}
     bundle = newer.bundle or (bundles.pop() if len(bundles) == 1 else None)
-    return replace(newer, bundle=bundle, leaves={**newer.leaves, **{leaf.service: leaf for leaf, _ in found}})
+    trust = newer.trust
+    if trust is None and found:
+        roots = frozenset(fingerprint(root) for leaf, each in found if each.accepts(leaf) for root in each.roots)
+        trust = Trust(mode(leaf.trust_domain for leaf, _ in found), roots)
+    return Identities(newer.version, bundle, {**newer.leaves, **{leaf.service: leaf for leaf, _ in found}}, trust)
 
 
 def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
@@ -61,14 +66,25 @@ def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
         return None
     version = workload.directory / _CURRENT
     try:
-        leaf = read_leaf(_read(version / CERT).decode("ascii"), Secret(_read(version / KEY).decode("ascii")))
-        roots = x509.load_pem_x509_certificates(_read(version / ROOTS))
+        leaf = read_leaf(
+            read_regular(version / CERT).decode("ascii"), Secret(read_regular(version / KEY).decode("ascii"))
+        )
+        roots = x509.load_pem_x509_certificates(read_regular(version / ROOTS))
     except (OSError, ValueError):
         return None
     if leaf.service != workload.service:
         return None
-    trust_domain = leaf.spiffe_id.split("/")[2]
-    return leaf, TrustBundle(trust_domain, tuple(each.public_bytes(Encoding.DER) for each in roots))
+    return leaf, TrustBundle(leaf.trust_domain, tuple(each.public_bytes(Encoding.DER) for each in roots))
+
+
+def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> bool:
+    """Whether a service finds this identity in each of its files."""
+    try:
+        texts, password = _content(workload, leaf, bundle)
+        linked = all((directory / name).readlink() == Path(_CURRENT, name) for name in (_NAMES if password else texts))
+    except OSError:
+        return False
+    return linked and _holds(directory / _CURRENT, texts, password)
 
 
 def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> str:
@@ -76,20 +92,17 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
 
     OSError if the files cannot be written, or the password not be read; ValueError if it is empty.
     """
-    file = workload.pkcs12_password_file
-    password = None if file is None else file.read_bytes().rstrip(b"\r\n")
-    texts = {
-        CERT: leaf.chain_pem.encode(),
-        KEY: leaf.key.reveal().encode(),
-        ROOTS: bundle.pem.encode(),
-        COMBINED: (leaf.key.reveal() + leaf.chain_pem).encode(),
-    }
+    texts, password = _content(workload, leaf, bundle)
     version = _version(workload, password, texts.values())
-    with _opened(directory) as top:
-        if (former := _target(top, _CURRENT)) != version:
+    with opened(directory) as top:
+        if (former := _target(top, _CURRENT)) != version or not _holds(directory / version, texts, password):
             keystores = {} if password is None else _keystores(leaf, bundle, password)
-            shutil.rmtree(version, ignore_errors=True, dir_fd=top)  # perhaps it is incomplete
-            _write_version(top, version, workload, texts | keystores)
+            shutil.rmtree(_DRAFT, ignore_errors=True, dir_fd=top)
+            _write_version(top, _DRAFT, workload, texts | keystores)
+            with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
+                os.unlink(_APPLIED, dir_fd=top)
+            shutil.rmtree(version, ignore_errors=True, dir_fd=top)
+            os.rename(_DRAFT, version, src_dir_fd=top, dst_dir_fd=top)
             _link(top, _CURRENT, version)
             # A reader may still use the former version.
             for name in os.listdir(top):  # noqa: PTH208 - Path knows no descriptors
@@ -106,13 +119,13 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
 
 def is_applied(directory: Path, version: str) -> bool:
     """Return whether the command has succeeded for a version."""
-    with _opened(directory) as top:
+    with opened(directory) as top:
         return _target(top, _APPLIED) == version
 
 
 def set_applied(directory: Path, version: str) -> None:
     """Note that the command has succeeded for a version. Without this note, it runs again after a restart."""
-    with contextlib.suppress(OSError), _opened(directory) as top:
+    with contextlib.suppress(OSError), opened(directory) as top:
         _link(top, _APPLIED, version)
 
 
@@ -122,12 +135,32 @@ def _version(workload: Workload, password: bytes | None, texts: Iterable[bytes])
     return _PREFIX + hashlib.sha256(content.encode()).hexdigest()[:16]
 
 
-def _read(path: Path) -> bytes:
-    """Read a file; OSError if the service has replaced it by something that would block or never end."""
-    with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW), "rb") as file:
-        if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-            raise FileNotFoundError(errno.ENOENT, "not a file", path)
-        return file.read(_SIZE_MAX)
+def _content(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> tuple[dict[str, bytes], bytes | None]:
+    """Return the PEM files by name, and the password of the keystores."""
+    file = workload.pkcs12_password_file
+    texts = {
+        CERT: leaf.chain_pem,
+        KEY: leaf.key.reveal(),
+        ROOTS: bundle.pem,
+        COMBINED: leaf.key.reveal() + leaf.chain_pem,
+    }
+    password = None if file is None else file.read_bytes().rstrip(b"\r\n")
+    return {name: text.encode() for name, text in texts.items()}, password
+
+
+def _holds(version: Path, texts: Mapping[str, bytes], password: bytes | None) -> bool:
+    """Whether the directory of a version has all its files, undamaged."""
+    try:
+        for name in () if password is None else (KEYSTORE, TRUSTSTORE):
+            _check_keystore(read_regular(version / name), password)
+        return all(read_regular(version / name) == text for name, text in texts.items())
+    except (OSError, ValueError):
+        return False
+
+
+@lru_cache(maxsize=4096)  # opening a keystore is slow by design
+def _check_keystore(data: bytes, password: bytes) -> None:
+    pkcs12.load_pkcs12(data, password)
 
 
 def _mode(name: str, workload: Workload) -> int:
@@ -152,14 +185,14 @@ def _keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, by
 def _write_version(top: int, name: str, workload: Workload, texts: Mapping[str, bytes]) -> None:
     """Create the directory of a version."""
     os.mkdir(name, 0o755, dir_fd=top)
-    with contextlib.ExitStack() as opened:
+    with contextlib.ExitStack() as stack:
         version = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=top)
-        opened.callback(os.close, version)
+        stack.callback(os.close, version)
         written = [version]
         for each, text in texts.items():
             # Nobody else can open the key before it has its owner.
             new = os.open(each, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=version)
-            file = opened.enter_context(os.fdopen(new, "wb"))
+            file = stack.enter_context(os.fdopen(new, "wb"))
             if workload.user is not None or workload.group is not None:
                 os.fchown(new, _or_unchanged(workload.user), _or_unchanged(workload.group))
             os.fchmod(new, _mode(each, workload))
@@ -191,7 +224,7 @@ def _link(top: int, name: str, target: str) -> None:
 
 
 @contextlib.contextmanager
-def _opened(directory: Path) -> Iterator[int]:
+def opened(directory: Path) -> Iterator[int]:
     """Open a directory, and create it if necessary; OSError if it is reached by a link in the directory of another user."""
     at = os.open("/", os.O_PATH)
     try:

@@ -8,29 +8,32 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import os
 import signal
 import socket
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 import structlog
 
+from caserver.client.client import Answer
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
-from caserver.client.servers import Credentials
+from caserver.client.servers import Credentials, Servers
 from caserver.environment import SystemClock, ThreadWorkers, first, within
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify
 from caserver.net.unix_socket import UnixSocket
 from caserver.telemetry import logs
 from caserver.telemetry.metrics import WORKLOAD_COMMANDS, WORKLOAD_EXPIRY, WORKLOAD_PROBLEM, Reading, prometheus
-from caserver.workload.access import Access, credentials_of, servers_of
+from caserver.workload.access import Access, check_tls, credentials_of, servers_of
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Commands, execute
-from caserver.workload.delivery import Delivery
-from caserver.workload.files import read_identities
+from caserver.workload.delivery import CHECK, Delivery
 from caserver.workload.pages import Pages, serve_pages
+from caserver.workload.restart import recall, remember
 from caserver.workload.settings import Settings
 
 if TYPE_CHECKING:
@@ -71,7 +74,22 @@ def configure_logs(settings: Settings) -> None:
         node=socket.gethostname(),
         clock=SystemClock(),
         secrets=() if token is None else (token,),
+        stream=_LossyLog(),
     )
+
+
+class _LossyLog(io.StringIO):
+    """Standard error. A log on a full disk must not end the agent."""
+
+    def write(self, text: str) -> int:
+        """Write a line if that is possible."""
+        with contextlib.suppress(OSError):
+            sys.stderr.write(text)
+        return len(text)
+
+    def isatty(self) -> bool:
+        """Whether the log goes to a terminal."""
+        return sys.stderr.isatty()
 
 
 class Newest:
@@ -97,6 +115,9 @@ class Newest:
 class _Agent:
     """The parts of the process, as the present settings want them."""
 
+    _settings: Settings  # both are set with each feed
+    _ca: Servers
+
     def __init__(self, read: Callable[[], Settings], environ: Mapping[str, str]) -> None:
         self._read, self._environ, self._clock = read, environ, SystemClock()
         self._workers = ThreadWorkers(4)  # files of several services share the time of the disk
@@ -108,6 +129,7 @@ class _Agent:
         self._metrics: tuple[tuple[str, int], Listening] | None = None
         self._feed: Feed | None = None
         self._access: tuple[Access, Credentials] | None = None
+        self._saving, self._is_unsaved = asyncio.Lock(), False  # of the state file
         self._stopping, self._reloading = asyncio.Event(), asyncio.Event()
 
     async def run(self, settings: Settings) -> int:
@@ -119,10 +141,13 @@ class _Agent:
         try:
             await self._apply(settings)
             _log.info(
-                "workload agent started", services=len(settings.workloads), servers=", ".join(settings.access.servers)
+                "workload agent started",
+                services=len(settings.workloads),
+                servers=", ".join(settings.access.servers),
+                state_file=settings.state_path,
             )
             work = self._delivery.run(), self._commands.run(), self._notify_ready(), self._follow_reloads()
-            await first(self._stopping.wait(), *work)
+            await first(self._stopping.wait(), self._keep_state(), *work)
         finally:
             notify(self._environ, "STOPPING=1")
             await self._close()
@@ -132,23 +157,43 @@ class _Agent:
     async def run_once(self, settings: Settings) -> int:
         """Write the files of all services and run each command once; return 1 if anything failed, which is logged."""
         self._delivery.workloads = settings.workloads
-        self._start_feed(settings, None)
+        self._start_feed(settings, Identities(trust=recall(settings, Identities()).trust))
         delivering = asyncio.create_task(self._delivery.run())
         try:
-            await within(self._clock, ONCE_WITHIN, self._delivery.complete.wait())
-            return 0 if all([await self._commands.run_one(each) for each in self._commands.waiting]) else EXIT_FAILED
-        except TimeoutError:
-            missing = ", ".join(self._delivery.missing())
-            _log.error("services have no certificate yet", services=missing, waited_seconds=ONCE_WITHIN)
-            return EXIT_FAILED
+            with contextlib.suppress(TimeoutError):
+                await within(self._clock, ONCE_WITHIN, self._delivery.complete.wait())
+            if missing := ", ".join(self._delivery.missing()):
+                _log.error("services have no certificate yet", services=missing, waited_seconds=ONCE_WITHIN)
+            await self._save_state()
+            succeeded = [await self._commands.run_one(each) for each in self._commands.waiting]  # also for roots alone
+            return 0 if all(succeeded) and not missing and not self._is_unsaved else EXIT_FAILED
         finally:
             delivering.cancel()
             await self._close()
+
+    async def _keep_state(self) -> None:
+        while True:
+            version = self._newest.identities.version
+            await self._save_state()
+            with contextlib.suppress(TimeoutError):
+                await within(self._clock, CHECK, self._newest.changed(version))
+
+    async def _save_state(self) -> None:
+        async with self._saving:
+            try:
+                await self._workers.run(remember, self._settings, self._newest.identities)
+            except OSError as exc:
+                if not self._is_unsaved:
+                    _log.error("cannot write the state file", state_file=self._settings.state_path, error=exc.strerror)
+                self._is_unsaved = True
+            else:
+                self._is_unsaved = False
 
     async def _notify_ready(self) -> None:
         """Tell the service manager when services can start."""
         with contextlib.suppress(TimeoutError):
             await within(self._clock, READY_WITHIN, self._delivery.complete.wait())
+        await self._save_state()
         notify(self._environ, "READY=1")
         await self._stopping.wait()
 
@@ -159,6 +204,7 @@ class _Agent:
             self._reloading.clear()
             try:
                 settings = await self._workers.run(self._read)
+                await self._workers.run(check_tls, settings.access)
                 await self._apply(settings)
             except InvalidConfig as exc:
                 _log.error("reload failed, the settings stay as they are", faults=exc.detail.splitlines())
@@ -178,19 +224,24 @@ class _Agent:
         self._commands.keep({each.command for each in settings.workloads})
         self._owners.clear()
         self._owners.update(settings.owners)
-        self._start_feed(settings, await self._workers.run(read_identities, settings.workloads, before))
+        self._start_feed(settings, await self._workers.run(recall, settings, before))
         await self._serve(dict(_sockets(settings, self._owners)))
         await self._serve_metrics(settings.metrics)
 
-    def _start_feed(self, settings: Settings, start_with: Identities | None) -> None:
+    def _start_feed(self, settings: Settings, start_with: Identities) -> None:
         """Follow the identities of all services; ``start_with`` are those of an earlier time."""
         if self._access is None or self._access[0] != settings.access:
-            self._access = settings.access, credentials_of(settings.access)
+            self._access = settings.access, credentials_of(settings.access, self._send_login)
         self._access[1].renew()  # there may be a new join token
         loop, services = asyncio.get_running_loop(), [each.service for each in settings.workloads]
-        self._feed = Feed(servers_of(settings.access, self._access[1]), services, start_with=start_with)
+        self._settings, self._ca = settings, servers_of(settings.access, self._access[1])
+        self._feed = Feed(self._ca, services, start_with=start_with, trust_domain=settings.trust_domain)
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)
+
+    def _send_login(self, method: str, path: str, *, body: bytes) -> Answer:
+        """Send a login to a server that the present feed has checked. Credentials outlive a reload."""
+        return self._ca.call(method, path, body=body, anonymous=True)
 
     async def _serve(self, wanted: Mapping[_Key, ServedSocket]) -> None:
         """Open and close sockets; those that stay keep their connections."""
@@ -210,18 +261,19 @@ class _Agent:
         if self._metrics is None and address is not None:
             pages: Pages = {
                 "/metrics": lambda: prometheus(self._readings()),
-                "/ready": lambda: "ready\n" if self._delivery.complete.is_set() else None,
+                "/ready": lambda: "ready\n" if all(map(self._delivery.is_ready, self._delivery.workloads)) else None,
             }
             self._metrics = address, await serve_pages(address, pages)
 
     def _readings(self) -> Iterator[Reading]:
-        now, leaves = self._clock.now().timestamp(), self._newest.identities.leaves
         yield Reading(WORKLOAD_COMMANDS, len(self._commands.waiting))
         for each in self._delivery.workloads:
-            leaf, labels = leaves.get(each.service), {"service": each.service}
-            yield Reading(WORKLOAD_EXPIRY, 0 if leaf is None else max(0, int(leaf.not_after - now)), labels)
-            problem = self._feed is not None and bool(self._feed.problem(each.service))
-            yield Reading(WORKLOAD_PROBLEM, problem, labels)
+            labels = {"service": each.service}
+            yield Reading(WORKLOAD_EXPIRY, self._delivery.seconds_left(each), labels)
+            problem = self._delivery.held(each).error or (self._feed and self._feed.problem(each.service))
+            yield Reading(
+                WORKLOAD_PROBLEM, bool(problem) or self._is_unsaved or not self._delivery.is_ready(each), labels
+            )
 
     async def _close(self) -> None:
         if self._feed is not None:

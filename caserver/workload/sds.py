@@ -21,7 +21,7 @@ from caserver.client.spiffe_messages import (
     SpiffeValidator,
     read_discovery_request,
 )
-from caserver.errors import InvalidRequest
+from caserver.errors import InvalidRequest, Unavailable
 from caserver.pki.spiffe import signing_uri
 from caserver.workload.attestation import Caller, Granted
 
@@ -65,6 +65,10 @@ class Subscription:
     def answer(self, granted: Granted) -> Any:
         """Return the wanted secrets, or None if the client has them; InvalidRequest for an unknown name."""
         names = sorted(self._names or ()) or [*(each.spiffe_id for each in granted.leaves), _roots_name(granted)]
+        if not granted.leaves:
+            names = [name for name in names if name in (ROOTS, ALL_ROOTS, _roots_name(granted))]
+        if not names:
+            raise Unavailable("the workload agent has no certificate for the caller yet")
         secrets = [self._secret(name, granted) for name in names]
         if secrets == self._sent:
             return None
@@ -88,7 +92,7 @@ class Subscription:
 
 async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
     """Answer the first request, each request for other names, and each change."""
-    caller.granted()  # do not read the requests of others
+    caller.granted(needs_leaf=False)  # do not read the requests of others
     subscription = Subscription(caller.user)
     asked = asyncio.ensure_future(anext(requests, None))
     changed: asyncio.Future[None] | None = None
@@ -104,7 +108,7 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
                     continue
             if changed is not None:
                 changed.cancel()
-            granted = caller.granted()
+            granted = caller.granted(needs_leaf=False)
             changed = asyncio.ensure_future(caller.source.changed(granted.version))
             if (answer := subscription.answer(granted)) is not None:
                 yield answer
@@ -116,7 +120,7 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
 
 async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
     """Answer one request."""
-    granted = caller.granted()
+    granted = caller.granted(needs_leaf=False)
     request = read_discovery_request(await anext(requests, b""))
     request.response_nonce = ""
     subscription = Subscription(caller.user)

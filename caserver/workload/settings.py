@@ -25,6 +25,7 @@ from caserver.workload.access import Access, HostKey, PlatformLogin
 
 _KEYS = Keys(scalars=(), lists=(), open_tables=())  # no environment variables
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
+_TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+\.consul")
 _KEY_MODE = 0o600
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
 _UNMAPPED_USER = 65534
@@ -59,6 +60,16 @@ class Settings(Struct, frozen=True):
     log_level: str
     log_json: bool
     workloads: tuple[Workload, ...]
+    trust_domain: str = ""  # the only one to accept; empty: that of the first leaf
+    state_file: Path | None = None
+
+    @property
+    def state_path(self) -> Path:
+        """The state file. By default it is in the first directory of a service, or beside the first socket."""
+        sockets = (self.socket, *(each.socket for each in self.workloads))
+        places = [each.directory / ".caserver.state" for each in self.workloads if each.directory]
+        places += [each.with_name(f".{each.name}.state") for each in sockets if each]
+        return self.state_file or places[0]
 
     @property
     def owners(self) -> dict[str, int]:
@@ -92,6 +103,8 @@ def read_settings(
         log_level=read_log_level(top),
         log_json=top.flag("log_json"),
         workloads=_workloads(top),
+        trust_domain=_trust_domain(top),
+        state_file=_path(top, "state_file"),
     )
     top.finish()
     if not settings.workloads and not merged.incomplete:
@@ -140,6 +153,13 @@ def _block(top: Fields, key: str, *required: str) -> Fields:
         if not fields.has(each):
             fields.fault(each, "missing", f'add {each} = "..."')
     return fields
+
+
+def _trust_domain(top: Fields) -> str:
+    text = top.text("trust_domain") or ""
+    if text and not _TRUST_DOMAIN.fullmatch(text):
+        top.fault("trust_domain", f'"{text}" is not a trust domain', "copy TrustDomain from /v1/connect/ca/roots")
+    return text
 
 
 def _metrics(top: Fields) -> tuple[str, int] | None:

@@ -25,7 +25,7 @@ async def follow(
         raise InvalidRequest(f"the metadata {name}: {value} is missing")
     last = None
     while True:
-        granted = caller.granted()
+        granted = caller.granted(needs_leaf=answer is not x509_bundles)
         message = answer(granted)
         if message != last:  # clients build new TLS contexts for each message
             yield message

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import resource
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,7 +18,17 @@ from spiffe import WorkloadApiClient
 from spiffe.workloadapi.errors import FetchX509SvidError
 
 from tests.testkit import jwts
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, free_ports, give_back, run_cli, wait_for
+from tests.testkit.cluster import (
+    ACL_SETTINGS,
+    MANAGEMENT,
+    Cluster,
+    Node,
+    free_ports,
+    give_back,
+    keygen,
+    run_cli,
+    wait_for,
+)
 from tests.testkit.fake_ca import FakeCA, serving
 from tests.testkit.workload_agent import WorkloadAgent
 
@@ -37,9 +49,13 @@ class Host:
     """A host with a workload agent, and the server of its CA."""
 
     directory: Path
-    server: Node
+    cluster: Cluster
     agent: WorkloadAgent
     port: int  # for metrics
+
+    @property
+    def server(self) -> Node:
+        return self.cluster.nodes[0]
 
     @property
     def files(self) -> Path:
@@ -62,6 +78,22 @@ class Host:
         with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=20) as answer:
             return str(answer.read(), "ascii")
 
+    def await_problem(self, value: int) -> None:
+        line = f'caserver_workload_problem{{service="web"}} {value}\n'
+        wait_for(line, lambda: line in self.page("/metrics") or None)
+
+    def withdraw(self) -> None:
+        former = self.server.get("/v1/connect/ca/roots").json()["ActiveRootID"]
+        assert self.server.put("/v1/connect/ca/distrust").status == 200
+        assert self.server.put(f"/v1/connect/ca/withdraw?root={former}").status == 200
+
+    def is_ready(self) -> bool:
+        try:
+            return self.page("/ready") == "ready\n"
+        except urllib.error.HTTPError as exc:
+            exc.close()
+            return False
+
     def written(self) -> x509.Certificate:
         return x509.load_pem_x509_certificate((self.files / "cert.pem").read_bytes())
 
@@ -74,10 +106,10 @@ class Host:
 
 
 @pytest.fixture
-def host(tmp_path: Path) -> Iterator[Host]:
-    with Cluster(tmp_path, ["n1"], dev=True).start_ready() as cluster:
+def host(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Host]:
+    with Cluster(tmp_path, ["n1"], **getattr(request, "param", {"dev": True})).start_ready() as cluster:
         agent, (port,) = WorkloadAgent(tmp_path, f"-config-file={tmp_path}/workload.hcl"), free_ports(1)
-        host = Host(tmp_path, cluster.nodes[0], agent, port)
+        host = Host(tmp_path, cluster, agent, port)
         host.configure()
         with host.agent:
             yield host
@@ -93,9 +125,7 @@ def test_a_service_keeps_its_identity(host: Host) -> None:
     assert 'caserver_workload_problem{service="web"} 0\n' in host.page("/metrics")
 
     # A withdrawn root replaces the leaf at once.
-    former = host.server.get("/v1/connect/ca/roots").json()["ActiveRootID"]
-    assert host.server.put("/v1/connect/ca/distrust").status == 200
-    assert host.server.put(f"/v1/connect/ca/withdraw?root={former}").status == 200
+    host.withdraw()
     wait_for("another leaf", lambda: host.written() != first or None)
     second = host.written()
     host.verify()
@@ -117,6 +147,70 @@ def test_a_service_keeps_its_identity(host: Host) -> None:
         host.fetch()
     assert host.agent.stop() == 0
     assert not (host.directory / "api.sock").exists()
+
+
+SECRET = {"settings": {"cluster_secret": keygen()}}
+FIXED_ID = {"connect": {"ca_config": {"cluster_id": "11111111-2222-3333-4444-555555555555"}}}
+
+
+@pytest.mark.parametrize("host", [SECRET, SECRET | FIXED_ID], ids=["random ID", "fixed ID"], indirect=True)
+def test_an_empty_cluster_changes_nothing_until_it_is_restored(host: Host) -> None:
+    backup, first, roots = host.server.get("/v1/snapshot").body, host.written(), (host.files / "roots.pem").read_text()
+    host.cluster.kill(host.server)
+    host.server.wipe()
+    host.cluster.start_ready()
+    assert host.server.put("/v1/connect/ca/rotate").status == 200
+    wait_for("the warning", lambda: "restore a backup there" in host.agent.log or None)
+    host.agent.kill()
+    host.agent.start()
+    host.await_problem(1)
+    assert host.is_ready()
+    assert (host.fetch(), host.written(), (host.files / "roots.pem").read_text()) == (first, first, roots)
+
+    # The agent misses the restore, and the replacement of the only root that it knows.
+    host.agent.kill()
+    assert host.server.put("/v1/snapshot", backup).status == 200
+    host.cluster.wait_ready()
+    host.withdraw()
+    host.agent.start()
+    wait_for("another leaf", lambda: host.written() != first or None)
+    host.await_problem(0)
+    host.verify()
+
+
+def test_a_restarted_dev_server_is_followed(host: Host) -> None:
+    first = host.written()
+    host.agent.kill()
+    host.cluster.kill(host.server)
+    host.cluster.start_ready()
+    host.agent.start()
+    wait_for("another leaf", lambda: host.written() != first or None)
+    host.verify()
+
+
+def test_health_describes_files_that_cannot_be_written(host: Host) -> None:
+    first, pid = host.written(), host.agent.process.pid
+    limits = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(pid, resource.RLIMIT_FSIZE, (0, limits[1]))
+    host.withdraw()
+    wait_for("503", lambda: not host.is_ready() or None)
+    host.await_problem(1)
+    assert host.written() == first
+    host.verify()
+
+    resource.prlimit(pid, resource.RLIMIT_FSIZE, limits)
+    host.agent.reload()  # sooner than the next check
+    host.await_problem(0)
+    assert host.is_ready()
+    assert host.written() != first
+
+
+def test_a_reload_with_a_useless_ca_file_is_refused(host: Host) -> None:
+    first, file = host.written(), host.directory / "workload.hcl"
+    file.write_text(file.read_text().replace("http://", "https://") + f'ca_file = "{file}"')
+    host.reload("reload failed")
+    host.withdraw()
+    wait_for("another leaf", lambda: host.written() != first or None)
 
 
 def test_one_certificate_is_written_once(tmp_path: Path) -> None:

@@ -15,12 +15,14 @@ from grpclib.const import Cardinality, Handler
 from caserver.client.client import ClientError
 from caserver.client.leaf import Identities
 from caserver.client.spiffe_messages import SVID_PATH, DiscoveryResponse, X509SVIDRequest
+from caserver.client.trust import Trust
 from caserver.client.workload_api import WorkloadAPI
 from caserver.net.unix_socket import UnixSocket
 from caserver.workload.attestation import ServedSocket, of_users
 from caserver.workload.grpc_server import Server, serve
 from tests.testkit.cluster import wait_for
 from tests.testkit.identities import Host
+from tests.testkit.mesh import TRUST_DOMAIN
 
 WITHIN = 20.0  # seconds
 
@@ -71,6 +73,29 @@ async def test_a_restart_of_the_agent_goes_unnoticed(tmp_path: Path, api: Worklo
     host.renew()
 
     assert (await newer(api, first)).leaves == host.identities.leaves
+    await server.close()
+
+
+async def test_an_agent_without_a_leaf_still_sends_new_roots(tmp_path: Path, api: WorkloadAPI) -> None:
+    host = Host("web")
+    server = await serving(tmp_path, host, "web")
+    first = await newer(api)
+
+    host.publish(Identities(trust=Trust(TRUST_DOMAIN)))
+    host.add_root()
+    second = await newer(api, first)
+
+    assert (second.leaves, second.bundle) == (first.leaves, host.identities.bundle)
+    await server.close()
+
+
+async def test_an_agent_of_another_trust_domain_is_refused(tmp_path: Path) -> None:
+    server = await serving(tmp_path, Host("web"), "web")
+    api = WorkloadAPI(f"unix://{tmp_path}/workload.sock", "ours.consul")
+    await asyncio.to_thread(wait_for, "a problem", lambda: "ours.consul" in api.problem("web") or None)
+
+    assert not api.identities.leaves
+    api.close()
     await server.close()
 
 

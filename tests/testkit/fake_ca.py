@@ -45,12 +45,15 @@ class Root:
     key_name: str
     pem: str
     intermediates: list[str] = field(default_factory=list)
+    created: int = 10  # index
 
 
 class FakeCA:
     """State of the CA. Every change wakes the blocking queries."""
 
-    def __init__(self, clock: Clock | None = None) -> None:
+    def __init__(self, clock: Clock | None = None, *, trust_domain: str = TRUST_DOMAIN, origin: str = "") -> None:
+        self.trust_domain, self.origin = trust_domain, origin
+        self.delay = 0.0  # seconds before each answer
         self.clock = clock or SystemClock()
         self.changed = threading.Condition()
         self.index = 10
@@ -71,7 +74,11 @@ class FakeCA:
         pem = root(key_name, start=now)
         cross_signed = crossed(pem, old=former.pem, old_key=former.key_name, start=now)
         with self.changed:
-            self.roots = [*(self.roots if keep else ()), Root(key_name, pem, [cross_signed] if keep else [])]
+            self.roots = [
+                *(self.roots if keep else ()),
+                Root(key_name, pem, [cross_signed] if keep else [], self.index + 1),
+            ]
+            self.index += not keep  # a withdrawal is a second change
             self.wake()
 
     def wake(self) -> None:
@@ -88,7 +95,7 @@ class FakeCA:
     def roots_document(self) -> dict[str, Any]:
         return {
             "ActiveRootID": describe(self.roots[-1].pem).id,
-            "TrustDomain": TRUST_DOMAIN,
+            "TrustDomain": self.trust_domain,
             "Roots": [
                 {
                     "ID": describe(each.pem).id,
@@ -96,13 +103,15 @@ class FakeCA:
                     "IntermediateCerts": each.intermediates or None,
                     "SigningKeyID": describe(each.pem).signing_key_id,
                     "Active": each is self.roots[-1],
+                    "CreateIndex": each.created,
+                    "ModifyIndex": self.index,
                 }
                 for each in self.roots
             ],
         }
 
     def sign(self, csrs: list[str]) -> list[dict[str, Any]]:
-        named = [read_csr(csr, trust_domain=TRUST_DOMAIN, datacenter=DATACENTER) for csr in csrs]
+        named = [read_csr(csr, trust_domain=self.trust_domain, datacenter=DATACENTER) for csr in csrs]
         self.orders.append([each.service_id.service for each in named])
         now, active = self.clock.now(), self.roots[-1]
         results: list[dict[str, Any]] = []
@@ -142,6 +151,7 @@ def serving(ca: FakeCA) -> Iterator[str]:
 
         def _answer(self, body: bytes) -> None:
             self.close_connection = True
+            stopping.wait(ca.delay)
             parts = urlsplit(self.path)
             with ca.changed:
                 ca.asked.append((self.command, self.path, self.headers.get("X-Consul-Token", "")))
@@ -164,6 +174,7 @@ def serving(ca: FakeCA) -> Iterator[str]:
                 "X-Caserver-Datacenter": DATACENTER,
                 "X-Caserver-Reissue-Window": str(ca.window),
                 "X-Caserver-Leaf-Domains": ",".join(ca.domains),
+                "X-Caserver-Origin": ca.origin,
             }
             for name, value in {**own, **(headers or {}), "Content-Length": str(len(body))}.items():
                 self.send_header(name, value)

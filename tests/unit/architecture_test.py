@@ -73,6 +73,7 @@ CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_co
 AMBIENT_OWNERS = {
     "caserver.client.feed",  # services without an event loop use it
     "caserver.client.login",
+    "caserver.client.servers",
     "caserver.client.workload_api",
     "caserver.environment",
     "caserver.raft.seam",

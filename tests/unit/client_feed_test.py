@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
 from caserver.client.feed import THREADS, Feed
 from caserver.client.leaf import Identities
-from caserver.client.servers import Servers
+from caserver.client.servers import FixedToken, Servers
 from caserver.environment import Clock, SystemClock
+from caserver.fields import Secret
 from tests.testkit.cluster import wait_for
 from tests.testkit.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.fakes import ManualClock, SeededEntropy
@@ -222,3 +224,91 @@ def test_closing_ends_a_blocking_query(ca: FakeCA) -> None:
             each.join(WITHIN)
 
         assert not any(each.is_alive() for each in threads)
+
+
+@pytest.mark.parametrize("trust_domain", ["other.consul", TRUST_DOMAIN])
+def test_a_server_of_another_ca_is_skipped_and_sees_no_token(
+    ca: FakeCA, trust_domain: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    other, seen = FakeCA(trust_domain=trust_domain), list[Identities]()
+    with ExitStack() as first, serving(other) as second, serving(ca) as third:
+        servers = Servers([first.enter_context(serving(ca)), second, third], credentials=FixedToken(Secret("secret")))
+        with closing(Feed(servers, ["web"], clock=ca.clock)) as feed:
+            before = leaves(feed, "web")
+            feed.subscribe(seen.append)
+            first.close()
+            wait_for("the warning", lambda: f"skipped the server {second}" in caplog.text or None)
+            assert not seen
+            ca.rotate(keep=False)
+            replaced(feed, before)
+
+    assert {token for _, _, token in other.asked} == {""}
+
+
+def test_the_roots_of_an_accepted_ca_wait_for_its_first_leaf() -> None:
+    with feeding(FakeCA(origin="dev"), "web", "db") as feed:
+        before = leaves(feed, "web", "db")
+    restarted = FakeCA(trust_domain="new.consul", origin="dev")
+    restarted.denied = {"web": "not yet", "db": "never"}
+    with feeding(restarted, "web", "db", start_with=before) as feed:
+        wait_for("the refusal", lambda: feed.problem("web") or None)
+        assert feed.identities.bundle == before.bundle
+        del restarted.denied["web"]
+        after = replaced(feed, before)
+
+    assert after.bundle is not None
+    assert after.bundle.accepts(after.leaves["web"])
+    assert "db" not in after.leaves
+
+
+def test_a_new_client_leaves_a_cluster_that_gives_it_no_leaf() -> None:
+    empty = FakeCA(trust_domain="empty.consul")
+    empty.refusals = {SIGN: Refusal(403, "ACL not found")}
+    with serving(empty) as first, serving(FakeCA()) as second, closing(Feed(Servers([first, second]), ["web"])) as feed:
+        assert leaves(feed, "web").leaves["web"].trust_domain == TRUST_DOMAIN
+
+
+def test_a_hanging_login_does_not_delay_a_withdrawal(ca: FakeCA) -> None:
+    ended = threading.Event()
+
+    class Hanging(FixedToken):
+        def token(self) -> None:
+            ended.wait()
+
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+    with serving(ca) as address, ExitStack() as stack:
+        feed = Feed(Servers([address], credentials=Hanging(None)), ["web"], start_with=before, clock=ca.clock)
+        stack.callback(ended.set)
+        stack.callback(feed.close)
+        ca.rotate(keep=False)
+        until(feed, lambda found: found.bundle != before.bundle)
+
+
+def test_a_hanging_server_is_passed_while_the_others_elect_a_leader(ca: FakeCA) -> None:
+    ca.refusals = {ROOTS: Refusal(500, "No cluster leader")}
+    with socket.create_server(("127.0.0.1", 0)) as hanging, serving(ca) as address:
+        servers = Servers([f"127.0.0.1:{hanging.getsockname()[1]}", address])
+        with closing(Feed(servers, ["web"], clock=ca.clock)) as feed:
+            ca.await_request(ROOTS)
+            ca.refusals = {}
+            leaves(feed, "web")
+
+
+def test_slow_servers_sign_one_leaf(ca: FakeCA) -> None:
+    ca.delay = 1.2  # more than the head start of a server
+    with serving(ca) as one, serving(ca) as two, closing(Feed(Servers([one, two]), ["web"], clock=ca.clock)) as feed:
+        leaves(feed, "web")
+
+    assert ca.orders == [["web"]]
+
+
+def test_a_resumed_machine_renews_without_a_word_from_the_server() -> None:
+    here, there = ManualClock(), ManualClock()
+    ca = FakeCA(there)
+    with feeding(ca, "web", clock=here) as feed:
+        before = leaves(feed, "web")
+        ca.await_request(ROOTS, 2)
+        there.jump(96 * HOUR)
+        here.set_wall(96 * HOUR)
+        replaced(feed, before)

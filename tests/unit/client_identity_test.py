@@ -26,6 +26,7 @@ from caserver.pki import tls
 from caserver.workload.attestation import ServedSocket, of_everyone
 from caserver.workload.grpc_server import serve
 from tests.testkit import mesh
+from tests.testkit.cluster import wait_for
 from tests.testkit.fake_ca import FakeCA, serving
 from tests.testkit.fakes import ManualClock
 from tests.testkit.identities import Host
@@ -295,7 +296,7 @@ def test_the_environment_names_server_and_token(variable: str, monkeypatch: pyte
             web = identity.context(any_service=True)
             assert shake(web, web)
 
-    assert {token for _, _, token in ca.asked} == {"secret"}
+    assert {token for method, _, token in ca.asked if method == "PUT"} == {"secret"}
 
 
 @pytest.mark.parametrize("named_by", ["argument", "environment"])
@@ -344,3 +345,16 @@ def test_a_forked_process_must_make_its_own_identity() -> None:
             os._exit(1)
 
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+
+
+def test_a_state_file_keeps_the_identity_until_another_trust_domain_is_named(tmp_path: Path) -> None:
+    state = tmp_path / "state"
+    with serving(FakeCA()) as address, Identity("web", servers=[address], state_file=state) as first:
+        peer = first.context(any_service=True)
+    assert state.stat().st_mode & 0o777 == 0o600
+    with serving(FakeCA(trust_domain="new.consul")) as address:
+        with Identity("web", servers=[address], state_file=state) as second:
+            assert 'trust_domain = "new.consul"' in wait_for("the problem", lambda: second.problem or None)
+            assert shake(second.context(any_service=True), peer)
+        with Identity("web", servers=[address], state_file=state, trust_domain="new.consul"):
+            wait_for("the new leaf", lambda: "spiffe://new.consul" in state.read_text() or None)

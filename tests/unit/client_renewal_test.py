@@ -82,6 +82,14 @@ def test_failures_are_repeated_ever_more_rarely() -> None:
     assert all(30.0 <= each <= 60.0 for each in pauses[6:])
 
 
+def test_the_end_of_a_long_outage_is_noticed_soon() -> None:
+    renewals = Renewals(["web"], SeededEntropy())
+    for _ in range(2000):
+        renewals.failed("web", 0.0, is_outage=True)
+
+    assert renewals.next_due() <= 7.0
+
+
 def test_a_server_decides_when_to_ask_again() -> None:
     renewals = Renewals(["web"], SeededEntropy())
     renewals.failed("web", 0.0, retry_after=100.0)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.client.client import ClientError, UnexpectedResponse
+from caserver.client.client import ANSWER_MAX, ClientError, UnexpectedResponse
 from caserver.client.servers import FixedToken, Servers, TokenFile
 from caserver.fields import Secret
 from tests.testkit.fake_ca import ROOTS, FakeCA, Refusal, serving
@@ -104,3 +104,21 @@ def test_a_closed_client_sends_nothing(cas: list[tuple[FakeCA, str]]) -> None:
         servers.call("GET", ROOTS)
 
     assert not ca.asked
+
+
+def test_the_wait_shrinks_after_the_timeout_of_a_proxy(cas: list[tuple[FakeCA, str]]) -> None:
+    (first, one), (second, two) = cas
+    servers = Servers([one, two])
+    servers.roots()
+    first.refusals = {ROOTS: Refusal(504, "Gateway Time-out")}
+    for _ in range(2):
+        servers.newer_roots(1)
+
+    assert [ca.asked[-1][1].partition("wait=")[2] for ca in (first, second)] == ["25s", "12s"]
+
+
+def test_an_answer_above_the_limit_names_it(cas: list[tuple[FakeCA, str]]) -> None:
+    ca, address = cas[0]
+    ca.refusals = {ROOTS: Refusal(200, " " * (ANSWER_MAX + 1))}
+    with pytest.raises(ClientError, match="larger than 64 MiB"):
+        Servers([address]).call("GET", ROOTS)

@@ -1,12 +1,18 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+from cryptography.hazmat.primitives.serialization import pkcs12
 from msgspec.structs import replace
 
+from caserver.client.leaf import Identities
+from caserver.client.trust import Trust
 from caserver.environment import InlineWorkers
 from caserver.workload.commands import Command, Commands
 from caserver.workload.delivery import Delivery
@@ -14,6 +20,7 @@ from caserver.workload.files import read_files
 from caserver.workload.settings import Workload
 from tests.testkit.fakes import ManualClock, settle
 from tests.testkit.identities import Host
+from tests.testkit.mesh import TRUST_DOMAIN
 
 RELOAD = ("nginx", "-s", "reload")
 
@@ -23,6 +30,7 @@ class Rig:
 
     def __init__(self, host: Host, *workloads: Workload) -> None:
         self.clock = ManualClock()
+        self.clock.set_wall(time.time() - self.clock.now().timestamp())
         self.ran: list[Command] = []
         self.commands = Commands(self.clock, self._execute)
         self.delivery = Delivery(host, self.commands, clock=self.clock, workers=InlineWorkers())
@@ -120,3 +128,43 @@ async def test_a_wrong_password_file_concerns_only_its_own_service(tmp_path: Pat
     async with delivering(Host("web", "db"), db, web(tmp_path)) as rig:
         assert rig.ran == [RELOAD]
         assert not rig.delivery.complete.is_set()
+
+
+@pytest.mark.parametrize(
+    "name", ["", "current", "current/combined.pem", "current/roots.pem", "current/keystore.p12", "password"]
+)
+async def test_deleted_and_damaged_files_are_written_again(tmp_path: Path, name: str) -> None:
+    host, password = Host("web"), tmp_path / "password"
+    password.write_text("first")
+    workload, target = replace(web(tmp_path), pkcs12_password_file=password), tmp_path / "web" / name
+    async with delivering(host, workload) as rig:
+        if target.is_dir():
+            shutil.rmtree(target.resolve())
+        else:
+            (password if name == "password" else target).write_text("other")
+        await rig.clock.advance(30)
+
+        assert read_files(workload) == (host.identities.leaves["web"], host.identities.bundle)
+        assert "PRIVATE KEY" in (tmp_path / "web/combined.pem").read_text()
+        assert pkcs12.load_pkcs12((tmp_path / "web/keystore.p12").read_bytes(), password.read_bytes()).key
+        assert rig.ran == [RELOAD, RELOAD]
+
+
+async def test_a_service_with_an_expired_leaf_is_not_ready(tmp_path: Path) -> None:
+    async with delivering(Host("web"), web(tmp_path)) as rig:
+        assert rig.delivery.is_ready(web(tmp_path))
+        rig.clock.jump(73 * 3600)
+
+        assert (rig.delivery.is_ready(web(tmp_path)), rig.delivery.seconds_left(web(tmp_path))) == (False, 0)
+
+
+async def test_a_service_without_a_new_leaf_still_gets_new_roots(tmp_path: Path) -> None:
+    host = Host("web")
+    leaf = host.identities.leaves["web"]
+    async with delivering(host, web(tmp_path)) as rig:
+        host.publish(Identities(trust=Trust(TRUST_DOMAIN)))
+        host.add_root()
+        await settle()
+
+        assert read_files(web(tmp_path)) == (leaf, host.identities.bundle)
+        assert rig.delivery.missing() == ["web"]

@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
+from caserver.client.leaf import Identities
 from caserver.client.spiffe_messages import DiscoveryRequest, Secret, SpiffeValidator
-from caserver.errors import InvalidRequest, PermissionDenied
+from caserver.client.trust import Trust
+from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
 from caserver.workload.attestation import Caller, of_users
 from caserver.workload.sds import fetch_secrets, stream_secrets
 from tests.testkit.identities import Host
@@ -184,3 +186,15 @@ async def test_a_new_stream_gets_an_answer_even_if_the_client_knows_the_version(
 
 async def test_the_stream_ends_with_the_requests() -> None:
     assert await Envoy(Host("web", "api")).ask(None) == "end"
+
+
+async def test_without_a_leaf_only_the_roots_of_a_known_ca_are_served() -> None:
+    host = Host()
+    host.trust()
+    with pytest.raises(Unavailable):
+        await once(host, request("ROOTCA"))
+    host.publish(Identities(bundle=host.identities.bundle, trust=Trust(TRUST_DOMAIN)))
+
+    assert [*await once(host, request("ROOTCA", "default"))] == ["ROOTCA"]
+    with pytest.raises(Unavailable):
+        await once(host, request("default"))

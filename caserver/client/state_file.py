@@ -1,0 +1,37 @@
+"""Identities in one file, with which a client continues after a restart."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from caserver.client.files import read_regular, replacing
+from caserver.client.leaf import Identities
+from caserver.fields import Secret
+
+_log = logging.getLogger("caserver.client")
+
+
+def read_state(path: Path) -> Identities:
+    """Return the saved identities; none if the file is missing, damaged or of another user."""
+    try:
+        return msgspec.json.decode(read_regular(path, own=True), type=Identities, dec_hook=lambda _, key: Secret(key))
+    except FileNotFoundError:
+        return Identities()
+    except (OSError, ValueError, RecursionError) as exc:
+        _log.warning("starting without the state file %s: %s", path, exc)
+        return Identities()
+
+
+def write_state(path: Path, identities: Identities) -> None:
+    """Save identities with their keys, unless the file has them; OSError if that fails."""
+    data = msgspec.json.encode(replace(identities, version=0), enc_hook=Secret.reveal)
+    with contextlib.suppress(OSError):
+        if read_regular(path, own=True) == data:
+            return
+    with replacing(path) as file:
+        file.write(data)

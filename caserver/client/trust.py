@@ -1,0 +1,101 @@
+"""Which roots a client takes from a server, once it has had a leaf.
+
+It stays with its CA, and does not go back to a root that this CA has removed. That guards against mistakes, such as an empty
+cluster at the usual address. Only HTTPS guards against a server that lies.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec import Struct, field
+
+from caserver.client.client import ClientError
+from caserver.pki import diagnosis
+from caserver.pki.certificates import load_certificate
+
+DEV = "dev"  # the origin of every server that runs with -dev
+REMOVED_MAX = 100  # roots that a client remembers; the latest ones
+
+
+class Root(diagnosis.Root, frozen=True):
+    """A root with the indexes of its first and last change."""
+
+    create_index: int = field(name="CreateIndex", default=0)
+    modify_index: int = field(name="ModifyIndex", default=0)
+
+    @property
+    def der(self) -> bytes:
+        """The certificate."""
+        return load_certificate(self.pem).public_bytes(Encoding.DER)
+
+
+class Shown(Struct, frozen=True, rename="pascal"):
+    """The roots that one server shows."""
+
+    trust_domain: str
+    roots: tuple[Root, ...]
+    index: int = 0
+    origin: str = ""  # differs between two CAs with one trust domain; servers of 41916ca do not name it
+
+
+class Trust(Struct, frozen=True):
+    """A client's memory of its CA. It can only refuse roots, never add one."""
+
+    trust_domain: str
+    roots: frozenset[str] = frozenset()  # fingerprints; empty if they are unknown
+    index: int = 0  # at which these roots were first seen
+    origin: str = ""
+    removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone
+
+    def is_same_ca(self, shown: Shown) -> bool:
+        """Whether the roots are of this CA, at any time of its life."""
+        if shown.trust_domain != self.trust_domain:
+            return False
+        if not self.roots or any(fingerprint(each.der) in {*self.roots, *self.removed} for each in shown.roots):
+            return True
+        if self.origin and shown.origin:
+            return self.origin == shown.origin
+        # A CA that removes our roots, or is restored, changes the index of every other root. A new CA has changed none.
+        return not all(0 < each.create_index == each.modify_index for each in shown.roots)
+
+
+def fingerprint(der: bytes) -> str:
+    """Return the name of a root in ``Trust``."""
+    return hashlib.sha256(der).hexdigest()
+
+
+def followed(trust: Trust | None, shown: Shown, wanted: str = "") -> Trust:
+    """Return the trust after an answer; ClientError if the answer must not be used. ``wanted`` is the user's trust domain."""
+    if wanted and shown.trust_domain != wanted:
+        raise ClientError(f'the server has the trust domain {shown.trust_domain}, but trust_domain is "{wanted}"')
+    if trust is not None and trust.is_same_ca(shown):
+        return _continued(trust, shown)
+    if trust is None or trust.origin == shown.origin == DEV or (wanted and wanted != trust.trust_domain):
+        return _continued(Trust(shown.trust_domain, origin=shown.origin), shown)
+    if shown.trust_domain == trust.trust_domain:
+        raise ClientError(
+            f"the server has another CA for the trust domain {trust.trust_domain}; restore a backup there"
+        )
+    raise ClientError(
+        f"the server has the trust domain {shown.trust_domain} instead of {trust.trust_domain}; "
+        f'restore a backup there, or accept it with trust_domain = "{shown.trust_domain}"'
+    )
+
+
+def _continued(trust: Trust, shown: Shown) -> Trust:
+    """Return the trust in other roots of the same CA. A removed root returns only if the CA has activated it since."""
+    removed = dict(trust.removed)
+    for each in shown.roots:
+        if each.active and each.modify_index <= removed.pop(fingerprint(each.der), -1):
+            raise ClientError(
+                f"the server signs with {each}, which the CA has removed since; "
+                "after a restore, distrust and withdraw that root again"
+            )
+    roots = frozenset(fingerprint(each.der) for each in shown.roots).difference(removed)
+    if shown.index > trust.index:  # an older state lacks roots that nobody has removed
+        removed |= dict.fromkeys(trust.roots - roots, shown.index)
+    index = min(trust.index, shown.index) if roots == trust.roots else shown.index
+    origin = trust.origin if shown.origin in ("", DEV) else shown.origin  # a backup may be tried out with -dev
+    return Trust(trust.trust_domain, roots, index, origin, dict([*removed.items()][-REMOVED_MAX:]))

@@ -1,0 +1,43 @@
+"""What the agent knows after a restart: the files of its services, and its state file.
+
+The default state file is in a directory that services can see, and perhaps change. So it holds no keys and no roots.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from caserver.client.leaf import Identities
+from caserver.client.state_file import read_state, write_state
+from caserver.client.trust import fingerprint
+from caserver.workload.files import opened, read_identities
+from caserver.workload.settings import Settings
+
+
+def recall(settings: Settings, running: Identities) -> Identities:
+    """Return the identities to start with; ``running`` are those before a reload."""
+    saved = _kept(settings, read_state(settings.state_path))
+    found = read_identities(settings.workloads, replace(running, trust=running.trust or saved.trust))
+    if found.trust is None:
+        return found
+    # A full disk may have left either place behind.
+    domain, removed = found.trust.trust_domain, found.trust.removed.keys()
+    bundles = (each for each in (found.bundle, saved.bundle) if each and each.trust_domain == domain)
+    return replace(
+        found,
+        bundle=next((each for each in bundles if removed.isdisjoint(map(fingerprint, each.roots))), None),
+        leaves={name: leaf for name, leaf in {**saved.leaves, **found.leaves}.items() if leaf.trust_domain == domain},
+    )
+
+
+def remember(settings: Settings, identities: Identities) -> None:
+    """Bring the state file up to date; OSError if that fails."""
+    if identities.trust is not None:
+        with opened(settings.state_path.parent) as directory:
+            write_state(Path(f"/proc/self/fd/{directory}", settings.state_path.name), _kept(settings, identities))
+
+
+def _kept(settings: Settings, identities: Identities) -> Identities:
+    return identities if settings.state_file else Identities(trust=identities.trust)

@@ -1,0 +1,77 @@
+"""Which roots a client takes. Letters stand for roots; the last one of a bundle is active."""
+
+from __future__ import annotations
+
+import pytest
+
+from caserver.client.client import ClientError
+from caserver.client.trust import DEV, REMOVED_MAX, Root, Shown, Trust, fingerprint, followed
+from tests.testkit.mesh import root
+
+PEMS = {name: root("ec-256", name=name) for name in "ABC"}
+FIRST = 3  # index of the first root of a CA
+
+
+def shown(names: str, index: int = FIRST, *, domain: str = "ours", origin: str = "") -> Shown:
+    roots = tuple(Root(each, PEMS[each], None, "", each == names[-1], FIRST, index) for each in names)
+    return Shown(domain, roots, index, origin)
+
+
+def after(*answers: Shown) -> str:
+    """Return the roots that a client trusts after these answers."""
+    trust = None
+    for each in answers:
+        trust = followed(trust, each)
+    assert trust is not None
+    return "".join(each.id for each in shown("ABC").roots if fingerprint(each.der) in trust.roots)
+
+
+TAKEN = {
+    "rotation": ([shown("A"), shown("AB", 9)], "AB"),
+    "missed withdrawal": ([shown("A", origin="1"), shown("B", 9, origin="1")], "B"),
+    "missed withdrawal without an origin": ([shown("A"), shown("B", 9)], "B"),
+    "restore with a lower index": ([shown("AB", 90), shown("A", 5)], "A"),
+    "missed restore and withdrawal": ([shown("B", 90), shown("C", 9)], "C"),
+    "older bundle with a withdrawn root": ([shown("AB", 8), shown("B", 9), shown("AB", 8)], "B"),
+    "older bundle in between": ([shown("ABC", 9), shown("A"), shown("ABC", 9)], "ABC"),
+    "root that is distrusted again": ([shown("A"), shown("B", 9), shown("AC", 20)], "C"),
+    "return to a retired root": ([shown("A"), shown("B", 9), shown("BA", 20)], "AB"),
+    "new cluster with the same root": ([shown("A", origin="1"), shown("A", origin="2")], "A"),
+    "restarted dev server": ([shown("A", origin=DEV), shown("B", domain="new", origin=DEV)], "B"),
+}
+REFUSED = {
+    "other trust domain": ([shown("A"), shown("A", domain="new")], 'trust_domain = "new"'),
+    "same ID": ([shown("A", origin="1"), shown("BC", 90, origin="2")], "another CA"),
+    "same ID without an origin": ([shown("A"), shown("B")], "another CA"),
+    "stray dev server": ([shown("A"), shown("B", domain="new", origin=DEV)], "instead of ours"),
+    "dev server after a backup": (
+        [shown("A"), shown("A", 5, origin=DEV), shown("B", domain="new", origin=DEV)],
+        "ours",
+    ),
+    "withdrawn root that signs": ([shown("A"), shown("B", 9), shown("A", 5)], "root A, which the CA has removed"),
+}
+
+
+@pytest.mark.parametrize(("answers", "roots"), TAKEN.values(), ids=TAKEN.keys())
+def test_a_client_follows_its_ca(answers: list[Shown], roots: str) -> None:
+    assert after(*answers) == roots
+
+
+@pytest.mark.parametrize(("answers", "reason"), REFUSED.values(), ids=REFUSED.keys())
+def test_a_client_refuses_other_roots(answers: list[Shown], reason: str) -> None:
+    after(*answers[:-1])
+    with pytest.raises(ClientError, match=reason):
+        after(*answers)
+
+
+def test_a_named_trust_domain_admits_one_ca() -> None:
+    moved = followed(followed(None, shown("A")), shown("B", domain="new"), "new")
+    for trust, answer in ((None, shown("A")), (moved, shown("A")), (moved, shown("C", domain="new"))):
+        with pytest.raises(ClientError):
+            followed(trust, answer, "new")
+
+
+def test_the_oldest_removed_root_is_forgotten() -> None:
+    full = Trust("ours", frozenset({"last"}), removed={str(each): 1 for each in range(REMOVED_MAX)})
+
+    assert followed(full, shown("A", 9)).removed.keys() == full.removed.keys() - {"0"} | {"last"}
