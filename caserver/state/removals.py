@@ -102,25 +102,33 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
     listed = marked - {each.id for each in (*ours.roots, *theirs.roots)}
     vanished = (each for key, each in state.acl.hosts.items() if key not in restored.acl.hosts)
     used = ours.used_join_tokens.update({each.id: each.created_at for each in vanished if each.expires_at is None})
-    initial = [each.initial_tokens for each in (theirs, ours) if each.initial_tokens is not None]
     return Removals(
         roots=tuple(each for each in barred_roots(snapshot, state).values() if each.id not in listed),
         hosts=theirs.hosts.update(ours.hosts),
         hosts_since=max(ours.hosts_since, theirs.hosts_since),
         used_join_tokens=Map({each: at for each, at in used.items() if at + _JOIN_TOKEN_LIFE_MAX >= now}),
-        initial_tokens=tuple(dict.fromkeys(each for some in initial for each in some)) if initial else None,
+        initial_tokens=_merged_initial(state, snapshot),
     )
+
+
+def _merged_initial(state: CAState, snapshot: CAState) -> tuple[bytes, ...] | None:
+    """Forget a secret whose token only the restore removes: nobody deleted it, so the leader creates it again."""
+    ours, theirs = removals_of(state).initial_tokens, removals_of(snapshot).initial_tokens
+    if ours is None:
+        return theirs
+    kept = (each for each in ours if each not in state.acl.by_hash or each in snapshot.acl.by_hash)
+    return tuple(dict.fromkeys((*(theirs or ()), *kept)))
 
 
 def may_create_initial(state: CAState, secret_hash: bytes) -> bool:
     """Return whether this secret of ``initial_management`` is new, so that nobody has deleted its token.
 
-    Without the memory, that is assumed before the first management token, and while the token of another secret exists.
+    Without the memory, that is assumed while there is no token at all, or the initial token of another secret.
     """
     if (known := removals_of(state).initial_tokens) is not None:
         return secret_hash not in known
     initial = (each for each in state.acl.tokens.values() if each.description == INITIAL_DESCRIPTION)
-    return not state.acl.bootstrap_index or any(each.secret_hash != secret_hash for each in initial)
+    return not state.acl.by_hash or any(each.secret_hash != secret_hash for each in initial)
 
 
 def with_initial(state: CAState, *secret_hashes: bytes) -> CAState:

@@ -121,7 +121,8 @@ def test_a_new_cluster_with_the_same_secret_takes_a_snapshot(tmp_path: Path) -> 
         node = new.followers()[0]
         held = witness.leaf(node, "web")
         done = run_cli("snapshot", "restore", f"-http-addr={node.url}", str(file))
-        assert (done.returncode, done.stdout, done.stderr) == (0, "Restored snapshot\n", "")
+        assert (done.returncode, done.stdout.splitlines()[0]) == (0, "Restored snapshot")
+        assert "cannot know what happened" in done.stderr
         assert all(restorable(each) == saved_state for each in new)
         fresh = node.get("/v1/agent/connect/ca/leaf/web").json()
         assert fresh["ServiceURI"].startswith(f"spiffe://{trust_domain}/")

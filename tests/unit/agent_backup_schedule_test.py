@@ -181,7 +181,7 @@ async def test_a_hanging_disk_is_reported_and_left_by_a_reload(tmp_path):
         assert (rig.problems, list(files(tmp_path / "b"))) == ({}, [1])
 
 
-@pytest.mark.parametrize("fault", ["cut short", "no CA", "larger than"])
+@pytest.mark.parametrize("fault", ["cut short", "no CA", "accepts only"])
 async def test_a_file_that_a_restore_refuses_replaces_nothing(tmp_path, fault):
     async with started(None) as rig:
         save, now, series = rig.server.node.backups.save, rig.clock.now(), BackupFiles(tmp_path, "n1-ca", KEYRING)
@@ -191,7 +191,7 @@ async def test_a_file_that_a_restore_refuses_replaces_nothing(tmp_path, fault):
         bad = {
             "cut short": pieces[:-1],
             "no CA": await save(replace(rig.log.state, roots=())),
-            "larger than": [*pieces, bytes(archive.ARCHIVE_MAX)],
+            "accepts only": [*pieces, bytes(archive.ARCHIVE_MAX)],
         }
 
         with pytest.raises(InvalidArchive, match=fault):
