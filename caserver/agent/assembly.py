@@ -17,7 +17,7 @@ from caserver.agent.acl_upkeep import ACLUpkeep
 from caserver.agent.backup_schedule import BackupSchedule
 from caserver.agent.health import Health, Problem, Validity, trust_problems
 from caserver.api.agent_documents import Reloaded
-from caserver.api.call import BlockedQueries, NodeView
+from caserver.api.call import BlockedQueries, LocalIndex, NodeView
 from caserver.api.freshness import confirm
 from caserver.api.metrics import Telemetry
 from caserver.audit.audit import Audit, Execute
@@ -40,11 +40,13 @@ from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import LeafCache
 from caserver.node.leaf_requests import LeafRequests
 from caserver.node.overload import Overload
+from caserver.node.receipts import Receipts
 from caserver.node.snapshots import PIECE, Backups
 from caserver.node.to_leader import Hop, LeaderClient
 from caserver.operations.ca import Expiry
 from caserver.providers.ports import Providers
 from caserver.state.configuration import CAConfiguration
+from caserver.state.lifecycle import status_facts
 from caserver.state.log import Log, Raft
 
 
@@ -139,6 +141,7 @@ def assemble(
     key_sets = KeySets(log, clock=clock)
     logins = Logins(log, gate=gate, hasher=hasher, writes=writes, key_sets=key_sets)
     hosts = Hosts(gate=gate, hasher=hasher, writes=writes)
+    receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy)
     authority = Authority(
         audited_log,
         providers=providers,
@@ -150,6 +153,7 @@ def assemble(
         initial=initial,
         gate=gate,
         tokens=tokens,
+        census=receipts.census,
     )
     cluster_servers = ClusterServers(log, raft=raft, clock=clock, problems=problems, certificates=certificates)
     handlers = {
@@ -159,6 +163,7 @@ def assemble(
         **hosts.handlers,
         **cluster_servers.handlers,
         **recent.handlers,
+        **receipts.handlers,
         **schedule.handlers,
     }
     dispatcher = Dispatcher(log, handlers=handlers, gate=gate)
@@ -188,6 +193,7 @@ def assemble(
         leaf_requests,
         gate=node_gate,
         inventory=inventory,
+        receipts=receipts,
         clock=clock,
         entropy=entropy,
         datacenter=config.datacenter,
@@ -252,6 +258,8 @@ def assemble(
         leaf_requests=leaf_requests,
         overload=overload,
         inventory=inventory,
+        receipts=receipts,
+        status_index=LocalIndex(lambda *now: (status_facts(*now), receipts.facts(*now))),
         gate=node_gate,
         clock=clock,
         entropy=entropy,
@@ -272,6 +280,7 @@ def assemble(
         "authority": authority.run,
         "ACL upkeep": upkeep.run,
         "leaf cache": leaf_cache.run,
+        "receipts": receipts.run,
         "backups": schedule.run,
         "keys of auth methods": key_sets.run,
         "count of refusals": refusals.run,

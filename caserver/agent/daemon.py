@@ -138,6 +138,7 @@ class _Agent:
         if channel is not None:
             await channel.start(server.execute)
             stack.push_async_callback(self._close, channel)
+            stack.push_async_callback(server.node.receipts.hand_over)
         for name, work in server.background.items():
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)

@@ -136,13 +136,14 @@ def ready_leaf(node: NodeView, call: Call) -> Reply | None:
     if cached is None:
         return None
 
-    def is_current() -> bool:
+    def is_current() -> bool:  # a repeated answer goes to the same holder, so it needs no receipt
         return node.leaf_cache.is_latest(call.tail, cached.leaf) and not node.gate.is_shut
 
     return replace(_leaf_reply(node, call, cached), is_current=is_current)
 
 
 def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
+    node.receipts.note(cached.leaf, call.holder(node), cached=True)
     headers = _cache_headers(hit=cached.hit, age=cached.age) | {"X-Consul-Index": str(cached.leaf.index)}
     headers |= renew_after(cached.renew_after + _RENEWAL)
     return Reply(_leaf_body(cached, pretty=call.is_pretty(node)), headers)

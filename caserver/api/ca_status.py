@@ -1,36 +1,40 @@
 """``/v1/connect/ca/status`` and ``leaves``: who has leaves under which root, and how far a rotation is.
 
-Any server answers from its own state.
+Any server answers from its own state, and from the receipts of all servers that answer it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
+from heapq import nsmallest
 from math import inf
 from typing import Annotated
 
 from msgspec import Meta
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.connect_ca import check_enabled
+from caserver.api.connect_ca import check_enabled, same_roots
 from caserver.api.documents import Count, Document, instant
 from caserver.api.freshness import block, fresh_state, metadata, wait_time
 from caserver.api.options import Options
-from caserver.environment import release, within
+from caserver.environment import first, release, within
 from caserver.errors import InvalidQuery
 from caserver.fields import go_duration
 from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
+from caserver.state.holders import Census
 from caserver.state.lifecycle import kept_because, kept_until, renew_at, urgent_facts
-from caserver.state.live_services import LiveServices, ServiceLeaves
-from caserver.state.model import CARoot, CAState, RootID
+from caserver.state.live_services import ServiceLeaves
+from caserver.state.model import CARoot, CAState, LeafBatch
 from caserver.state.progress import Progress, progress
 
 PAUSE = 1.0  # seconds between two answers to a blocking query while only leaves change
 PAGE = 100  # services in an answer
 PAGE_MAX = 1000
+NAMED = 10  # holders in the status
 _FORMER = "former"  # stands for all former roots
 
 
@@ -73,6 +77,26 @@ class ProgressPoint(Document, frozen=True):
     moved: Count
 
 
+class Holder(Document, frozen=True):
+    """A host, token or address whose latest leaf of a service is under a former root."""
+
+    service: str
+    holder: str
+    root_id: str
+    expires_at: datetime
+
+    @classmethod
+    def some(cls, census: Census, services: Iterable[str], most: int) -> tuple[Holder, ...]:
+        """Build the documents of the first holders of these services."""
+        found = ((name, *each) for name in services for each in census.behind.get(name, {}).items())
+        return tuple(
+            cls(name, who, leaf.root_id, instant(leaf.not_after)) for name, who, leaf in nsmallest(most, found)
+        )
+
+
+Doubt = Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]
+
+
 class RotationStatus(Document, frozen=True):
     """Rotation until the last leaf under a former root expires."""
 
@@ -83,15 +107,18 @@ class RotationStatus(Document, frozen=True):
     ]
     started_at: datetime
     services: Count
-    moved: Annotated[int, Meta(description="Services whose newest leaf is under the new root.")]
+    moved: Annotated[int, Meta(description="Services whose holders have all received a leaf under the new root.")]
     moved_at: Annotated[datetime, Meta(description="When the last service moved, or is expected to.")]
     last_leaf_expires_at: datetime
     old_root_removed_at: datetime | None
     progress: Annotated[tuple[ProgressPoint, ...], Meta(description="At most 60 points; those after now are expected.")]
     stalled: Annotated[str, Meta(description="Why no service can move now; empty if they can.")]
+    holders_behind: Count
+    behind: Annotated[tuple[Holder, ...], Meta(description=f"The first {NAMED} of them.")]
+    unknown: Doubt
 
     @classmethod
-    def of(cls, found: Progress, leadership: Leadership, now: int) -> RotationStatus:
+    def of(cls, found: Progress, census: Census, leadership: Leadership, now: int) -> RotationStatus:
         """Build the document."""
         former, active, kept = found.former, found.active, kept_until(found.former)
         is_stalled = leadership.leader is None and found.moved < found.services
@@ -107,6 +134,9 @@ class RotationStatus(Document, frozen=True):
             old_root_removed_at=None if kept is None else instant(kept),
             progress=tuple(ProgressPoint(instant(at), moved) for at, moved in found.points),
             stalled="No leader is known, so no leaf can be signed" if is_stalled else "",
+            holders_behind=sum(map(len, census.behind.values())),
+            behind=Holder.some(census, census.behind, NAMED),
+            unknown=census.doubt(),
         )
 
 
@@ -135,7 +165,7 @@ class CAStatus(Document, frozen=True):
 
 
 class ServiceStatus(Document, frozen=True):
-    """Live leaves of one service; the times are those of the newest leaf."""
+    """Live leaves of one service; root and times are those of its newest leaf, or of an old one that may be in use."""
 
     service: str
     leaves: Count
@@ -143,18 +173,23 @@ class ServiceStatus(Document, frozen=True):
     issued_at: datetime
     renews_at: Annotated[datetime, Meta(description="When it is renewed at the latest.")]
     expires_at: datetime
+    holders_behind: Count
+    behind: Annotated[tuple[Holder, ...], Meta(description=f"The first {PAGE} of them.")]
+    holders_unknown: Annotated[bool, Meta(description="Whether it is unknown who has some of its old leaves.")]
 
     @classmethod
-    def of(cls, service: str, found: ServiceLeaves) -> ServiceStatus:
+    def of(cls, service: str, count: int, leaf: LeafBatch, census: Census) -> ServiceStatus:
         """Build the document of one service."""
-        leaf = found.newest
         return cls(
             service=service,
-            leaves=found.count,
+            leaves=count,
             root_id=leaf.root_id,
             issued_at=instant(leaf.issued_at),
             renews_at=instant(int(renew_at(leaf.not_before, leaf.not_after, 1.0, now=leaf.issued_at))),
             expires_at=instant(leaf.not_after),
+            holders_behind=len(census.behind.get(service, ())),
+            behind=Holder.some(census, [service], PAGE),
+            holders_unknown=service in census.unknown,
         )
 
 
@@ -165,6 +200,20 @@ class LiveLeaves(Document, frozen=True):
     matched: Count
     truncated: Annotated[bool, Meta(description="Whether old leaves are missing.")]
     leaves: tuple[ServiceStatus, ...]
+    unknown: Doubt
+
+
+async def _survey(node: NodeView) -> tuple[CAState, dict[str, ServiceLeaves], Census]:
+    """Return the present state, its services and its census. They are valid until the caller awaits something."""
+    while True:
+        before = node.log.state
+        census = await node.receipts.census(before)
+        state, services = await node.inventory.read()
+        if same_roots(state, before):
+            break
+    unlisted = (census.behind.keys() | census.unknown.keys()) - services.by_name.keys()  # as after a restore
+    others = {name: ServiceLeaves(len(old := census.old_leaves(name)), old[0]) for name in unlisted}
+    return state, services.by_name | others, census
 
 
 def _is_truncated(state: CAState) -> bool:
@@ -180,35 +229,35 @@ async def get_status(node: NodeView, call: Call) -> Reply:
     if call.options.index:
         await _news(node, call.options)
     index = node.status_index(node.log.state, node.log.leadership)
-    state, services = await node.inventory.read()
-    return json_reply(node, call, _status(node, state, services), metadata(node, index, stale=call.options.stale))
+    return json_reply(node, call, _status(node, *await _survey(node)), metadata(node, index, stale=call.options.stale))
 
 
 async def _news(node: NodeView, options: Options) -> None:
-    """Wait like every blocking query, but ``PAUSE`` seconds at least if only leaves change."""
+    """Wait like every blocking query, but ``PAUSE`` seconds at least if only leaves or their holders change."""
     log, began = node.log, node.clock.monotonic()
     seen = urgent_facts(log.state, log.leadership)
-    await block(node, options, node.status_index)
+    receipts = node.receipts.changed(node.receipts.facts(log.state, log.leadership))
+    await first(block(node, options, node.status_index), receipts)
     left = began + min(PAUSE, wait_time(options)) - node.clock.monotonic()
     with node.blocked.slot(), suppress(TimeoutError):
         await within(node.clock, max(0.0, left), log.changed(urgent_facts, seen))
 
 
-def _status(node: NodeView, state: CAState, services: LiveServices) -> CAStatus:
+def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], census: Census) -> CAStatus:
     leadership, now = node.log.leadership, int(node.clock.now().timestamp())
-    found = progress(state, services.by_name.values(), now)
+    found = progress(state, services, census, now)
     return CAStatus(
         datacenter=node.settings().datacenter,
         node=node.node_name,
         leader=leadership.leader or "",
         revision=release(),
         trust_domain=state.trust_domain or "",
-        services=len(services.by_name),
+        services=len(services),
         leaves=sum(root.live_leaves for root in state.roots),
         truncated=_is_truncated(state),
         denied_services=tuple(sorted(state.denied)),
         roots=tuple(RootStatus.of(root) for root in sorted(state.roots, key=lambda each: not each.active)),
-        rotation=None if found is None else RotationStatus.of(found, leadership, now),
+        rotation=None if found is None else RotationStatus.of(found, census, leadership, now),
         indexes=Indexes(roots=state.roots_index, leaves=state.leaves_index),
     )
 
@@ -222,27 +271,21 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     offset, limit = call.options.number("offset", 0), min(call.options.number("limit", 0) or PAGE, PAGE_MAX)
     last = _last_expiry(node, flags.get("expires-within", ""))
     await fresh_state(node, call)
-    state, services = await node.inventory.read()
-    roots = _selected(state, root_id)
-    found = services.by_name
-    matched = sorted(
-        name
-        for name, each in found.items()
-        if search in name and (roots is None or each.newest.root_id in roots) and each.newest.not_after <= last
-    )
-    page = tuple(ServiceStatus.of(name, found[name]) for name in matched[offset : offset + limit])
-    return json_reply(node, call, LiveLeaves(len(found), len(matched), _is_truncated(state), page))
+    state, services, census = await _survey(node)
+    if root_id not in {"", _FORMER} and not any(root.id.startswith(root_id) for root in state.roots):
+        raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
+    shown = {
+        name: _shown(each.newest, census.old_leaves(name), root_id) for name, each in services.items() if search in name
+    }
+    matched = sorted((name, leaf) for name, leaf in shown.items() if leaf is not None and leaf.not_after <= last)
+    page = tuple(ServiceStatus.of(name, services[name].count, leaf, census) for name, leaf in matched[offset:][:limit])
+    return json_reply(node, call, LiveLeaves(len(services), len(matched), _is_truncated(state), page, census.doubt()))
 
 
-def _selected(state: CAState, root_id: str) -> set[RootID] | None:
-    """Return the IDs of the roots that a request names; None if it names none, InvalidQuery if there is no such root."""
-    if not root_id:
-        return None
-    if root_id == _FORMER:
-        return {root.id for root in state.roots if not root.active}
-    if found := {root.id for root in state.roots if root.id.startswith(root_id)}:
-        return found
-    raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
+def _shown(newest: LeafBatch, old: list[LeafBatch], root_id: str) -> LeafBatch | None:
+    """Return the leaf that stands for a service; None if the service does not depend on the root that a request names."""
+    found = old if root_id == _FORMER else [each for each in old or [newest] if each.root_id.startswith(root_id)]
+    return min(found, key=lambda each: each.not_after, default=None)
 
 
 def _last_expiry(node: NodeView, given: str) -> float:

@@ -6,7 +6,7 @@ import asyncio
 import gzip
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 
 from msgspec import Struct, field
@@ -26,17 +26,20 @@ from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import LeafCache
 from caserver.node.leaf_requests import LeafRequests
 from caserver.node.overload import Overload
+from caserver.node.receipts import Receipts
 from caserver.node.snapshots import Backups
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import Expiry
 from caserver.raft.ports import Leadership
-from caserver.state.lifecycle import links, status_facts
+from caserver.state.holders import holder_of
+from caserver.state.lifecycle import links
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
 
 BLOCKED_MAX = 8192  # blocking queries at once
 BODIES_MAX = 16  # in the cache
 _GZIP_LEVEL = 6
+_LOCAL = ("127.", "::1", "user ")  # beginnings of loopback addresses, and of callers on a Unix socket
 
 
 class BlockedQueries:
@@ -134,6 +137,8 @@ class NodeView(Struct, frozen=True):
     leaf_requests: LeafRequests
     overload: Overload
     inventory: Inventory
+    receipts: Receipts
+    status_index: LocalIndex
     gate: NodeGate
     clock: Clock
     entropy: Entropy
@@ -150,7 +155,6 @@ class NodeView(Struct, frozen=True):
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, links))
-    status_index: LocalIndex = field(default_factory=partial(LocalIndex, status_facts))
     bodies: BodyCache = field(default_factory=BodyCache)
     requests: Counter[tuple[str, str, int]] = field(default_factory=Counter)  # (path, method, status) -> answers
 
@@ -176,6 +180,15 @@ class Call(Struct, frozen=True):
     def caller(self, node: NodeView) -> Caller:
         """Return the identity that requests to the leader carry."""
         return Caller(token=self.options.token, source=f"{node.node_name} {self.remote}")
+
+    def holder(self, node: NodeView) -> str:
+        """Name the caller as the holder of a leaf."""
+        address = (self.remote.rpartition(":")[0] or self.remote).removeprefix("::ffff:")
+        if address.startswith(_LOCAL) and not node.peers[node.node_name][0].startswith(_LOCAL):
+            address += f" of {node.node_name}"  # at another server, it is another machine
+        with suppress(Unavailable):  # tokens cannot be checked, which does not matter while ACLs are off
+            return holder_of(node.gate.token(self.caller(node)), address)
+        return holder_of(None, address)
 
     def is_pretty(self, node: NodeView) -> bool:
         """Whether the answer is indented."""
@@ -203,6 +216,7 @@ class Reply(Struct, frozen=True):
     # Whether equal requests still get this reply. The server asks before it repeats one, and at most within one second,
     # because tokens and leaves expire at whole seconds. None: it is never repeated.
     is_current: Callable[[], bool] | None = None
+    on_end: Callable[[bool], None] | None = None  # learns whether the client was still there to get the reply
 
 
 def json_reply(

@@ -214,10 +214,10 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
         body = documents.decode_sign(call.body.decode("utf-8"))
     except UnicodeDecodeError as exc:
         raise InvalidRequest("Bad request: Request decode failed: the body is not UTF-8; send PEM or JSON") from exc
-    caller = call.caller(node)
+    caller, holder = call.caller(node), call.holder(node)
     if body.csr:
         leaf = (await node.leaf_requests.sign(caller, body.csr)).leaf
-        return json_reply(node, call, Leaf.of(leaf), _renewal(node, [leaf]))
+        return _signed_reply(node, call, Leaf.of(leaf), [leaf], holder)
     counted = node.overload.name_of(caller)
     node.overload.enter(counted)
     try:
@@ -225,7 +225,15 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     finally:
         node.overload.leave(counted)
     leaves = [each for each in answer.results if isinstance(each, IssuedLeaf)]
-    return json_reply(node, call, [_result(each) for each in answer.results], _renewal(node, leaves))
+    return _signed_reply(node, call, [_result(each) for each in answer.results], leaves, holder)
+
+
+def _signed_reply(node: NodeView, call: Call, document: object, leaves: Sequence[IssuedLeaf], holder: str) -> Reply:
+    def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
+        for leaf in leaves:
+            node.receipts.note(leaf, holder if is_sent else "")
+
+    return replace(json_reply(node, call, document, _renewal(node, leaves)), on_end=note)
 
 
 def _renewal(node: NodeView, leaves: Sequence[IssuedLeaf]) -> dict[str, str]:

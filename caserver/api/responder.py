@@ -319,6 +319,8 @@ class Responder:
     def _answer(self, connection: Connection, request: Request, plan: Plan, reply: Reply) -> bytes:
         """Send a reply, and return its bytes."""
         self._count_end()
+        if reply.on_end is not None:
+            reply.on_end(connection.request is request)
         if connection.request is not request:  # the client of a write is gone
             return b""
         is_last = self._is_last(connection)

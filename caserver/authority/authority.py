@@ -26,7 +26,7 @@ from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.denials import Denials
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.forecast import forecast
-from caserver.authority.former_roots import FormerRoots, complete_id
+from caserver.authority.former_roots import FormerRoots, TakeCensus, complete_id
 from caserver.authority.initialization import REMEDY, Initialization
 from caserver.authority.intent import AnyChange, check_index
 from caserver.authority.issuance import Issuance
@@ -124,6 +124,7 @@ class Authority:
         initial: CAConfiguration | None,
         gate: Gate,
         tokens: Tokens,
+        census: TakeCensus,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server."""
         self._log = log
@@ -155,7 +156,7 @@ class Authority:
             entropy=entropy,
         )
         self._cleanups = Cleanups(log, tasks=self._tasks, keys=self._keys, clock=clock)
-        self._former_roots = FormerRoots(log, tasks=self._tasks, clock=clock)
+        self._former_roots = FormerRoots(log, tasks=self._tasks, census=census, clock=clock)
         self._restoration = Restoration(log, tasks=self._tasks, keyring=keyring, clock=clock)
         self._maintenance = Maintenance(
             log,

@@ -5,7 +5,7 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
@@ -25,11 +25,15 @@ from caserver.state import commands
 from caserver.state.commands import Applied, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
 from caserver.state.configuration import BUILTIN, CAConfiguration
+from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState
+from caserver.state.removals import REMOVALS_LEVEL
 
-_NAMED_MAX = 5  # services in a warning
+_NAMED_MAX = 5  # services or holders in a warning
+
+TakeCensus = Callable[[CAState], Awaitable[Census]]
 
 _log = structlog.get_logger(__name__)
 
@@ -90,9 +94,10 @@ def complete_id(state: CAState, root_id: str) -> str:
 class FormerRoots:
     """Changes roots that are not active, on the leader."""
 
-    def __init__(self, log: Log, *, tasks: ExclusiveTasks, clock: Clock) -> None:
+    def __init__(self, log: Log, *, tasks: ExclusiveTasks, census: TakeCensus, clock: Clock) -> None:
         self._log = log
         self._tasks = tasks
+        self._census = census
         self._clock = clock
 
     async def change(self, caller: Caller, request: DistrustRoot | WithdrawRoot, *, admit: Callable[[], None]) -> Plan:
@@ -113,13 +118,19 @@ class FormerRoots:
             if request.dry_run:
                 return Plan.refused(exc)
             raise
-        if request.dry_run:
-            return plan
+        if not request.dry_run:  # before the census, which may wait for a server
+            plan = replace(plan, index=await self._commit(caller, request, command))
+        if isinstance(command, PruneRoots):
+            losses = _losses(state, await self._census(state), command.root_ids, command.at)
+            plan = replace(plan, warnings=(*losses, *plan.warnings))
+        return plan
+
+    async def _commit(self, caller: Caller, request: DistrustRoot | WithdrawRoot, command: commands.Command) -> int:
         match await submit(self._log, command):
             case Applied(index=index):
                 what = "root withdrawn" if isinstance(request, WithdrawRoot) else "root distrusted"
                 _log.warning(what, root_id=request.root_id, source=caller.source, index=index)
-                return replace(plan, index=index)
+                return index
             case Refused(reason=reason, detail=detail):
                 raise Conflict(f"{reason}: {detail}; try again in a moment")
 
@@ -145,7 +156,8 @@ def _decide(
         return plan, commands.DistrustRoot(request_id, now, root.id)
     gone = (root, *vouchers)
     steps = tuple(f"Remove the root {each.id} from the trust bundle." for each in gone)
-    plan = Plan(Effect.STORE, index, steps=steps, warnings=_losses(state, gone, now))
+    is_compromised = any(each.distrusted_at is not None for each in gone)
+    plan = Plan(Effect.STORE, index, steps=steps, warnings=(_backup_advice(state),) if is_compromised else ())
     return plan, PruneRoots(now, state.ca_epoch, tuple(each.id for each in gone), request_id)
 
 
@@ -161,14 +173,22 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     found = [
         f"proxies accept leaves that the compromised key signs until you run: caserver connect ca withdraw {root.id}"
     ]
-    if root.sealed_key is None:
+    if root.provider != BUILTIN:
         found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")
     found += [
         f"the root {each.id} has the same key; run also: caserver connect ca distrust {each.id}"
         for each in _with_key_of(state, root)
         if each.distrusted_at is None
     ]
-    return tuple(found)
+    return (*found, _backup_advice(state))
+
+
+def _backup_advice(state: CAState) -> str:
+    cluster = "a new cluster" if state.level >= REMOVALS_LEVEL else f"at cluster level {state.level}, any cluster"
+    return (
+        f"{cluster} that is restored from an older backup trusts the compromised root again; "
+        "after the withdrawal, run: caserver snapshot save FILE"
+    )
 
 
 def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:
@@ -189,17 +209,28 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
     return root
 
 
-def _losses(state: CAState, gone: Sequence[CARoot], now: int) -> tuple[str, ...]:
-    """Say which services break when the roots go."""
-    live = sum(root.live_leaves for root in gone)
-    if not live:
-        return ()
-    ids, having, moved = {root.id for root in gone}, set[str](), set[str]()
-    for batch in unexpired(state.ledger, now):
-        (having if batch.root_id in ids else moved).update(batch.services)
-    stranded = sorted(having - moved)
-    warnings = [f"{live} leaves under these roots have not expired; proxies reject those that are still in use"]
-    if stranded:
-        more = f" and {len(stranded) - _NAMED_MAX} more" if len(stranded) > _NAMED_MAX else ""
-        warnings.append(f"services that break until they have a new leaf: {', '.join(stranded[:_NAMED_MAX])}{more}")
-    return tuple(warnings)
+def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
+    """Say which services and holders break when the roots with these IDs go."""
+    behind = sorted(
+        (service, holder)
+        for service, leaves in census.behind.items()
+        for holder, leaf in leaves.items()
+        if leaf.root_id in gone
+    )
+    unknown = {service for service, leaves in census.unknown.items() if leaves.keys() & gone}
+    renewed = {name for batch in unexpired(state.ledger, now) if batch.root_id not in gone for name in batch.services}
+    broken = {service for service, _ in behind} | (unknown - renewed)
+    lists = {
+        "services that break until they have a new leaf": sorted(broken),
+        "holders whose leaf proxies will reject": [" on ".join(each) for each in behind],
+        "services that may break": sorted(unknown - broken),
+    }
+    warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
+    if doubt := census.doubt(gone):
+        warnings.append(f"it is unknown who else needs these roots: {doubt}")
+    return warnings
+
+
+def _some(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _NAMED_MAX} more" if len(names) > _NAMED_MAX else ""
+    return ", ".join(names[:_NAMED_MAX]) + more

@@ -43,10 +43,10 @@ from caserver.pki.spiffe import ServiceID
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueLeaves, Reason, Refused
 from caserver.state.denial import denial
+from caserver.state.ledger import BACKDATED
 from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
 
-BACKDATED = 60  # seconds between NotBefore of a leaf and now, for clocks that are slow
 PIPELINE = 3  # batches in progress
 AT_ONCE = 4  # CSRs of one request that are checked before other requests get a turn
 _STALE = (Reason.STALE_EPOCH, Reason.ROOT_NOT_ACTIVE)

@@ -21,6 +21,7 @@ _FAILURE = "Error querying the status of the CA"
 _REDRAW = "10s"  # longest wait for news, because the remaining times change
 _RETRY = 1.0  # seconds
 _BAR = 50  # characters
+_NOT_COUNTED = "the release of this server does not count holders"
 
 
 def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -92,6 +93,8 @@ def status_line(document: Any) -> str:
         parts.append(
             f"{rotation['Moved']} of {rotation['Services']} services have moved to root {rotation['ToRootID'][:ROOT_ID_SHOWN]}"
         )
+        if rotation.get("Unknown", _NOT_COUNTED):
+            parts.append("some holders are unknown")
     return "; ".join(parts)
 
 
@@ -121,7 +124,7 @@ def _former_root_text(root: Any, now: datetime | None) -> str:
     short = root["ID"][:ROOT_ID_SHOWN]
     text = f"Root {short} is removed in {left(root['RemovedAt'], now)}, because {root['KeptBecause']}.\n"
     if root["DistrustedAt"]:
-        text += f"Its key is compromised. To remove it earlier: caserver connect ca withdraw {short}\n"
+        text += f"Its key is compromised. Proxies accept it until you run: caserver connect ca withdraw {short}\n"
     return text
 
 
@@ -130,13 +133,20 @@ def _rotation_text(rotation: Any, now: datetime | None) -> str:
     share = moved / services if services else 1.0
     bar = ("#" * int(_BAR * share)).ljust(_BAR, ".")
     lines = [f"Rotation to root {rotation['ToRootID'][:ROOT_ID_SHOWN]}", f"[{bar}] {int(100 * share)} %"]
-    if moved == services:
+    unknown = rotation.get("Unknown", _NOT_COUNTED)
+    if unknown:
+        lines.append(f"{moved} of {services} services have moved.")
+    elif moved == services:
         lines.append(f"All {services} services have moved.")
     else:
         lines.append(
-            f"{moved} of {services} services have moved, the last is expected in {left(rotation['MovedAt'], now)}.\n"
-            "To see the others: caserver connect ca leaves -root=former"
+            f"{moved} of {services} services have moved, the last is expected in {left(rotation['MovedAt'], now)}."
         )
+    lines += [f"Behind: {each['Service']} on {each['Holder']}" for each in rotation.get("Behind", ())]
+    if unknown:
+        lines.append(f"It is unknown who else is behind: {unknown}.")
+    if moved < services:
+        lines.append("To see the others: caserver connect ca leaves -root=former")
     if rotation["Stalled"]:
         lines.append(f"It is held up: {rotation['Stalled']}.")
     if not rotation["CrossSigned"]:
@@ -157,15 +167,24 @@ def _leaves_text(document: Any, first: int, now: datetime | None) -> str:
     for each in document["Leaves"]:
         count, root, ends = str(each["Leaves"]), each["RootID"][:ROOT_ID_SHOWN], each["ExpiresAt"]
         rows.append([each["Service"], count, root, each["IssuedAt"], ends, left(ends, now)])
+    unknown = f"It is unknown who else is behind: {document['Unknown']}.\n" if document.get("Unknown") else ""
     if not document["Leaves"]:
-        return f"No service matches; {document['Total']} have live leaves.\n"
+        return f"No service matches; {document['Total']} have live leaves.\n{unknown}"
     last, matched = first + len(document["Leaves"]), document["Matched"]
     text = f"{table(rows)}\n{last - first} of {matched} services"
     if last < matched:
         text += f"; see the next ones with -offset={last}"
     if document["Truncated"]:
         text += "\nThe list is incomplete: the ledger is full, and the leaves that expire first were removed from it."
-    return text + "\n"
+    behind = [[each["Service"], holder] for each in document["Leaves"] for holder in _holders(each)]
+    return f"{text}\n" + ("\n" + table([["Service", "Holder that is behind"], *behind]) if behind else "") + unknown
+
+
+def _holders(service: Any) -> list[str]:
+    """Name the holders of a service that are behind. A server of a former release names none."""
+    names = [each["Holder"] for each in service.get("Behind", ())]
+    more = service.get("HoldersBehind", 0) - len(names)
+    return names + ([f"{more} more"] if more else []) + (["unknown"] if service.get("HoldersUnknown") else [])
 
 
 _FORMAT = format_flag("table", "json")
@@ -187,18 +206,19 @@ COMMANDS = {
         Command(
             words="connect ca leaves",
             usage="[options]",
-            description="List the services with live leaves. The times are those of the newest leaf of a service.",
+            description="List the services with live leaves, and the holders that are behind after a rotation. Root and times "
+            "are those of the newest leaf of a service, or of an old one that may be in use.",
             example="caserver connect ca leaves -expires-within=2h",
             flags=api_flags(
                 Flag("search", "Only services whose name contains this text.", placeholder="text"),
                 Flag(
                     "root",
-                    "Only services whose newest leaf is under this root: an ID, its beginning, or `former` for all former roots.",
+                    "Only services that depend on this root: an ID, its beginning, or `former` for all former roots.",
                     placeholder="id",
                 ),
                 Flag(
                     "expires-within",
-                    "Only services whose newest leaf expires within this time.",
+                    "Only services whose leaf expires within this time.",
                     placeholder="duration",
                 ),
                 Flag("offset", "Number of services to skip.", placeholder="number"),

@@ -27,6 +27,7 @@ from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavai
 from caserver.node.gate import NodeGate
 from caserver.node.inventory import Inventory
 from caserver.node.leaf_requests import LeafRequests, NewLeaf, fail
+from caserver.node.receipts import Receipts
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.spiffe import check_service_name
 from caserver.raft.ports import Leadership
@@ -99,6 +100,7 @@ class LeafCache:
         *,
         gate: NodeGate,
         inventory: Inventory,
+        receipts: Receipts,
         clock: Clock,
         entropy: Entropy,
         datacenter: str,
@@ -117,6 +119,7 @@ class LeafCache:
         self._requests = requests
         self._gate = gate
         self._inventory = inventory
+        self._receipts = receipts
         self._clock = clock
         self._entropy = entropy
         self._datacenter = datacenter
@@ -148,9 +151,10 @@ class LeafCache:
         return self._served(entry, held, now, hit=True)
 
     def is_latest(self, service: str, leaf: IssuedLeaf) -> bool:
-        """Whether ``leaf`` is the leaf of a service that this cache holds, and not void."""
+        """Whether ``leaf`` is the leaf of a service that this cache holds, of the current CA epoch, and not void."""
         entry = self._entries.get(service)
-        return entry is not None and entry.held is not None and entry.held.leaf is leaf and not self._is_void(leaf)
+        held = None if entry is None else entry.held
+        return held is not None and held.leaf is leaf and self._is_current(held) and not self._is_void(leaf)
 
     async def leaf(
         self, caller: Caller, service: str, *, after: int = 0, wait: float = WAIT_MAX, current: bool = False
@@ -294,8 +298,15 @@ class LeafCache:
         """Delete a leaf and its key; the heap may still refer to the entry."""
         if self._entries.get(entry.service) is entry:
             del self._entries[entry.service]
-        entry.held = None
+        self._hold(entry, None)
         _wake(entry)
+
+    def _hold(self, entry: _Entry, held: _Held | None) -> None:
+        if entry.held is not None:
+            self._receipts.note(entry.held.leaf, cached=False)
+        if held is not None:
+            self._receipts.note(held.leaf, cached=True)
+        entry.held = held
 
     # -- issuing
 
@@ -331,7 +342,7 @@ class LeafCache:
         _log_failure(entry.service, outcome)
 
     def _store(self, entry: _Entry, held: _Held) -> None:
-        entry.held = held
+        self._hold(entry, held)
         self._schedule(entry, self._renewal_time(held))
         if not self._is_current(held):
             self._renew_within_window(entry)  # a new epoch began while the leader signed

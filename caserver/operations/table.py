@@ -93,6 +93,7 @@ from caserver.operations.login import (
     RemoveHost,
     UpdateBindingRule,
 )
+from caserver.operations.receipts import ExchangeReceipts, ReceiptPage
 from caserver.operations.request import Answer, AnswerT, Request
 from caserver.state.levels import require_known, require_level
 from caserver.state.log import Log
@@ -129,6 +130,7 @@ _ROWS: tuple[Operation[Any], ...] = (
     Operation(ReadCleanups, CleanupsRead, OPERATOR_READ, _READ_TIMEOUT),
     Operation(ReadForecast, ForecastRead, OPERATOR_READ, _READ_TIMEOUT),
     Operation(ReadCertificates, ForecastRead, None, 1.0, anywhere=True),
+    Operation(ExchangeReceipts, ReceiptPage, None, 1.0, anywhere=True, level=2),
     Operation(AbandonCleanup, Removed, OPERATOR_WRITE, _CHANGE_TIMEOUT, keep_unknown=True),
     Operation(AdmitRestore, RestoreProgress, MANAGEMENT, _READ_TIMEOUT),
     Operation(StageRestore, RestoreProgress, MANAGEMENT, _STEP_TIMEOUT),

@@ -1,4 +1,4 @@
-"""Services with live leaves, as the ledger lists them: how many leaves, under which root, and since when."""
+"""Services with live leaves, as the ledger lists them: how many leaves, and the newest one."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ class ServiceLeaves(Struct, gc=False):
 
     count: int
     newest: LeafBatch
-    since: int  # instant of its first leaf under the root of the newest one, after any leaf under another root
 
 
 class LiveServices:
@@ -85,12 +84,10 @@ class LiveServices:
     def _count(self, service: str, batch: LeafBatch) -> None:
         known = self.by_name.get(service)
         if known is None:
-            self.by_name[service] = ServiceLeaves(1, batch, batch.issued_at)
+            self.by_name[service] = ServiceLeaves(1, batch)
             return
         known.count += 1
         if batch.index >= known.newest.index:
-            if batch.root_id != known.newest.root_id:
-                known.since = batch.issued_at
             known.newest = batch
 
 

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
+from caserver.state.holders import Census
 from caserver.state.lifecycle import renew_at, renew_window
-from caserver.state.live_services import ServiceLeaves
-from caserver.state.model import CARoot, CAState
+from caserver.state.model import CARoot, CAState, LeafBatch
 
 _POINTS = 40  # of the past
 _EXPECTED_POINTS = 18
@@ -19,7 +19,7 @@ Point = tuple[int, int]  # instant, services that have moved by then
 class Progress(Struct, frozen=True):
     """Services move from the former root to the active one.
 
-    A service has moved when its newest leaf is under the active root.
+    A service has moved when each of its holders is known to have received a leaf under the active root.
     """
 
     former: CARoot
@@ -32,7 +32,7 @@ class Progress(Struct, frozen=True):
     points: tuple[Point, ...]  # those after now are expected
 
 
-def progress(state: CAState, services: Iterable[ServiceLeaves], now: int) -> Progress | None:
+def progress(state: CAState, services: Iterable[str], census: Census, now: int) -> Progress | None:
     """Return the progress of the latest rotation.
 
     None after the last leaf under a former root has expired: from then on, no service depends on such a root. Until the
@@ -43,8 +43,9 @@ def progress(state: CAState, services: Iterable[ServiceLeaves], now: int) -> Pro
     ends_at = max((root.leaf_not_after_max for root in state.roots if not root.active), default=0)
     if former is None or active is None or former.rotated_out_at is None or ends_at <= now:
         return None
-    began, found = former.rotated_out_at, list(services)
-    moved = sorted([each.since for each in found if each.newest.root_id == active.id])
+    began, waiting = former.rotated_out_at, census.behind.keys() | census.unknown.keys()
+    found = waiting.union(services)
+    moved = sorted([min(now, census.moved_at.get(name, began)) for name in found - waiting])
     past = [(max(began, at), count) for at, count in _sampled(moved, _POINTS)]
     expected = list[Point]()
     if len(moved) < len(found):
@@ -52,7 +53,7 @@ def progress(state: CAState, services: Iterable[ServiceLeaves], now: int) -> Pro
         if now < window_ends:
             expected = [(window_ends, len(found))]
         else:
-            renewals = sorted(_renews_at(each, now) for each in found if each.newest.root_id != active.id)
+            renewals = sorted(max(_renews_at(leaf, now) for leaf in census.old_leaves(name)) for name in waiting)
             expected = [(at, len(moved) + count) for at, count in _sampled(renewals, _EXPECTED_POINTS)]
     return Progress(
         former,
@@ -66,9 +67,8 @@ def progress(state: CAState, services: Iterable[ServiceLeaves], now: int) -> Pro
     )
 
 
-def _renews_at(service: ServiceLeaves, now: int) -> int:
-    """Return when a service renews its leaf itself, at the latest. One that is late has stopped: then its leaf expires."""
-    leaf = service.newest
+def _renews_at(leaf: LeafBatch, now: int) -> int:
+    """Return when a holder renews its leaf itself, at the latest. One that is late has stopped: then its leaf expires."""
     at = int(renew_at(leaf.not_before, leaf.not_after, 1.0, now=leaf.issued_at))
     return at if at > now else max(now, leaf.not_after)
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from caserver.api.ca_status import PAUSE
+from caserver.operations.ca import IssuedLeaf
 from caserver.state.commands import IssueLeaves
 from caserver.state.model import HOUR, LeafBatch
 from tests.contract.world import START, Response, World, running, waiting
@@ -23,12 +24,15 @@ def read(answered: Response) -> Any:
 
 
 def issue(world: World, *services: str, life: int = 72 * HOUR) -> None:
-    """Record a leaf of each service."""
+    """Record a leaf of each service, and send it to one holder."""
     state, at = world.log.state, int(world.clock.now().timestamp())
     assert state.active_root is not None
-    serials = tuple(range(1, len(services) + 1))
+    serials = tuple((state.index << 32) + number for number in range(len(services)))
     batch = LeafBatch(state.active_root.id, at - 60, at + life, services, serials)
     world.log.commit(IssueLeaves(at, state.ca_epoch, batch))
+    for service, serial in zip(services, serials, strict=True):
+        leaf = IssuedLeaf(serial, "", service, "", at - 60, at + life, batch.root_id, state.ca_epoch, state.next_index)
+        world.node.receipts.note(leaf, "address 192.0.2.1")
 
 
 async def rotate(world: World) -> None:
@@ -49,7 +53,7 @@ async def test_a_new_ca_has_no_leaves_and_no_rotation() -> None:
     assert [(root["Active"], root["LiveLeaves"], root["RemovedAt"]) for root in found["Roots"]] == [(True, 0, None)]
     assert found["Roots"][0]["Issuer"].startswith("CN=")
     assert list(found["Indexes"]) == ["Roots", "Leaves"]
-    assert leaves == {"Total": 0, "Matched": 0, "Truncated": False, "Leaves": []}
+    assert leaves == {"Total": 0, "Matched": 0, "Truncated": False, "Leaves": [], "Unknown": ""}
 
 
 async def test_a_follower_shows_the_progress_of_a_rotation() -> None:
@@ -133,6 +137,9 @@ async def test_leaves_are_listed_by_service_in_pages() -> None:
             "IssuedAt": "2026-11-23T12:00:00Z",
             "RenewsAt": "2026-11-23T13:47:54Z",
             "ExpiresAt": "2026-11-23T14:00:00Z",
+            "HoldersBehind": 0,
+            "Behind": [],
+            "HoldersUnknown": False,
         }
     ]
 
@@ -155,6 +162,8 @@ async def test_a_full_ledger_says_that_leaves_are_missing() -> None:
         for number in range(most // 10_000 + 1):
             issue(world, *(f"s{number}-{each}" for each in range(10_000)))
         status, leaves = read(await world.fetch("GET", STATUS)), read(await world.fetch("GET", LEAVES))
+        await rotate(world)
+        assert "the ledger is full" in read(await world.fetch("GET", STATUS))["Rotation"]["Unknown"]
 
     assert (status["Leaves"], status["Truncated"], leaves["Truncated"]) == (most + 10_000, True, True)
     assert leaves["Total"] == status["Services"] <= most

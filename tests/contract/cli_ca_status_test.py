@@ -24,7 +24,7 @@ ROOTS = [
      "DistrustedAt": None, "RemovedAt": "2026-11-29T12:00:00Z", "KeptBecause": "its last leaf expires then"},
 ]  # fmt: skip
 ROTATION = {"FromRootID": OLD, "ToRootID": NEW, "CrossSigned": True, "Services": 10, "Moved": 3,
-            "MovedAt": "2026-11-23T12:00:25Z", "Stalled": ""}  # fmt: skip
+            "MovedAt": "2026-11-23T12:00:25Z", "Stalled": "", "Unknown": ""}  # fmt: skip
 PAGE = """\
 Trust domain  x.consul
 Leader        ca2

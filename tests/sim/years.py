@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from caserver.authority.forecast import fails_at
-from caserver.authority.issuance import BACKDATED
 from caserver.errors import ProviderUnavailable
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import describe
+from caserver.state.ledger import BACKDATED
 from tests.testkit.fakes import FakeLog, ManualClock
 from tests.testkit.nodes import DAY, Node, build_node, initial_configuration, running, split_chain
 from tests.testkit.paths import verify_chain

@@ -17,6 +17,7 @@ from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import CachedLeaf, LeafCache
 from caserver.node.leaf_requests import LeafRequests
 from caserver.node.overload import BURST, FULL, Overload
+from caserver.node.receipts import Receipts
 from caserver.operations.ca import ClientCSR, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients
 from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.spiffe import ServiceID
@@ -166,6 +167,7 @@ def new_cache(log: object, leader: object, clock: ManualClock, *, seed: int = 1,
     return LeafCache(
         cast("Any", log),
         requests,
+        receipts=Receipts(cast("Any", log), leader=lambda: cast("Any", None), clock=clock, entropy=SeededEntropy()),
         inventory=Inventory(cast("Any", log), clock),
         clock=clock,
         entropy=SeededEntropy(seed),

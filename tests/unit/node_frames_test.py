@@ -9,11 +9,12 @@ from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.fields import Secret
 from caserver.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
-from caserver.operations import acl, ca, cluster, login
+from caserver.operations import acl, ca, cluster, login, receipts
 from caserver.operations.ca import SignLeaves
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
+from caserver.state.holders import Receipt
 from caserver.state.settings import SettingChange
 from tests.testkit import acl_states
 
@@ -53,6 +54,8 @@ PLAN = ca.Plan(
     rotation=ca.RootChange("aa", "", True, 2, 1200, 2000, 40, 1_800_000_000),
 )
 
+RECEIPT = Receipt("web", 1 << 150, "aa", 7, 1, 2, "address ::1", "p1", 1.5, 1.75)
+RECEIPTS = receipts.ReceiptPage("p1", 0, 1, False, (RECEIPT,), ("p2", 3), 0, (0, 0))
 REQUESTS: list[Request[Any]] = [
     SignLeaves(("pem",)),
     ca.SignForClients((ca.ServiceKey("web", b"\xff key", SECRET, "10.0.0.1:9"), ca.ServiceKey("db", b"", None, ""))),
@@ -66,6 +69,7 @@ REQUESTS: list[Request[Any]] = [
     ca.ReadCleanups(),
     ca.ReadForecast(consistent=True),
     ca.ReadCertificates(),
+    receipts.ExchangeReceipts(RECEIPTS),
     ca.AbandonCleanup("3-aabbccdd"),
     cluster.AdmitRestore(),
     cluster.StageRestore(0, SECRET, ("key",)),
@@ -105,6 +109,7 @@ ANSWERS: list[Answer] = [
     ca.DenialChanged(7, 2, 1_800_000_000),
     ca.CleanupsRead((CLEANUP,)),
     ca.ForecastRead((EXPIRY,)),
+    RECEIPTS,
     cluster.RestoreProgress(4, done=True),
     cluster.ReadAt(12),
     cluster.UpgradeFinished(2, 12),

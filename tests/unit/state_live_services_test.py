@@ -38,7 +38,6 @@ def test_a_service_has_the_root_of_its_newest_leaf():
         "web": (3, NEW),
         "db": (1, ROOT_IDS[0]),
     }
-    assert found["web"].since == NOW + 110
 
 
 def test_a_leaf_counts_once_it_has_a_serial_number():

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from caserver.state.holders import Census, Receipt
+from caserver.state.ledger import leaves
 from caserver.state.lifecycle import RENEW_WINDOW_MIN, kept_because, kept_until
-from caserver.state.live_services import LiveServices
 from caserver.state.model import HOUR, CAState
 from caserver.state.progress import Progress, progress
 from tests.testkit.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
@@ -17,10 +18,15 @@ ENDS = NOW + int(RENEW_WINDOW_MIN)  # of the window in which servers replace lea
 
 
 def found(state: CAState, now: int) -> Progress | None:
-    services = LiveServices()
-    for _ in services.follow(state, now):
-        pass
-    return progress(state, services.by_name.values(), now)
+    """Return the progress if each service has one holder, which received all its leaves."""
+    census, receipts = Census(), []
+    for leaf in leaves(state.ledger):
+        batch, at = leaf.batch, leaf.batch.issued_at
+        receipts.append(
+            Receipt(leaf.service, 1, batch.root_id, batch.index, batch.not_before, batch.not_after, "a", "", at, at)
+        )
+    list(census.take(state, receipts, heard=(), restored_at=0, now=now))
+    return progress(state, {each.service for each in receipts}, census, now)
 
 
 def rotating(*moved: tuple[str, int]) -> CAState:

@@ -1,0 +1,229 @@
+"""Receipts: which holder got which leaf. See ``state.holders`` for their use.
+
+A read must not cause a log entry, so receipts are only in memory. Each server passes all that it knows to the others: soon
+after it sent a leaf, when a server connects, before a census, and before it stops. They last while any server runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import takewhile
+from sys import intern
+
+from msgspec.structs import replace
+
+from caserver.acl.permissions import Caller
+from caserver.environment import Clock, Entropy
+from caserver.errors import CaserverError
+from caserver.node.to_leader import LeaderClient
+from caserver.operations.ca import IssuedLeaf
+from caserver.operations.receipts import ExchangeReceipts, ReceiptPage
+from caserver.operations.table import OPERATIONS, Handlers
+from caserver.raft.ports import Leadership
+from caserver.state.holders import Census, Receipt
+from caserver.state.lifecycle import links
+from caserver.state.log import Log
+from caserver.state.model import CAState
+
+RECEIPTS_MAX = 100_000  # then the quarter with the oldest leaves is evicted
+PAGE = 1000  # receipts in a message
+_PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
+_TICK = 1e-6  # seconds
+_EXCHANGE = OPERATIONS[ExchangeReceipts]
+
+
+@dataclass(slots=True)
+class _Peer:
+    """How far the exchange with another server is."""
+
+    process: str = ""
+    received: int = 0  # its number up to which this server has its receipts
+    sent: int = 0  # the reverse
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    due: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class Receipts:
+    """The receipts of all servers, as far as this one knows them; ``run`` passes them on."""
+
+    def __init__(
+        self,
+        log: Log,
+        *,
+        leader: Callable[[], LeaderClient],
+        clock: Clock,
+        entropy: Entropy,
+        most: int = RECEIPTS_MAX,
+    ) -> None:
+        self._log = log
+        self._leader = leader  # built later, from the handlers
+        self._clock = clock
+        self._most = most
+        self._process = entropy.bytes(8).hex()
+        self._known: dict[tuple[int, str], tuple[int, Receipt]] = {}  # serial, holder -> number, receipt; by number
+        self._number = 0  # of the latest receipt
+        self._latest = 0.0  # time of any receipt; later ones get a later time, even if the clocks of servers differ
+        self._sweep_above = min(PAGE, most)
+        self._floor = 0
+        self._restore = (0, 0)
+        self._peers = defaultdict[str, _Peer](_Peer)
+        self._grown = asyncio.Event()
+        self.handlers: Handlers = {ExchangeReceipts: self._answer}
+
+    def note(self, leaf: IssuedLeaf, holder: str = "", *, cached: bool = False) -> None:
+        """Note that ``holder`` got a leaf, or nobody. ``cached``: further holders can get it from this server."""
+        known = self._known.get((leaf.serial, holder))
+        if known and holder and len(self._log.state.roots) == 1 and self._log.leadership.leader is not None:
+            return  # the holder cannot have got a leaf under another root in between
+        facts = intern(leaf.service), leaf.serial, intern(leaf.root_id), leaf.index, leaf.not_before, leaf.not_after
+        cache, at = self._process if cached else "", self._next_time()
+        self._add(Receipt(*facts, intern(holder), cache, known[1].first_at if known else at, at))
+        for peer in self._peers.values():
+            peer.due.set()
+
+    async def census(self, state: CAState) -> Census:
+        """Return who depends on the former roots of ``state``. A server that hangs delays this by a second at most."""
+        found = Census()
+        if len(state.roots) > 1:
+            heard, now = await self._exchange_with_all(), int(self._clock.now().timestamp())
+            floor, (_, restored_at) = self._floor, self._latest_restore()
+            receipts = (each for _, each in list(self._known.values()) if each.index > floor)
+            for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now):
+                await self._clock.sleep(0)
+        return found
+
+    def facts(self, state: CAState, leadership: Leadership) -> object:
+        """Select what a census depends on, apart from roots and leaves."""
+        return len(state.roots) > 1 and (self._number, _occasions(state, leadership))
+
+    async def changed(self, seen: object) -> None:
+        """Wait for a receipt after which the ``facts`` differ from ``seen``."""
+        while self.facts(self._log.state, self._log.leadership) == seen:
+            self._grown.clear()
+            await self._grown.wait()
+
+    async def run(self) -> None:
+        """Pass new receipts to the other servers, until cancelled."""
+        tasks = dict[str, asyncio.Task[None]]()
+        seen: object = None
+        async with asyncio.TaskGroup() as group:
+            while True:
+                seen = await self._log.changed(_occasions, seen)
+                self._latest_restore()
+                for name in sorted(self._log.leadership.peers):
+                    tasks[name] = tasks.get(name) or group.create_task(self._keep_informed(name))
+                    self._peers[name].due.set()
+
+    async def hand_over(self) -> None:
+        """Tell the other servers that the receipts of this one are complete. It must not send a leaf any more."""
+        for _, each in list(self._known.values()):
+            if each.cache == self._process and not each.holder:
+                self._add(replace(each, cache="", at=self._next_time()))
+        await self._exchange_with_all()
+
+    # -- the table
+
+    def _next_time(self) -> float:
+        return max(self._clock.now().timestamp(), self._latest + _TICK)
+
+    def _add(self, receipt: Receipt) -> None:
+        key = receipt.serial, receipt.holder
+        self._number += 1
+        self._known.pop(key, None)
+        self._known[key] = self._number, receipt
+        self._latest = max(self._latest, receipt.at)
+        self._grown.set()
+        if len(self._known) > self._sweep_above:
+            self._sweep()
+
+    def _sweep(self) -> None:
+        """Drop the receipts of expired leaves, and those above the limit. All receipts of a leaf go together."""
+        now, kept = self._clock.now().timestamp(), self._most * 3 // 4
+        indexes = sorted([each.index for _, each in self._known.values() if each.not_after > now])
+        if len(indexes) > kept:
+            self._floor = max(self._floor, indexes[-kept - 1])
+        for key in [
+            key for key, (_, each) in self._known.items() if each.not_after <= now or each.index <= self._floor
+        ]:
+            del self._known[key]
+        self._sweep_above = min(self._most, 2 * len(self._known) + PAGE)
+
+    def _latest_restore(self) -> tuple[int, int]:
+        if (index := self._log.state.restored_index) > self._restore[0]:
+            self._restore = index, int(self._clock.now().timestamp())
+        return self._restore
+
+    # -- the exchange
+
+    def _can_ask(self, name: str) -> bool:
+        return self._log.state.level >= _EXCHANGE.level and self._log.leadership.peers.get(name, False)
+
+    async def _keep_informed(self, name: str) -> None:
+        due = self._peers[name].due
+        while await due.wait():
+            due.clear()
+            while self._can_ask(name) and not await self._exchange(name):
+                await self._clock.sleep(_EXCHANGE.timeout)
+            await self._clock.sleep(_PAUSE)
+
+    async def _exchange_with_all(self) -> set[str]:
+        """Return the processes whose receipts are all here."""
+        names = filter(self._can_ask, sorted(self._log.leadership.peers))
+        return {self._process, *await asyncio.gather(*map(self._exchange, names))}
+
+    async def _exchange(self, name: str) -> str:
+        """Exchange pages until both servers have all receipts; return the process of the other, or nothing if that fails."""
+        peer, caller = self._peers[name], Caller(source=self._log.leadership.node)
+        with suppress(CaserverError, TimeoutError):
+            async with self._clock.timeout(_EXCHANGE.timeout), peer.turn:
+                while True:
+                    own = self._page(peer)
+                    page = await self._leader().ask(name, caller, ExchangeReceipts(own))
+                    self._merge(peer, page)
+                    if not (own.more or page.more) and peer.sent >= own.until and peer.received >= page.until:
+                        return page.process
+        return ""
+
+    async def _answer(self, caller: Caller, request: ExchangeReceipts) -> ReceiptPage:
+        peer = self._peers[caller.source]
+        self._merge(peer, request.page)
+        return self._page(peer)
+
+    def _page(self, peer: _Peer) -> ReceiptPage:
+        news = list(takewhile(lambda each: each[0] > peer.sent, reversed(self._known.values())))
+        more = len(news) > PAGE
+        return ReceiptPage(
+            process=self._process,
+            after=peer.sent,
+            until=news[-PAGE][0] if more else self._number,
+            more=more,
+            receipts=tuple([each for _, each in reversed(news[-PAGE:])]),
+            received=(peer.process, peer.received),
+            floor=self._floor,
+            restore=self._latest_restore(),
+        )
+
+    def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
+        if page.process != peer.process:
+            peer.process, peer.received = page.process, 0
+        peer.sent = page.received[1] if page.received[0] == self._process else 0
+        self._floor = max(self._floor, page.floor)
+        self._restore = max(self._restore, page.restore, key=lambda each: (each[0], -each[1]))
+        if page.after > peer.received:  # meant for the process before a restart
+            return
+        peer.received = max(peer.received, page.until)
+        now = self._clock.now().timestamp()
+        for each in page.receipts:
+            known = self._known.get((each.serial, each.holder))
+            if (known is None or known[1].at < each.at) and each.index > self._floor and each.not_after > now:
+                service, root_id, holder = intern(each.service), intern(each.root_id), intern(each.holder)
+                self._add(replace(each, service=service, root_id=root_id, holder=holder))
+
+
+def _occasions(state: CAState, leadership: Leadership) -> object:
+    """Select what makes an exchange necessary, apart from new receipts."""
+    return links(state, leadership), state.level, state.restored_index

@@ -1,0 +1,129 @@
+"""Holders that are behind after a rotation. Pure functions.
+
+The ledger says which leaves exist, and receipts say who got them. A leaf in the ledger without complete receipts has an
+unknown holder. So a lost receipt, whatever the cause, never makes a service count as moved.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+
+from msgspec import Struct, field
+
+from caserver.state.acl import ANONYMOUS_ID, Token
+from caserver.state.ledger import BACKDATED
+from caserver.state.lifecycle import hour_is_over
+from caserver.state.login import HOST_METHOD
+from caserver.state.model import HOUR, CAState, Index, LeafBatch, RootID
+from caserver.state.value import Value
+
+_AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
+
+
+class Receipt(Value, frozen=True, array_like=True, gc=False):
+    """A server sent a leaf to a holder, or got one that it has not sent."""
+
+    service: str
+    serial: int
+    root_id: str
+    index: int  # of the leaf's batch
+    not_before: int
+    not_after: int
+    holder: str  # empty: nobody
+    cache: str  # ID of the process in whose cache the leaf is; empty: no further holder can get the leaf
+    first_at: float  # epoch seconds; a holder can read a cached leaf many times
+    at: float  # of the latest time
+
+    @property
+    def batch(self) -> LeafBatch:
+        """The leaf in the form of the ledger."""
+        times = self.not_before, self.not_after
+        return LeafBatch(RootID(self.root_id), *times, (self.service,), (self.serial,), Index(self.index), BACKDATED)
+
+
+def holder_of(token: Token | None, address: str) -> str:
+    """Name a caller. The name outlasts a new login, and the address tells machines apart that share a token."""
+    if token is None or token.accessor_id == ANONYMOUS_ID:
+        return f"address {address}"
+    if token.auth_method == HOST_METHOD:
+        return f"host {token.subject}"
+    if token.auth_method:
+        return f"login {token.auth_method}/{token.subject} at {address}"
+    return f"token {token.accessor_id} at {address}"
+
+
+class Census(Struct):
+    """Who depends on roots that are not active. All but ``unlisted`` are by service."""
+
+    behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> the leaf that it got last
+    unknown: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # root ID -> a leaf of unknown holders
+    moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
+    unlisted: dict[str, str] = field(default_factory=dict)  # root ID -> why the ledger may lack leaves under it
+
+    def old_leaves(self, service: str) -> list[LeafBatch]:
+        """Return the leaves under former roots that a service uses, or may use."""
+        return [*self.behind.get(service, {}).values(), *self.unknown.get(service, {}).values()]
+
+    def doubt(self, root_ids: Collection[str] = ()) -> str:
+        """Return why further holders may depend on these roots, by default on any; empty if all are known."""
+        reasons = sorted({why for root_id, why in self.unlisted.items() if not root_ids or root_id in root_ids})
+        if any(not root_ids or leaves.keys() & root_ids for leaves in self.unknown.values()):
+            reasons.append(
+                "some leaves have no record of their holders, as after a server failure or at cluster level 1"
+            )
+        return "; ".join(reasons)
+
+    def take(
+        self, state: CAState, receipts: Iterable[Receipt], *, heard: Collection[str], restored_at: int, now: int
+    ) -> Iterator[None]:
+        """Fill an empty census; yields after every few milliseconds of work.
+
+        ``heard`` are the processes whose receipts are all there. The latest restore was not after ``restored_at``.
+        """
+        active = {root.id for root in state.roots if root.active}
+        accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
+        latest = dict[tuple[str, str], Receipt]()
+        arrived = dict[tuple[str, str], float]()  # first receipt under the active root
+        for done, each in enumerate(receipts, 1):
+            key = each.service, each.holder
+            if not each.cache or (not each.holder and each.cache in heard):
+                accounted[each.index, each.service] += 1
+            if each.holder and each.at >= latest.get(key, each).at:
+                latest[key] = each
+            if each.holder and each.root_id in active:
+                arrived[key] = min(each.first_at, arrived.get(key, each.first_at))
+            if done % _AT_ONCE == 0:
+                yield
+        names = {f"host {h.id}": f"host {h.description} ({h.id})" for h in state.acl.hosts.values() if h.description}
+        for done, (key, each) in enumerate(latest.items(), 1):
+            if each.root_id in active:
+                self.moved_at[each.service] = max(int(arrived[key]), self.moved_at.get(each.service, 0))
+            elif each.not_after > now:
+                self.behind.setdefault(each.service, {})[names.get(each.holder, each.holder)] = each.batch
+            if done % _AT_ONCE == 0:
+                yield
+        yield from self._compare(state, accounted, now)
+        self.unlisted |= {
+            root.id: "leaves that were issued after the restored backup are not in the ledger"
+            for root in state.roots
+            if not root.active and root.create_index <= state.restored_index and now < restored_at + root.leaf_ttl_max
+        }
+
+    def _compare(self, state: CAState, accounted: Counter[tuple[int, str]], now: int) -> Iterator[None]:
+        """Find the leaves under former roots that lack receipts, or are missing in the ledger."""
+        missing = {root.id: Counter(dict(root.live_by_hour)) for root in state.roots if not root.active}
+        batches = (batch for within in state.ledger.hours.values() for batch in within.batches.values())
+        for done, batch in enumerate(batches, 1):
+            if batch.root_id in missing:
+                missing[batch.root_id][batch.not_after // HOUR] -= len(batch.services)
+                for service in batch.services if batch.not_after > now else ():
+                    accounted[batch.index, service] -= 1
+                    if accounted[batch.index, service] < 0:
+                        leaves = self.unknown.setdefault(service, {})
+                        leaves[batch.root_id] = max(batch, leaves.get(batch.root_id, batch), key=lambda b: b.index)
+            if done % _AT_ONCE == 0:
+                yield
+        for root_id, hours in missing.items():
+            if not all(hour_is_over(hour, now) for hour in +hours):
+                self.unlisted[root_id] = "the ledger is full and has dropped leaves"
