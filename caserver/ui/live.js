@@ -96,8 +96,8 @@ async function followStatus(signal) {
     if (answer?.ok) {
       const { Leader, Indexes } = answer.data;
       if (Leader !== known.Leader) load('ready', 'health', 'upgrade');
-      if (Indexes.Roots !== known.Indexes.Roots) load('roots', 'forecast', 'configuration', 'audit');
-      if (Indexes.Leaves !== known.Indexes.Leaves) load('leaves');
+      if (Indexes.Roots !== known.Indexes.Roots) load('ready', 'health', 'roots', 'forecast', 'configuration', 'audit');
+      if (Indexes.Leaves !== known.Indexes.Leaves || known.Rotation || answer.data.Rotation) load('leaves'); // holders have no index
       known = answer.data;
     }
     index = answer?.ok ? answer.index : 0;

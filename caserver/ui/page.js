@@ -39,12 +39,12 @@ function draw() {
 }
 
 function drawHead() {
-  const [tone, title, lead] = verdict(), status = seen.status?.data, roots = seen.roots?.data?.Roots ?? [];
+  const [tone, title, lead, commands = []] = verdict(), status = seen.status?.data, roots = seen.roots?.data?.Roots ?? [];
   const active = roots.find(({ Active }) => Active), rotation = status?.Rotation;
   const former = rotation && roots.find(({ ID }) => ID === rotation.FromRootID);
   $('title').className = tone;
   patch($('title'), title);
-  patch($('lead'), lead);
+  patch($('lead'), lead, commands.map((command) => h('code', null, command)));
   patch($('announcement'), title);
   patch($('place'), status && `${status.Datacenter}, server ${status.Node}`);
   patch($('connection'), contact().isLost ? 'Disconnected' : contact().lastAnswer && 'Live');

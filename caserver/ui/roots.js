@@ -22,7 +22,7 @@ function rootRow(root, roots) {
   return h('tr', null,
     h('th', { scope: 'row', title: root.subject }, seal(root), shortName(root.subject), h('small', { class: 'mono' }, root.ID)),
     h('td', null, root.issuer === root.subject ? 'self-signed' : issuer(root, roots)),
-    h('td', null, root.Active ? 'active' : 'trusted',
+    h('td', null, root.Active ? 'active' : 'trusted', status?.DistrustedAt && h('b', { class: 'bad' }, ', but compromised'),
       !root.Active && status?.RemovedAt && h('small', null, 'until ', date(Date.parse(status.RemovedAt)))),
     expiry(root.notAfter));
 }

@@ -16,7 +16,8 @@ export function drawRotation() {
   const left = movedAt > now ? `about ${duration(movedAt - now)} left` : `the rest by ${date(expires)}`;
   const share = (number) => (services ? number / services : 1);
   fill('rotation',
-    answer(`${Math.floor(100 * share(moved))} %`, `${count(moved)} of ${plural(services, 'service')} moved`, moved < services && left),
+    answer(`${Math.floor(100 * share(moved))} %`, `${count(moved)} of ${plural(services, 'service')} moved`,
+      rotation.Unknown ? 'some holders are unknown' : moved < services && left),
     rotationBand([
       ['New root active', Date.parse(rotation.StartedAt), 3],
       ['Services moved', movedAt, 45],

@@ -4,7 +4,7 @@ import { lifetime } from './charts.js';
 import { $, answer, column, fill, h, patch, settled, table } from './dom.js';
 import { load, seen, setPath } from './live.js';
 import { seal } from './seal.js';
-import { count, plural, relative, stamp } from './words.js';
+import { count, plural, relative, some, stamp } from './words.js';
 
 const PAGE = 15;
 const NAMED = 3; // denied services
@@ -50,7 +50,7 @@ function drawTools({ Total: total, Matched: matched, Leaves: leaves }, roots) {
   patch($('range'), matched ? `${count(query.offset + 1)}–${count(query.offset + leaves.length)} of ${count(matched)}` : 'none');
 }
 
-function list({ Total: total, Matched: matched, Leaves: leaves }, roots) {
+function list({ Total: total, Matched: matched, Leaves: leaves, Unknown: unknown }, roots) {
   if (!total) {
     return [
       h('p', null, 'No service has requested a leaf yet. Try one:'),
@@ -58,7 +58,8 @@ function list({ Total: total, Matched: matched, Leaves: leaves }, roots) {
     ];
   }
   if (!matched) {
-    return h('p', { class: 'soft' }, query.search ? `No service matches “${query.search}”.` : 'No service uses the old root.');
+    const none = unknown ? `It is unknown who uses the old root: ${unknown}.` : 'No service uses the old root.';
+    return h('p', { class: 'soft' }, query.search ? `No service matches “${query.search}”.` : none);
   }
   const several = roots.length > 1; // only then the column for the root is worth its place
   const life = h('th', { scope: 'col', class: 'far', colspan: several ? 1 : 2 }, 'Lifetime');
@@ -70,7 +71,9 @@ function row(leaf, roots, several) {
   const root = roots.find(({ ID }) => ID === leaf.RootID);
   const [issued, renewed, expires] = [leaf.IssuedAt, leaf.RenewsAt, leaf.ExpiresAt].map(Date.parse);
   return h('tr', null,
-    h('th', { scope: 'row' }, leaf.Service),
+    h('th', { scope: 'row' }, leaf.Service,
+      leaf.HoldersBehind > 0 && h('small', null, `behind: ${some(leaf.Behind.map(({ Holder }) => Holder), leaf.HoldersBehind)}`),
+      leaf.HoldersUnknown && h('small', null, 'some holders are unknown')),
     h('td', { class: 'far' }, count(leaf.Leaves)),
     several && h('td', null, root && seal(root), h('span', { class: 'unseen' }, root?.Active ? 'new' : 'old')),
     h('td', { class: 'life far', colspan: several ? 1 : 2 }, lifetime(issued, renewed, expires)),

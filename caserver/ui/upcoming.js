@@ -29,9 +29,9 @@ export function drawUpcoming() {
 }
 
 function summary(next) {
-  if (!next) return answer('No action needed');
+  if (!next) return answer('All automatic');
   if (isDue(next)) return answer('Now', next.Action);
-  return answer(duration(Date.parse(next.ActAt) - serverTime()), 'until the next action');
+  return answer(duration(Date.parse(next.ActAt) - serverTime()), 'until the next renewal by hand');
 }
 
 function row(event) {

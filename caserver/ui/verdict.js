@@ -3,11 +3,23 @@
 import { serverTime } from './api.js';
 import { contact, needsLogin, seen } from './live.js';
 import { urgency } from './upcoming.js';
-import { date, relative, sentence } from './words.js';
+import { behind, date, relative, sentence } from './words.js';
 
-/** Return [tone, title, explanation]. The first thing that applies wins, and nothing is called healthy without evidence. */
+/** Return [tone, title, explanation, commands]. The first thing that applies wins; nothing is called healthy without evidence. */
 export function verdict() {
-  return unreachable() ?? unready() ?? unhealthy() ?? expiring() ?? degraded() ?? unknown() ?? rotating() ?? healthy();
+  const outage = unreachable() ?? unready();
+  return compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? degraded() ?? unknown() ?? rotating() ?? healthy();
+}
+
+/** An outage keeps the title, because it prevents the withdrawal. */
+function compromised(outage) {
+  const status = seen.status?.data, roots = status?.Roots.filter(({ DistrustedAt }) => DistrustedAt) ?? [];
+  const problem = !status && seen.ready?.data?.Degraded.find(({ Code }) => Code === 'RootDistrusted'); // needs no login
+  if (!roots.length && !problem) return null;
+  const advice = problem ? sentence(problem.Reason).slice(0, -1) // it ends with the command
+    : `Proxies accept leaves that the compromised key signs. ${behind(status.Rotation)} To remove the root, run:`;
+  return ['bad', outage?.[1] ?? 'Withdraw the compromised root', `${outage?.[2] ?? ''} ${advice}`,
+    roots.map(({ ID }) => `caserver connect ca withdraw ${ID}`)];
 }
 
 function unreachable() {
@@ -62,19 +74,27 @@ function unknown() {
 function rotating() {
   const rotation = seen.status.data.Rotation;
   if (!rotation) return null;
-  if (rotation.Stalled) return ['warn', 'The rotation is stalled', `${sentence(rotation.Stalled)} Both roots stay trusted.`];
+  if (rotation.Stalled) return ['warn', 'The rotation is stalled', `${sentence(rotation.Stalled)} The old root stays trusted.`];
   if (!rotation.CrossSigned && rotation.Moved < rotation.Services) {
     return ['warn', 'Rotation in progress', 'The new root is not cross-signed. Services reject new leaves until they have fetched it.'];
   }
   const until = rotation.OldRootRemovedAt ? ` until ${date(Date.parse(rotation.OldRootRemovedAt))}` : '';
-  const title = rotation.Moved < rotation.Services ? 'Rotation in progress' : 'All services use the new root';
-  return ['', title, `Both roots are trusted${until}, so no connection breaks. No action needed.`];
+  const done = rotation.Unknown ? 'Some holders of old leaves are unknown' : 'All services use the new root';
+  const title = rotation.Moved < rotation.Services ? 'Rotation in progress' : done;
+  return ['', title, `The old root is trusted${until}. ${behind(rotation) || nextAction()}`];
 }
 
 function healthy() {
   if (!seen.status.data.Services) return ['', 'Ready for the first service', 'The CA has a root, and every server can issue leaves.'];
+  return ['', 'The CA is healthy', nextAction()];
+}
+
+function nextAction() {
+  if (seen.upgrade?.data?.Hint) return sentence(seen.upgrade.data.Hint);
   const next = seen.forecast.data.Events.find(({ Automatic }) => !Automatic);
-  return ['', 'The CA is healthy', next ? `No action needed before ${date(Date.parse(next.ActAt))}.` : 'No action needed.'];
+  if (!next) return 'No action needed.';
+  const due = Date.parse(next.ActAt);
+  return due > serverTime() ? `The next action is due ${relative(due)}.` : sentence(next.Action);
 }
 
 const reasons = (problems) => [...new Set(problems.map(({ Reason }) => sentence(Reason)))].join(' ');

@@ -14,6 +14,20 @@ export const count = (n) => numbers.format(n);
 export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
 export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.!?]$/.test(text) ? '' : '.'}`;
 
+const NAMED = 3; // holders
+
+/** The first of `total` names. */
+export const some = (names, total) => names.slice(0, NAMED).join(', ') + (total > NAMED ? ` and ${count(total - NAMED)} more` : '');
+
+/** Who has no leaf of the new root yet; empty if all are known to have one. */
+export function behind(rotation) {
+  const names = rotation?.Behind?.map(({ Service, Holder }) => `${Service} on ${Holder}`) ?? [];
+  return [
+    names.length && `Still on an old root: ${some(names, rotation.HoldersBehind)}.`,
+    rotation?.Unknown && `It is unknown who else is behind: ${rotation.Unknown}.`,
+  ].filter(Boolean).join(' ');
+}
+
 /** A duration in its largest unit that still tells enough: 47 hours, 2 days. */
 export function duration(ms) {
   const [size, name] = UNITS.find(([unit]) => ms >= 2 * unit) ?? UNITS.at(-1);

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
@@ -15,8 +16,9 @@ from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
 
-SERVICES = 40  # enough that a rotation is still running when the browser looks
+SERVICES = 40
 ROTATE = "/v1/connect/ca/rotate"
+NEWEST = {"Cache-Control": "must-revalidate"}
 
 expect.set_options(timeout=15_000)
 
@@ -137,6 +139,27 @@ def test_a_change_is_planned_before_it_is_applied(cluster: Cluster, browser: Bro
         expect(page.get_by_role("region", name="Audit")).to_contain_text("Set configuration: LeafCertTTL")
 
 
+def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, browser: Browser) -> None:
+    with Cluster(tmp_path, ["n1"], dev=True, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
+        node, leaf = cluster.nodes[0], "/v1/agent/connect/ca/leaf/batch"
+        root = node.get("/v1/connect/ca/roots").json()["ActiveRootID"]
+        node.get(leaf, token=MANAGEMENT).json()
+        node.put("/v1/connect/ca/distrust", token=MANAGEMENT).json()
+        with opened(browser, node, log_in=False) as page:
+            expect(page.locator("#lead")).to_contain_text(f"caserver connect ca withdraw {root}")
+        with opened(browser, node) as page:
+            title, services = page.get_by_role("heading", level=1), page.get_by_role("region", name="Services")
+            expect(page.locator("#lead")).to_contain_text("Still on an old root: batch on token")
+            expect(services).to_contain_text("behind: token")
+            node.get(leaf, token=MANAGEMENT, headers=NEWEST).json()
+            expect(services).not_to_contain_text("behind")
+            expect(title).to_have_text("Withdraw the compromised root")
+            expect(page.locator("#lead code")).to_have_text(f"caserver connect ca withdraw {root}")
+            node.put(f"/v1/connect/ca/withdraw?root={root}", token=MANAGEMENT).json()
+            expect(title).to_have_text("The CA is healthy")
+            expect(page.locator("main")).not_to_contain_text("No action needed")  # the root must be replaced one day
+
+
 def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster, browser: Browser) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     with opened(browser, follower) as page:
@@ -149,6 +172,7 @@ def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster
         expect(rotation).to_contain_text(f"of {SERVICES} services moved")
         share = rotation.locator(".key").inner_text()
         check_accessibility(page)
+        follower.get("/v1/agent/connect/ca/leaf/service-00", token=MANAGEMENT, headers=NEWEST).json()
         expect(rotation.locator(".key")).not_to_have_text(share)
 
         cluster.kill(leader)
