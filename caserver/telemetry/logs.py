@@ -13,6 +13,7 @@ import re
 import sys
 import traceback
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, TextIO
 
 import structlog
@@ -102,8 +103,9 @@ class _Writer:
 
     def msg(self, line: str) -> None:
         """Write one line. A single ``write`` keeps the lines of two threads apart."""
-        self._target.write(line + "\n")
-        self._target.flush()
+        with suppress(OSError):  # a log on a full disk must not end the program
+            self._target.write(line + "\n")
+            self._target.flush()
 
     debug = info = warning = warn = error = critical = exception = fatal = log = msg
 

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import io
 import os
 import signal
 import socket
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
@@ -74,22 +72,7 @@ def configure_logs(settings: Settings) -> None:
         node=socket.gethostname(),
         clock=SystemClock(),
         secrets=() if token is None else (token,),
-        stream=_LossyLog(),
     )
-
-
-class _LossyLog(io.StringIO):
-    """Standard error. A log on a full disk must not end the agent."""
-
-    def write(self, text: str) -> int:
-        """Write a line if that is possible."""
-        with contextlib.suppress(OSError):
-            sys.stderr.write(text)
-        return len(text)
-
-    def isatty(self) -> bool:
-        """Whether the log goes to a terminal."""
-        return sys.stderr.isatty()
 
 
 class Newest:

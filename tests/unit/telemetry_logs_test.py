@@ -194,3 +194,18 @@ def test_text_from_users_cannot_forge_or_hide_a_line(text: str, as_json: bool) -
     assert first.isprintable()
     assert all(line.isprintable() and line.startswith(" ") for line in others)
     assert not as_json or json.loads(first)["value"] == text
+
+
+def test_logging_goes_on_after_the_disk_was_full():
+    class Disk(io.StringIO):
+        def write(self, text):
+            if "lost" in text:
+                raise OSError("no space left on device")
+            return super().write(text)
+
+    disk = Disk()
+    logs.configure(level="info", as_json=False, node="n1", clock=ManualClock(NOW), secrets=(), stream=disk)
+    structlog.get_logger().info("lost")
+    structlog.get_logger().info("written")
+
+    assert "written" in disk.getvalue()
