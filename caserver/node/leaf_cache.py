@@ -193,6 +193,7 @@ class LeafCache:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._follow_epoch())
                 group.create_task(self._follow_denied())
+                group.create_task(self._follow_roots())
                 group.create_task(self._renew_when_due())
         finally:
             self._requests.close()
@@ -389,6 +390,15 @@ class LeafCache:
                 if entry is not None and entry.held is not None:
                     self._drop(entry)
 
+    async def _follow_roots(self) -> None:
+        """Renew a leaf under a withdrawn root at once if a reader waits; other readers cause that themselves."""
+        seen: tuple[str, ...] = ()
+        while True:
+            seen = await self._log.changed(_root_ids, seen)
+            for entry in self._entries.values():
+                if entry.readers and entry.held is not None and self._is_void(entry.held.leaf):
+                    self._schedule(entry, self._clock.now().timestamp())
+
     async def _renew_when_due(self) -> None:
         limit = asyncio.Semaphore(RENEWALS_MAX)
         while True:
@@ -429,6 +439,11 @@ class LeafCache:
 def _denied(state: CAState, _leadership: Leadership) -> Map[str, int]:
     """Select the denied services."""
     return state.denied
+
+
+def _root_ids(state: CAState, _leadership: Leadership) -> tuple[str, ...]:
+    """Select the IDs of the trusted roots."""
+    return tuple(root.id for root in state.roots)
 
 
 def _wake(entry: _Entry) -> None:

@@ -85,3 +85,14 @@ async def test_a_leaf_of_a_withdrawn_root_is_replaced_at_the_next_read() -> None
 
     assert not rig.cache.is_latest("web", old.leaf)
     assert (old.leaf.root_id, (await rig.get("web")).leaf.root_id) == ("r1", "r2")
+
+
+async def test_a_blocking_read_gets_a_new_leaf_as_soon_as_its_root_is_withdrawn():
+    async with running() as rig:
+        waiting = rig.start("web", after=(await rig.get("web")).leaf.index)
+        await settle()
+
+        rig.log.rotate("r2")  # the new state has no other root
+        await settle()
+
+        assert waiting.result().leaf.root_id == "r2"
