@@ -45,6 +45,14 @@ class TokenHasher:
                 raise Unavailable(f"this server cannot check tokens: {exc}") from exc
         return hmac.digest(self._opened[1], secret.reveal().encode("utf-8", "surrogatepass"), "sha256")
 
+    def origin(self, state: CAState) -> str:
+        """Return a public name of the key, which identifies a CA.
+
+        It outlasts rotations, restores and changes of the cluster secret. An empty cluster has another one, even with the
+        same ClusterID and root.
+        """
+        return self.hash(state, Secret("\0origin"))[:8].hex()
+
 
 def mode_in_force(acl: ACLState, settings: ACLSettings) -> ACLMode:
     """Return the stored mode, or that of this server's settings while none is stored."""
@@ -80,9 +88,9 @@ class Gate:
         return mode_in_force(self._log.state.acl, self._settings())
 
     def origin(self, state: CAState) -> str:
-        """Return a public name of the key that hashes tokens, or an empty text. A CA keeps that key, also in a restore."""
+        """Return ``TokenHasher.origin``, or an empty text if this server cannot open the key."""
         try:
-            return self._hasher.hash(state, Secret("\0origin"))[:8].hex()
+            return self._hasher.origin(state)
         except Unavailable:
             return ""
 

@@ -17,7 +17,6 @@ from caserver.authority.backoff import Backoff
 from caserver.config.snapshot_settings import SnapshotSettings
 from caserver.environment import Clock, Workers, first
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.node.backup_files import Backup, BackupFiles, essentials
 from caserver.operations.cluster import BackupsRead, ReadBackups
@@ -132,9 +131,7 @@ class BackupSchedule:
             self._trail.write("backup written", file=str(backup.path))
 
     def _files_in(self, directory: Path) -> BackupFiles:
-        # The key of the token hashes identifies a CA: it outlasts rotations, restores and changes of the cluster secret.
-        # An empty cluster has another one, even with the same ClusterID and root.
-        ca = self._hasher.hash(self._log.state, Secret("name of backups")).hex()[:8]
+        ca = self._hasher.origin(self._log.state)[:8]
         return BackupFiles(directory, f"{self._log.leadership.node}-{ca}", self._keyring)
 
     def _note(self, backup: Backup | None) -> None:
