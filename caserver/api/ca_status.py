@@ -26,7 +26,7 @@ from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
 from caserver.state.holders import Census
-from caserver.state.lifecycle import kept_because, kept_until, renew_at, urgent_facts
+from caserver.state.lifecycle import kept_because, kept_until, listed_until, renew_at, urgent_facts
 from caserver.state.live_services import ServiceLeaves
 from caserver.state.model import CARoot, CAState, LeafBatch
 from caserver.state.progress import Progress, progress
@@ -53,9 +53,9 @@ class RootStatus(Document, frozen=True):
     kept_because: Annotated[str, Meta(description="Why it is not removed earlier.")]
 
     @classmethod
-    def of(cls, root: CARoot) -> RootStatus:
+    def of(cls, state: CAState, root: CARoot) -> RootStatus:
         """Build the document of one root."""
-        kept = kept_until(root)
+        kept = listed_until(state, root)
         return cls(
             id=root.id,
             active=root.active,
@@ -66,7 +66,7 @@ class RootStatus(Document, frozen=True):
             last_leaf_expires_at=instant(root.leaf_not_after_max) if root.leaf_not_after_max else None,
             distrusted_at=None if root.distrusted_at is None else instant(root.distrusted_at),
             removed_at=None if kept is None else instant(kept),
-            kept_because=kept_because(root),
+            kept_because=kept_because(root) if kept == kept_until(root) else "an older root may accept its leaves",
         )
 
 
@@ -256,7 +256,7 @@ def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], 
         leaves=sum(root.live_leaves for root in state.roots),
         truncated=_is_truncated(state),
         denied_services=tuple(sorted(state.denied)),
-        roots=tuple(RootStatus.of(root) for root in sorted(state.roots, key=lambda each: not each.active)),
+        roots=tuple(RootStatus.of(state, root) for root in sorted(state.roots, key=lambda each: not each.active)),
         rotation=None if found is None else RotationStatus.of(found, census, leadership, now),
         indexes=Indexes(roots=state.roots_index, leaves=state.leaves_index),
     )

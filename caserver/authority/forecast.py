@@ -15,7 +15,7 @@ from caserver.fields import ROOT_ID_SHOWN
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
-from caserver.state.lifecycle import is_replaceable, kept_until, rotation_at
+from caserver.state.lifecycle import is_replaceable, listed_until, rotation_at
 from caserver.state.model import CARoot, CAState
 
 _DAY = 24 * 3600
@@ -34,7 +34,7 @@ def forecast(state: CAState, now: int, *, health: Health, failures: Failures) ->
     issuer_ends, renewal = describe(issuer_of(active)).not_after, renewal_at(active, leaf_ttl)
     # An intermediate that cannot be renewed ends with its root, perhaps a little earlier.
     found = [_active_root(state, active, active.not_after if renewal else issuer_ends, failures.rotation)]
-    found += [_former_root(root, kept) for root in state.roots if (kept := kept_until(root)) is not None]
+    found += [_former_root(root, kept) for root in state.roots if (kept := listed_until(state, root)) is not None]
     found += _cross_signed(state, active, now)
     if renewal is not None:
         subject, problem = "Intermediate certificate", failures.renewal

@@ -12,7 +12,7 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
-from caserver.cli.output import complain, format_flag, left, say, server_now, show, table
+from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import UnexpectedResponse
 from caserver.fields import ROOT_ID_SHOWN
 
@@ -54,7 +54,7 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
         if as_json:
             say(json.dumps(document))
         elif sys.stdout.isatty():
-            shown = _redraw(shown, status_text(document, now))
+            shown = _redraw(shown, status_text(escaped(document), now))
         elif (line := status_line(document)) != shown:
             shown = line
             say(f"{now:%Y-%m-%dT%H:%M:%SZ} {line}" if now else line)

@@ -7,7 +7,7 @@
 import { ask, hasToken } from './api.js';
 
 const AUDIT_ENTRIES = 8;
-const WAIT = 60; // seconds of a blocking query
+const WAIT = 30; // seconds of a blocking query; common proxies end a request after 60
 const PAUSE = 1e3; // after a failure
 const PULSE = 5e3; // between two looks at what has no index
 const REFUSED = 403;
