@@ -124,9 +124,14 @@ class Health:
         if leadership.obstacle is not None:
             return [("NotFounded", leadership.obstacle)]
         if leadership.is_leader:  # a follower does not judge the others
-            remedy = "start it, or look for the reason in its log"
-            down = sorted(name for name, connected in leadership.peers.items() if not connected)
-            return [("ServerUnreachable", f"{name} is not connected to the leader: {remedy}") for name in down]
+            silent = (name for name, seconds in leadership.silences.items() if seconds > STALLED_AFTER)
+            faults = dict.fromkeys(silent, "does not answer the leader and may hang: restart it")
+            down = (name for name, connected in leadership.peers.items() if not connected)
+            faults |= dict.fromkeys(down, "is not connected to the leader: start it")
+            return [
+                ("ServerUnreachable", f"{name} {fault}, or look for the reason in its log")
+                for name, fault in sorted(faults.items())
+            ]
         if leadership.is_voter:
             return []
         reason = "this server has no vote until it has caught up with a leader; do not stop another server until then"

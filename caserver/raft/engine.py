@@ -382,7 +382,7 @@ class Engine:
     def leadership(self) -> Leadership:
         """The leader as this server knows it."""
         leader, term, is_leader = self._leader()
-        members = self.members
+        members, now = self.members, self._clock.monotonic()
         further, nearer = members.clock_offsets()
         keys = {peer: view.keys for peer, view in self._peers.items() if view.keys is not None}
         sure = self._transfer is None and self._transferred_term != term  # no peer was asked to take over
@@ -396,10 +396,11 @@ class Engine:
             is_voter=members.has_vote,
             fresh_until=self._reads.fresh_until() if sure else float("-inf"),
             last_contact=self._elections.last_contact(),
-            seen_at=self._clock.monotonic(),
+            seen_at=now,
             clock_offset=further,
             clock_outvoted=nearer,
             peers={peer: view.linked for peer, view in self._peers.items()},
+            silences={peer: now - max(view.heard_at, view.linked_at) for peer, view in self._peers.items()},
             obstacle=members.obstacle(),
             keys=keys if members.keys is None else keys | {self._node: members.keys},
             releases=releases,

@@ -97,6 +97,7 @@ class Leadership:
     clock_offset: float = field(default=0.0, compare=False)
     clock_outvoted: float = field(default=0.0, compare=False)
     peers: Mapping[str, bool] = field(default_factory=dict, compare=False)  # name -> connected, without this server
+    silences: Mapping[str, float] = field(default_factory=dict, compare=False)  # name -> seconds since it was heard
     # Why a new cluster cannot elect its first leader, and the remedy.
     obstacle: str | None = field(default=None, compare=False)
     keys: Mapping[str, KeyReport] = field(default_factory=dict, compare=False)  # of this server and of connected peers
