@@ -6,8 +6,10 @@ import asyncio
 import math
 import re
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any
 
+from cryptography.hazmat.primitives.hashes import SHA256
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
@@ -34,8 +36,10 @@ from caserver.operations.ca import (
     WithdrawRoot,
 )
 from caserver.operations.request import Failure
+from caserver.pki.certificates import load_certificate
 from caserver.state.lifecycle import reissued_leaves, renew_at, renew_window
-from caserver.state.model import CAState
+from caserver.state.model import BarredRoot, CAState
+from caserver.state.removals import REMOVALS_LEVEL, removals_of
 
 PEM_TYPE = "application/pem-certificate-chain"  # RFC 8555 9.1
 _CAS = re.compile(r"[0-9]{1,19}")
@@ -106,7 +110,14 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Reissue-Window": str(math.ceil(window)),
         "X-Caserver-Leaf-Domains": ",".join(domains),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
+        **({"X-Caserver-Withdrawn": _fingerprints(removals_of(state).roots)} if state.level >= REMOVALS_LEVEL else {}),
     }
+
+
+@lru_cache(1)
+def _fingerprints(roots: tuple[BarredRoot, ...]) -> str:
+    """List the beginning of each SHA-256; even 256 of them fit into the 4 KiB that proxies allow for headers."""
+    return ",".join(load_certificate(each.pem).fingerprint(SHA256()).hex()[:8] for each in roots)
 
 
 async def get_configuration(node: NodeView, call: Call) -> Reply:

@@ -18,6 +18,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.handover import STEP, with_lost_roots
 from caserver.client.leaf import Identities, Leaf, TrustBundle, is_accepted, read_leaf
 from caserver.client.renewal import Renewals
 from caserver.client.servers import Servers, is_outage
@@ -57,6 +58,7 @@ class _Known(Struct, frozen=True):
     roots: TrustBundle
     trust: Trust
     is_other_ca: bool  # than that of the present leaves
+    handover_at: float  # beginning of the handover in progress, or 0
 
     def signs_like(self, other: _Known | None) -> bool:
         """Whether new leaves have the same issuer and names as at another time."""
@@ -159,7 +161,7 @@ class Feed:
 
     def _read(self, answer: Answer) -> _Known:
         """Return the roots in an answer; ClientError if they must not be used."""
-        return _read_roots(answer, self.identities.trust, self._trust_domain)
+        return _read_roots(answer, self.identities, self._trust_domain, self._known.handover_at if self._known else 0.0)
 
     def _learn(self, answer: Answer) -> int:
         """Publish the trust bundle if it is new, plan the replacement of leaves, and return the index."""
@@ -171,6 +173,9 @@ class Feed:
             self._note({_BUNDLE: ""})
             if is_new:
                 self._follow(self.identities.leaves.values(), known)
+                if known.time < (until := known.handover_at + STEP):
+                    _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
+                    self._renewals.postpone(self.identities.leaves.values(), until, known.window)
             if not known.is_other_ca:
                 self._publish(replace(self.identities, bundle=known.roots, trust=self.identities.trust and known.trust))
             self._changed.notify_all()  # also because of the time
@@ -320,24 +325,29 @@ def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:
     return leaf
 
 
-def _read_roots(answer: Answer, former: Trust | None, trust_domain: str) -> _Known:
+def _read_roots(answer: Answer, held: Identities, trust_domain: str, handover_at: float) -> _Known:
     try:
         headers, shown = answer.headers, msgspec.json.decode(answer.body, type=Shown)
         shown = replace(shown, index=int(headers["X-Consul-Index"]), origin=headers.get("X-Caserver-Origin", ""))
         if not any(each.active for each in shown.roots):
             raise ClientError("the server has no active root")
-        trust = followed(former, shown, trust_domain)
+        if (withdrawn := headers["X-Caserver-Withdrawn"]) is not None:
+            shown = replace(shown, withdrawn=tuple(filter(None, withdrawn.split(","))))
+        time, window = parsedate_to_datetime(headers["Date"]).timestamp(), float(headers["X-Caserver-Reissue-Window"])
+        shown, handover_at = with_lost_roots(held, shown, time, handover_at, window)
+        trust = followed(held.trust, shown, trust_domain)
         roots = tuple(each for each in shown.roots if fingerprint(each.der) in trust.roots)
         return _Known(
             bundle=diagnosis.TrustBundle(shown.trust_domain, roots),
             index=shown.index,
-            time=parsedate_to_datetime(headers["Date"]).timestamp(),
+            time=time,
             datacenter=headers["X-Caserver-Datacenter"],
-            window=float(headers["X-Caserver-Reissue-Window"]),
+            window=window,
             domains=tuple(filter(None, headers["X-Caserver-Leaf-Domains"].split(","))),
             roots=TrustBundle(shown.trust_domain, tuple(each.der for each in roots)),
             trust=trust,
-            is_other_ca=former is not None and not former.is_same_ca(shown),
+            is_other_ca=held.trust is not None and not held.trust.is_same_ca(shown),
+            handover_at=handover_at,
         )
     except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc

@@ -60,6 +60,12 @@ class Renewals:
         jitter = self._entropy.uniform(0.0, _JITTER)
         self._due[service] = now + max(pause * (1 - jitter), (retry_after or 0.0) * (1 + jitter))
 
+    def postpone(self, leaves: Iterable[Leaf], until: float, window: float) -> None:
+        """Replace leaves in the ``window`` after ``until``, unless they expire earlier."""
+        for leaf in leaves:
+            if leaf.not_after > until + window:
+                self._due[leaf.service] = until + self._entropy.uniform(0.0, window)
+
     def follow(
         self, leaves: Iterable[Leaf], bundle: TrustBundle, domains: tuple[str, ...], window: float, now: float
     ) -> None:

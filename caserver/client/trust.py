@@ -16,7 +16,7 @@ from caserver.pki import diagnosis
 from caserver.pki.certificates import load_certificate
 
 DEV = "dev"  # the origin of every server that runs with -dev
-REMOVED_MAX = 100  # roots that a client remembers; the latest ones
+REMOVED_MAX = 256  # roots that a client remembers, as many as a cluster does; the latest ones
 
 
 class Root(diagnosis.Root, frozen=True):
@@ -38,6 +38,7 @@ class Shown(Struct, frozen=True, rename="pascal"):
     roots: tuple[Root, ...]
     index: int = 0
     origin: str = ""  # differs between two CAs with one trust domain; servers of 41916ca do not name it
+    withdrawn: tuple[str, ...] | None = None  # beginnings of fingerprints; None: the cluster does not remember them
 
 
 class Trust(Struct, frozen=True):
@@ -47,13 +48,20 @@ class Trust(Struct, frozen=True):
     roots: frozenset[str] = frozenset()  # fingerprints; empty if they are unknown
     index: int = 0  # at which these roots were first seen
     origin: str = ""
-    removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone
+    removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone for an unknown reason
+    withdrawn: tuple[str, ...] = ()  # as in ``Shown``; they never return
+
+    def has_dropped(self, der: bytes) -> bool:
+        """Whether the CA has withdrawn a root, or may have."""
+        return fingerprint(der) in self.removed or fingerprint(der).startswith(self.withdrawn)
 
     def is_same_ca(self, shown: Shown) -> bool:
         """Whether the roots are of this CA, at any time of its life."""
         if shown.trust_domain != self.trust_domain:
             return False
-        if not self.roots or any(fingerprint(each.der) in {*self.roots, *self.removed} for each in shown.roots):
+        if not self.roots or any(
+            fingerprint(each.der) in self.roots or self.has_dropped(each.der) for each in shown.roots
+        ):
             return True
         if self.origin and shown.origin:
             return self.origin == shown.origin
@@ -86,16 +94,19 @@ def followed(trust: Trust | None, shown: Shown, wanted: str = "") -> Trust:
 
 def _continued(trust: Trust, shown: Shown) -> Trust:
     """Return the trust in other roots of the same CA. A removed root returns only if the CA has activated it since."""
-    removed = dict(trust.removed)
-    for each in shown.roots:
-        if each.active and each.modify_index <= removed.pop(fingerprint(each.der), -1):
+    removed, withdrawn = dict(trust.removed), tuple(dict.fromkeys((*trust.withdrawn, *(shown.withdrawn or ()))))
+    listed = {fingerprint(each.der): each for each in shown.roots}
+    for name, each in listed.items():
+        if each.active and (name.startswith(withdrawn) or each.modify_index <= removed.pop(name, -1)):
             raise ClientError(
                 f"the server signs with {each}, which the CA has removed since; "
                 "after a restore, distrust and withdraw that root again"
             )
-    roots = frozenset(fingerprint(each.der) for each in shown.roots).difference(removed)
-    if shown.index > trust.index:  # an older state lacks roots that nobody has removed
+    roots = frozenset(name for name in listed if name not in removed and not name.startswith(withdrawn))
+    if shown.withdrawn is None and shown.index > trust.index:  # an older state lacks roots that nobody has removed
         removed |= dict.fromkeys(trust.roots - roots, shown.index)
     index = min(trust.index, shown.index) if roots == trust.roots else shown.index
     origin = trust.origin if shown.origin in ("", DEV) else shown.origin  # a backup may be tried out with -dev
-    return Trust(trust.trust_domain, roots, index, origin, dict([*removed.items()][-REMOVED_MAX:]))
+    return Trust(
+        trust.trust_domain, roots, index, origin, dict([*removed.items()][-REMOVED_MAX:]), withdrawn[-REMOVED_MAX:]
+    )

@@ -19,6 +19,7 @@ from caserver.operations.cluster import ReadIndex
 from caserver.state.acl import ACLMode, Token
 from caserver.state.lifecycle import applied_index
 from caserver.state.log import Log, passed
+from caserver.state.model import CAState
 
 CATCH_UP = 2.0  # seconds that a refused caller waits at most for the copy to catch up
 
@@ -33,7 +34,10 @@ class NodeGate:
         self._leader = leader
         self._clock = clock
         self.down_deny = down_deny
-        self.origin = gate.origin
+
+    def origin(self, state: CAState) -> str:
+        """Return ``Gate.origin``."""
+        return self._gate.origin(state)
 
     @property
     def mode(self) -> ACLMode:

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from caserver.client.leaf import Identities
 from caserver.client.state_file import read_state, write_state
-from caserver.client.trust import fingerprint
 from caserver.workload.files import opened, read_identities
 from caserver.workload.settings import Settings
 
@@ -23,11 +22,11 @@ def recall(settings: Settings, running: Identities) -> Identities:
     if found.trust is None:
         return found
     # A full disk may have left either place behind.
-    domain, removed = found.trust.trust_domain, found.trust.removed.keys()
+    domain, has_dropped = found.trust.trust_domain, found.trust.has_dropped
     bundles = (each for each in (found.bundle, saved.bundle) if each and each.trust_domain == domain)
     return replace(
         found,
-        bundle=next((each for each in bundles if removed.isdisjoint(map(fingerprint, each.roots))), None),
+        bundle=next((each for each in bundles if not any(map(has_dropped, each.roots))), None),
         leaves={name: leaf for name, leaf in {**saved.leaves, **found.leaves}.items() if leaf.trust_domain == domain},
     )
 

@@ -1,10 +1,12 @@
 """Distrusted keys, withdrawn roots, deleted hosts and used join tokens stay away, and a restore names its effects."""
 
 import json
+import ssl
 
 import pytest
 import pytest_asyncio
 
+from caserver.client.trust import fingerprint
 from caserver.internode.releases import Release
 from caserver.state.codec import encode_state
 from caserver.state.sealing import sealed_values
@@ -109,6 +111,15 @@ async def test_a_distrusted_root_can_still_be_withdrawn_after_a_restore(world, r
     assert root.sealed_key not in sealed_values(world.log.state).values()
     await change(world, f"withdraw?root={root.id}")
     assert not verifies(stolen, bundle(world))
+
+
+async def test_clients_learn_which_roots_are_withdrawn(world):
+    name = fingerprint(ssl.PEM_cert_to_DER_cert(world.log.state.active_root.pem))
+    assert (await get(world, f"{CA}/roots")).headers["X-Caserver-Withdrawn"] == ""
+
+    await replace_root(world)
+
+    assert (await get(world, f"{CA}/roots")).headers["X-Caserver-Withdrawn"] == name[:8]
 
 
 async def test_the_configuration_is_restored_if_the_active_root_is_the_same(world):

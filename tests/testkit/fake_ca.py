@@ -66,6 +66,7 @@ class FakeCA:
         self.asked: list[tuple[str, str, str]] = []  # method, path with query, token
         self.orders: list[list[str]] = []  # services of each signing request
         self.roots = [Root("ec-256", root("ec-256", start=self.clock.now()))]
+        self.headers: dict[str, str] = {}  # of every answer
         self._serial = 0
 
     def rotate(self, key_name: str = "ec-384", *, keep: bool = True) -> None:
@@ -176,7 +177,7 @@ def serving(ca: FakeCA) -> Iterator[str]:
                 "X-Caserver-Leaf-Domains": ",".join(ca.domains),
                 "X-Caserver-Origin": ca.origin,
             }
-            for name, value in {**own, **(headers or {}), "Content-Length": str(len(body))}.items():
+            for name, value in {**own, **ca.headers, **(headers or {}), "Content-Length": str(len(body))}.items():
                 self.send_header(name, value)
             self.end_headers()
             self.wfile.write(body)

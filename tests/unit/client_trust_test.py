@@ -12,9 +12,11 @@ PEMS = {name: root("ec-256", name=name) for name in "ABC"}
 FIRST = 3  # index of the first root of a CA
 
 
-def shown(names: str, index: int = FIRST, *, domain: str = "ours", origin: str = "") -> Shown:
+def shown(names: str, index: int = FIRST, *, domain: str = "ours", origin: str = "", withdrawn=None) -> Shown:
     roots = tuple(Root(each, PEMS[each], None, "", each == names[-1], FIRST, index) for each in names)
-    return Shown(domain, roots, index, origin)
+    if withdrawn is not None:
+        withdrawn = tuple(fingerprint(each.der)[:8] for each in shown(withdrawn).roots)
+    return Shown(domain, roots, index, origin, withdrawn)
 
 
 def after(*answers: Shown) -> str:
@@ -36,6 +38,7 @@ TAKEN = {
     "older bundle in between": ([shown("ABC", 9), shown("A"), shown("ABC", 9)], "ABC"),
     "root that is distrusted again": ([shown("A"), shown("B", 9), shown("AC", 20)], "C"),
     "return to a retired root": ([shown("A"), shown("B", 9), shown("BA", 20)], "AB"),
+    "old backup with a retired root": ([shown("A"), shown("B", 9, withdrawn=""), shown("A", 5, withdrawn="")], "A"),
     "new cluster with the same root": ([shown("A", origin="1"), shown("A", origin="2")], "A"),
     "restarted dev server": ([shown("A", origin=DEV), shown("B", domain="new", origin=DEV)], "B"),
 }
@@ -48,6 +51,8 @@ REFUSED = {
         [shown("A"), shown("A", 5, origin=DEV), shown("B", domain="new", origin=DEV)],
         "ours",
     ),
+    "withdrawn root at a later index": ([shown("A"), shown("B", 9, withdrawn="A"), shown("A", 99)], "has removed"),
+    "withdrawn root that it never saw": ([shown("B", 9, withdrawn="A"), shown("A", 5, withdrawn="")], "has removed"),
     "withdrawn root that signs": ([shown("A"), shown("B", 9), shown("A", 5)], "root A, which the CA has removed"),
 }
 
