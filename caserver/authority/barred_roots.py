@@ -11,7 +11,7 @@ from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
 from caserver.state.levels import require_level
 from caserver.state.model import BarredRoot, CAState
-from caserver.state.removals import REMOVALS_LEVEL, barred_roots, merged_removals, removals_of
+from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, merged_removals, removals_of
 from caserver.state.restore_apply import restored_state
 
 
@@ -41,7 +41,7 @@ def _bundle_faults(state: CAState, barred: tuple[BarredRoot, ...], now: int) -> 
 def _faults(state: CAState, barred: Iterable[BarredRoot], pem: str | None, key: object, now: int) -> Iterator[str]:
     """Yield each way in which trust in one root means trust in a barred one."""
     root_id, key = (None, key) if pem is None else (describe(pem).id, _key(pem))
-    crossed, at = [each for root in state.roots for each in root.intermediates], datetime.fromtimestamp(now, UTC)
+    crossed, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
     for each in barred:
         has_key = _key(each.pem) == key
         if not each.distrusted:

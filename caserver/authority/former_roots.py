@@ -13,7 +13,6 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.authority.ca_keys import cross_signed
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.environment import Clock
 from caserver.errors import Conflict, InvalidConfig
@@ -29,7 +28,7 @@ from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState
-from caserver.state.removals import REMOVALS_LEVEL
+from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, removals_of
 
 _NAMED_MAX = 5  # services or holders in a warning
 
@@ -80,7 +79,7 @@ def configuration_with(root: CARoot, key: Secret | None, stored: CAConfiguration
 
 def vouching(state: CAState, root: CARoot, now: int) -> tuple[CARoot, ...]:
     """Return the other roots whose cross-signed certificates make proxies accept leaves of ``root``."""
-    pool = [pem for each in state.roots for pem in cross_signed(each)]
+    pool = known_intermediates(state)
     at = datetime.fromtimestamp(now, UTC)
     return tuple(each for each in state.roots if each.id != root.id and accepts(each.pem, root.pem, pool, at))
 
@@ -201,9 +200,12 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
     root = state.root(root_id)
     if root is None:
         known = ", ".join(each.id for each in state.roots if not each.active)
-        raise InvalidConfig(
-            f'there is no root "{root_id[:64]}"; ' + (f"former roots: {known}" if known else "there is no former root")
-        )
+        hint = f"former roots: {known}" if known else "there is no former root"
+        if root_id and any(each.id.startswith(root_id) for each in removals_of(state).roots):
+            hint = "it is withdrawn already"
+        elif state.restored_index:
+            hint += "; if a restore removed it, distrust and withdraw the restored root, which may have cross-signed it"
+        raise InvalidConfig(f'there is no root "{root_id[:64]}"; {hint}')
     if root.active:
         raise InvalidConfig(f"the root {root.id} is active; run first: caserver connect ca distrust {root.id}")
     return root

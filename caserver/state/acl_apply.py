@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from caserver.state.acl import (
     ANONYMOUS_DESCRIPTION,
     ANONYMOUS_ID,
+    INITIAL_DESCRIPTION,
     MANAGEMENT_ID,
     ACLState,
     Policy,
@@ -66,6 +67,8 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     requests = with_request(state, command.request_id, record)
     if (deleted := _deleted_host(state.acl, command)) is not None:
         state = bar_host(state, deleted)
+    if isinstance(command, DeleteToken) and (token := state.acl.tokens[subject]).description == INITIAL_DESCRIPTION:
+        state = with_initial(state, token.secret_hash)
     return replace(state, index=index, acl=replace(acl, index=index), requests=requests), Applied(index)
 
 

@@ -204,6 +204,7 @@ class Removals(Value, frozen=True):
     hosts_since: int = 0  # deletions of hosts that were created earlier may be forgotten
     used_join_tokens: Map[str, int] = Map()  # like ``hosts``, for joined hosts that a restore removed
     initial_tokens: tuple[bytes, ...] | None = None  # secret hashes of ``initial_management``; None: not known yet
+    intermediates: tuple[str, ...] = ()  # that a restore dropped; a cross-signed one still links two roots
 
 
 class CAState(Value, frozen=True):

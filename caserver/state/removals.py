@@ -17,7 +17,7 @@ from caserver.state.login import Host
 from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, Removals, RootID
 
 REMOVALS_LEVEL = 2
-ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX = 256, 10_000, 100
+ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX = 256, 10_000, 100, 100
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
 
@@ -40,6 +40,7 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
         hosts=without(hosts, oldest),
         hosts_since=max([removals.hosts_since, *(hosts[each] + 1 for each in oldest)]),
         initial_tokens=removals.initial_tokens and removals.initial_tokens[-INITIAL_TOKENS_MAX:],
+        intermediates=removals.intermediates[-INTERMEDIATES_MAX:],
     )
     return replace(state, removals=bounded)
 
@@ -49,6 +50,12 @@ def barred_roots(*states: CAState) -> dict[RootID, BarredRoot]:
     found = [each for state in states for each in removals_of(state).roots]
     found += [_barred(root) for state in states for root in state.roots if root.distrusted_at is not None]
     return {each.id: each for each in sorted(found, key=lambda each: each.distrusted)}
+
+
+def known_intermediates(*states: CAState) -> list[str]:
+    """Return every certificate that may lead from one root to another."""
+    holders: list[Removals | CARoot] = [*map(removals_of, states), *(root for state in states for root in state.roots)]
+    return list(dict.fromkeys(pem for each in holders for pem in each.intermediates))
 
 
 def bar_roots(state: CAState, roots: Iterable[CARoot]) -> CAState:
@@ -101,13 +108,16 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
     marked = {root.id for root in restored.roots if root.distrusted_at is not None}
     listed = marked - {each.id for each in (*ours.roots, *theirs.roots)}
     vanished = (each for key, each in state.acl.hosts.items() if key not in restored.acl.hosts)
-    used = ours.used_join_tokens.update({each.id: each.created_at for each in vanished if each.expires_at is None})
+    used = {**theirs.used_join_tokens, **ours.used_join_tokens}
+    used |= {each.id: each.created_at for each in vanished if each.expires_at is None}
+    carried = {pem for root in restored.roots for pem in root.intermediates}
     return Removals(
         roots=tuple(each for each in barred_roots(snapshot, state).values() if each.id not in listed),
         hosts=theirs.hosts.update(ours.hosts),
         hosts_since=max(ours.hosts_since, theirs.hosts_since),
         used_join_tokens=Map({each: at for each, at in used.items() if at + _JOIN_TOKEN_LIFE_MAX >= now}),
         initial_tokens=_merged_initial(state, snapshot),
+        intermediates=tuple(pem for pem in known_intermediates(snapshot, state) if pem not in carried),
     )
 
 
@@ -132,7 +142,9 @@ def may_create_initial(state: CAState, secret_hash: bytes) -> bool:
 
 
 def with_initial(state: CAState, *secret_hashes: bytes) -> CAState:
-    """Remember the leader's secret of ``initial_management``, or that it has none."""
+    """Remember a secret of ``initial_management``, or that a cluster begins without one."""
+    if state.acl.by_hash and not secret_hashes:
+        return state
     removals = removals_of(state)
     known = tuple(dict.fromkeys((*(removals.initial_tokens or ()), *secret_hashes)))
     return with_removals(state, replace(removals, initial_tokens=known))

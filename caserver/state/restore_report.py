@@ -89,10 +89,10 @@ def _warnings(before: CAState, snapshot: CAState, after: CAState, changes: tuple
         yield f"the trust domain changes from {before.trust_domain} to {after.trust_domain}"
     if before.cluster_id != snapshot.cluster_id or before.index < snapshot.index:
         yield UNKNOWN_PAST
-    elif before.level < REMOVALS_LEVEL:
+    elif snapshot.level < REMOVALS_LEVEL:
         yield (
-            "withdrawn roots, deleted hosts and used join tokens return at cluster level 1; "
-            "the cluster remembers them after `caserver operator upgrade finish`"
+            "withdrawn roots, deleted hosts and used join tokens can return: the cluster remembers only those "
+            "from after `caserver operator upgrade finish`"
         )
     if before.level >= REMOVALS_LEVEL and predates_removal(snapshot, before):
         stored = [each.configuration and each.configuration.stored for each in (snapshot, after)]

@@ -260,3 +260,16 @@ async def test_a_deleted_initial_management_token_stays_deleted_under_the_next_l
         await world.hop.servers["n1"].tokens.initialize()
 
         assert (await get(world, "/v1/acl/tokens")).status == 403
+
+
+async def test_a_withdrawal_finds_a_cross_signer_from_before_a_restore(world):
+    backup, configuration = await save(world), own_root(world, "PrivateKey", "RootCert")
+    await change(world, "configuration", configuration)
+    root_id, stolen = world.log.state.active_root.id, await leaf(world, "thief")
+    await effects(world, backup)
+    assert "if a restore removed it" in (await put(world, f"{CA}/distrust?root={root_id}")).text
+    await change(world, "configuration", {**configuration, "ForceWithoutCrossSigning": True})
+
+    await replace_root(world)
+
+    assert not verifies(stolen, bundle(world))
