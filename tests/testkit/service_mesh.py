@@ -2,7 +2,7 @@
 
 On one host, the service ``shop`` connects to the service ``web`` on the other one. Both run as Envoy, as nginx and in Python,
 with the files of ``deploy/examples``, and each client uses all servers. ``tests/fault/mesh_test.py`` runs one rotation,
-``scripts/mesh`` five.
+``scripts/mesh`` five. ``scripts/drill`` takes the same hosts through incidents.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
@@ -23,7 +23,7 @@ from cryptography.x509.oid import NameOID
 from caserver.client import Identity
 from caserver.pki.certificates import load_certificate
 from tests.testkit.callers import Callers, converse, shake, wait_until_accepted
-from tests.testkit.cluster import LOOPBACK, Node, wait_for
+from tests.testkit.cluster import CONFIGURATION, LOOPBACK, Node, wait_for
 from tests.testkit.examples import EXAMPLES, Machine, application, run_envoy, run_nginx
 from tests.testkit.workload_agent import WorkloadAgent
 
@@ -58,8 +58,9 @@ class Mesh:
     server: Node  # of the CA
     shop: Machine
     web: Machine
-    agents: tuple[WorkloadAgent, WorkloadAgent]
+    agents: tuple[WorkloadAgent, ...]
     clients: Callers
+    token: str  # of the operator
 
     def issuers(self) -> set[str]:
         """Return the common names of the issuers of all certificates in use."""
@@ -71,6 +72,19 @@ class Mesh:
         """Return what each client has made since it had made those in ``since``."""
         return {name: count - since[name] for name, count in self.clients.counts().items()}
 
+    def wait_until_left(self, issuers: set[str], *, within: float = MOVED_WITHIN) -> None:
+        """Wait until no certificate of these issuers is in use."""
+        wait_for("new certificates", lambda: self.issuers().isdisjoint(issuers) or None, within=within)
+
+    def wait_for_handshakes(self, count: int, since: Mapping[str, int]) -> None:
+        """Wait until each client has made ``count`` more than in ``since``; fail if a handshake has failed."""
+
+        def has_made() -> bool | None:
+            self.check()
+            return min(self.handshakes(since).values()) >= count or None
+
+        wait_for("handshakes", has_made, within=MOVED_WITHIN)
+
     def check(self) -> None:
         """Fail unless every handshake succeeded."""
         failures = [f"{name}: {error}" for name, errors in self.clients.errors.items() for error in errors]
@@ -78,16 +92,29 @@ class Mesh:
 
 
 @contextmanager
-def service_mesh(server: Node, addresses: Sequence[str]) -> Iterator[Mesh]:
-    """Start the hosts. The agents use the servers of the CA at ``addresses``."""
-    reply = server.configure(LeafDNSNames=["{service}.service.consul"])
+def service_mesh(
+    server: Node,
+    addresses: Sequence[str],
+    *,
+    token: str = "",
+    prepared: Callable[[Machine, str], AbstractContextManager[str]] = lambda *_: nullcontext(""),
+) -> Iterator[Mesh]:
+    """Start the hosts. The agents use the servers of the CA at ``addresses``.
+
+    ``prepared`` sets up the host of a service, and returns more settings for its agent.
+    """
+    config = {"LeafDNSNames": ["{service}.service.consul"]}
+    reply = server.put(CONFIGURATION, {"Provider": "consul", "Config": config}, token=token)
     assert reply.status == HTTPStatus.OK, reply.text
     with ExitStack() as stack:
         port = str(stack.enter_context(application()))
         web = stack.enter_context(Machine(addresses, {"8080": port, **FULL}))
         ports = [web.port(each) for each in SERVERS]
         shop = stack.enter_context(Machine(addresses, {**_endpoints(ports), **FULL}))
-        agents = stack.enter_context(_agent(web, "web")), stack.enter_context(_agent(shop, "shop"))
+        agents = tuple(
+            stack.enter_context(_agent(machine, service, stack.enter_context(prepared(machine, service))))
+            for machine, service in ((web, "web"), (shop, "shop"))
+        )
         upstream = UPSTREAM.format(servers=" ".join(f"server {LOOPBACK}:{port};" for port in ports))
         for machine, site, more in ((web, "server.conf", ""), (shop, "client.conf", upstream)):
             text = machine.example(f"nginx/{site}").read_text()
@@ -107,7 +134,7 @@ def service_mesh(server: Node, addresses: Sequence[str]) -> Iterator[Mesh]:
         }
         for exchange in exchanges.values():
             wait_until_accepted(exchange)
-        yield Mesh(server, shop, web, agents, stack.enter_context(Callers(exchanges, pause=PAUSE)))
+        yield Mesh(server, shop, web, agents, stack.enter_context(Callers(exchanges, pause=PAUSE)), token)
 
 
 def _endpoints(ports: Sequence[int]) -> dict[str, str]:
@@ -116,9 +143,9 @@ def _endpoints(ports: Sequence[int]) -> dict[str, str]:
     return {ENDPOINT.format(address="web.internal", port=NGINX): every, "web.internal:8443": "web.internal"}
 
 
-def _agent(machine: Machine, service: str) -> WorkloadAgent:
+def _agent(machine: Machine, service: str, settings: str) -> WorkloadAgent:
     file = machine.directory / "mesh.hcl"
-    file.write_text(machine.adapt(AGENT.format(service=service)))
+    file.write_text(machine.adapt(AGENT.format(service=service)) + settings)
     return machine.agent(file)
 
 
@@ -147,20 +174,11 @@ def rotate(
     chance = random.Random(seed)
     for number in range(1, rotations + 1):
         began, before, former = time.monotonic(), mesh.clients.counts(), mesh.issuers()
-        assert mesh.server.put("/v1/connect/ca/rotate").status == HTTPStatus.OK
+        assert mesh.server.put("/v1/connect/ca/rotate", token=mesh.token).status == HTTPStatus.OK
         for agent in mesh.agents:
             time.sleep(chance.uniform(0.0, KILL_WITHIN))  # a random moment, no event
             agent.kill()
             agent.start()
-        wait_for("new certificates", partial(_has_left, mesh, former), within=MOVED_WITHIN)
-        wait_for("handshakes", partial(_has_made, mesh, handshakes, before), within=MOVED_WITHIN)
-        mesh.check()
+        mesh.wait_until_left(former)
+        mesh.wait_for_handshakes(handshakes, before)
         tell(f"rotation {number}: {time.monotonic() - began:.0f} s, handshakes {mesh.handshakes(before)}")
-
-
-def _has_left(mesh: Mesh, issuers: set[str]) -> bool | None:
-    return mesh.issuers().isdisjoint(issuers) or None
-
-
-def _has_made(mesh: Mesh, handshakes: int, since: Mapping[str, int]) -> bool | None:
-    return min(mesh.handshakes(since).values()) >= handshakes or None
