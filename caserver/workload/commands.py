@@ -56,10 +56,10 @@ class Commands:
         """Drop the commands that the settings do not have any more."""
         self._waiting = {each: waiting for each, waiting in self._waiting.items() if each in commands}
 
-    def add(self, command: Command, done: Callable[[], None]) -> None:
-        """Run a command soon, and call ``done`` when it has succeeded."""
+    def add(self, command: Command, done: Callable[[], None], *, delay: float = 0.0) -> None:
+        """Run a command after ``delay`` seconds, and call ``done`` when it has succeeded."""
         waiting = self._waiting.setdefault(command, _Waiting())
-        waiting.at = self._clock.monotonic()
+        waiting.at = self._clock.monotonic() + delay
         waiting.done.append(done)
         self._added.set()
 

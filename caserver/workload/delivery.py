@@ -21,6 +21,7 @@ from caserver.workload.files import are_written, is_applied, read_files, set_app
 from caserver.workload.settings import Workload
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
+_LEAF_TIME = 1.0  # seconds that a command waits for the successor of a rejected leaf; a second run must wait longer
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -105,7 +106,8 @@ class Delivery:
         try:
             version = await self._workers.run(write_files, workload, directory, leaf, bundle)
             if workload.command and not is_applied(directory, version):
-                self._commands.add(workload.command, partial(set_applied, directory, version))
+                delay = 0.0 if bundle.accepts(leaf) else _LEAF_TIME
+                self._commands.add(workload.command, partial(set_applied, directory, version), delay=delay)
         except (OSError, ValueError) as exc:
             return str(exc)
         if is_same:

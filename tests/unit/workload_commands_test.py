@@ -54,6 +54,18 @@ async def test_equal_commands_run_once() -> None:
         assert not commands.waiting
 
 
+async def test_a_delayed_command_runs_once_when_the_next_change_comes_or_its_time_is_over():
+    programs = Programs()
+    async with running(programs) as commands:
+        commands.add(RELOAD, lambda: None, delay=1)
+        commands.add(("true",), lambda: None, delay=1)
+        await programs.clock.advance(0.5)
+        commands.add(RELOAD, lambda: None)
+        await programs.clock.advance(10)
+
+    assert programs.begun == [(0.5, RELOAD), (1, ("true",))]
+
+
 async def test_one_command_runs_at_a_time_and_again_after_a_further_change() -> None:
     programs, done = Programs(), list[str]()
     programs.gate.clear()
