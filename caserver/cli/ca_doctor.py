@@ -19,7 +19,7 @@ from caserver.client import UnexpectedResponse
 from caserver.fields import Secret
 
 if TYPE_CHECKING:
-    from caserver.pki.diagnosis import Check
+    from caserver.pki.diagnosis import Check, TrustBundle
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
@@ -46,10 +46,10 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
         if error is not None and not chain:
             checks.append(diagnosis.check_connection(error, address))
         else:
-            checks += diagnosis.check_certificate(chain, bundle, now)
+            checks += diagnosis.check_certificate(chain, _with_distrusted(api, bundle), now)
             checks += [diagnosis.check_acceptance(error, address, now)] if key else []
     elif parsed.text("cert"):
-        checks += diagnosis.check_certificate(_read(parsed, "cert"), bundle, now, key=key)
+        checks += diagnosis.check_certificate(_read(parsed, "cert"), _with_distrusted(api, bundle), now, key=key)
     else:
         datacenter = api.get("Error reading the datacenter", "/v1/connect/ca/status")["Datacenter"]
         csr, domain = _read(parsed, "csr"), bundle.trust_domain
@@ -63,6 +63,15 @@ def _check_flags(parsed: Parsed) -> None:
         raise UsageError("check -csr alone")
     if parsed.text("key") and not (parsed.text("cert") or parsed.text("csr")):
         raise UsageError("-key needs -cert or -csr")
+
+
+def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
+    """Mark the roots that ``ready`` reports as distrusted; it needs no token."""
+    from msgspec.structs import replace  # noqa: PLC0415 - as above
+
+    problems = _document(api, "/v1/status/ready")["Degraded"] if len(bundle.roots) > 1 else ()
+    reasons = " ".join(each["Reason"] for each in problems if each["Code"] == "RootDistrusted")
+    return replace(bundle, distrusted=tuple(root.id for root in bundle.roots if root.id in reasons))
 
 
 def _check_cluster(api: API) -> list[Check]:

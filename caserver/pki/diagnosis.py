@@ -61,6 +61,7 @@ class TrustBundle(Struct, frozen=True):
 
     trust_domain: str = field(name="TrustDomain")
     roots: tuple[Root, ...] = field(name="Roots")
+    distrusted: tuple[str, ...] = ()  # IDs; not part of the answer with the roots
 
     def accepting(
         self, start: Iterable[x509.Certificate], chain: Sequence[x509.Certificate], at: datetime
@@ -172,6 +173,8 @@ def _check_chain(
         issuer = leaf.issuer.rfc4514_string()
         problem = f"this CA no longer knows the issuer {issuer}: its root was removed, or the chain is incomplete"
         return Check("chain", problem, renewal, now)
+    if own.id in bundle.distrusted:
+        return Check("chain", f"leads to the distrusted {own}: services reject the leaf after the withdrawal", renewal)
     accepting = bundle.accepting([leaf], sent, now)
     complete = bundle.accepting([leaf], [*sent, *own.chain(now)], now)
     if missing := [str(root) for root in complete if root not in accepting]:
