@@ -62,22 +62,21 @@ def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, r
     for warning in config.warnings:
         _log.warning(warning)
     try:
-        if restore is not None:
-            begin_from_snapshot(config, restore)
-        return asyncio.run(_serve(config, read or (lambda: config)))
+        return asyncio.run(_serve(config, read or (lambda: config), restore))
     except (CaserverError, Corrupt, JournalFailed, OSError, ValueError) as exc:
         _log.error("the agent cannot run", reason=explain(exc))
         return EXIT_FAILED
 
 
-async def _serve(config: AgentConfig, read: Callable[[], AgentConfig]) -> int:
-    return await _Agent(config, read).run()
+async def _serve(config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> int:
+    return await _Agent(config, read, restore).run()
 
 
 class _Agent:
     """One server and its process."""
 
-    def __init__(self, config: AgentConfig, read: Callable[[], AgentConfig]) -> None:
+    def __init__(self, config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> None:
+        self._restore = restore
         self._clock = SystemClock()
         self._entropy = SystemEntropy()
         self._workers = ThreadWorkers(WORKERS)
@@ -113,9 +112,12 @@ class _Agent:
         stack.callback(workers.close)
         peers = len(set(config.peers) - {config.node_name})
         shares = Shares.of(raise_limit(), listeners=len(self._settings.endpoints.listeners), peers=peers)
+        restored = None if self._restore is None else begin_from_snapshot(config, self._restore)
         keyring = keyring_of(config, entropy)
         channel = channel_to_peers(config, keyring, connections_per_peer=shares.per_peer) if config.peers else None
         trail = await start_trail(config, stack, self._supervisor, keyring=keyring, clock=clock)
+        if trail is not None and restored is not None:
+            trail.write("change", operation="RestoreAtStart", **restored)
         log = await start_log(config, stack, keyring=keyring, clock=clock, entropy=entropy)
         server = assemble(
             lambda: self._settings.config,

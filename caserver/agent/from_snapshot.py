@@ -29,8 +29,11 @@ from caserver.state.restore_report import UNKNOWN_PAST
 _log = structlog.get_logger("caserver.agent")
 
 
-def begin_from_snapshot(config: AgentConfig, file: Path) -> None:
-    """Write the state in ``file`` into the data directory, unless that has data; then the file is not even read."""
+def begin_from_snapshot(config: AgentConfig, file: Path) -> dict[str, object] | None:
+    """Write the state in ``file`` into the data directory, unless that has data; then the file is not even read.
+
+    Return the fields for the audit trail; None if nothing was restored.
+    """
     if config.data_dir is None or config.dev:
         raise InvalidConfig("-restore needs a server with a data_dir; remove -dev")
     keyring = known_keyring(config)
@@ -43,20 +46,21 @@ def begin_from_snapshot(config: AgentConfig, file: Path) -> None:
         if config.rejoin or not recovery.is_new(disk, keyring):
             reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
             _log.warning("ignored -restore", reason=f"{reason}; remove the flag")
-            return
+            return None
         snapshot = _read(file, keyring)
         # No clock and no name of a file: all servers must compute the same bytes.
         state = restored_state(CAState(raised_to=HIGHEST_LEVEL), snapshot.state, 0)
         names = {config.node_name, *config.peers}
         recovery.begin(disk, encode_state(state), state.cluster_id, keyring=keyring, node=config.node_name, names=names)
     saved_at = snapshot.meta.saved_at
-    _log.warning(
-        f"restored a snapshot into a new cluster; {UNKNOWN_PAST}",
-        file=str(file),
-        saved=saved_at and format_time(saved_at),
-        trust_domain=state.trust_domain,
-        roots=", ".join(root.id for root in state.roots),
-    )
+    fields: dict[str, object] = {
+        "file": str(file),
+        "saved": saved_at and format_time(saved_at),
+        "trust_domain": state.trust_domain,
+        "roots": ", ".join(root.id for root in state.roots),
+    }
+    _log.warning(f"restored a snapshot into a new cluster; {UNKNOWN_PAST}", **fields)
+    return fields
 
 
 def _read(file: Path, keyring: Keyring) -> Verified:

@@ -28,6 +28,7 @@ from caserver.state.commands import (
     ExpireLeaves,
     IssueLeaves,
     LoginCommand,
+    PruneRoots,
     RaiseLevel,
     RecordSerials,
     RestoreAbort,
@@ -72,7 +73,7 @@ def described(command: Command, before: CAState, after: CAState | None, keyring:
     return {**fields, "changed": changed} if changed else fields
 
 
-def _subject(command: Command) -> dict[str, Any]:
+def _subject(command: Command) -> dict[str, Any]:  # noqa: PLR0911 - one for each kind of command
     if isinstance(command, LoginCommand):
         return _login_subject(command)
     match command:
@@ -88,6 +89,8 @@ def _subject(command: Command) -> dict[str, Any]:
             return {"service": service, "denied": denied}
         case DistrustRoot(root_id=root_id) | BeginChange(distrusts=root_id) if root_id:
             return {"distrusted": root_id}
+        case PruneRoots(root_ids=root_ids, request_id=request_id) if request_id:
+            return {"withdrawn": root_ids}
         case AbortChange(reason=reason):
             return {"reason": reason[:TEXT_MAX]}
         case EndCleanup(root_id=root_id, epoch=epoch):

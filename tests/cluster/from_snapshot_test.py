@@ -102,3 +102,16 @@ def test_inspect_shows_date_trust_domain_and_roots(backup, capsys):
     assert shown["TrustDomain"] == bundle["TrustDomain"]
     assert abs(datetime.fromisoformat(shown["Saved"]).timestamp() - file.stat().st_mtime) < 60
     assert f"Root         {bundle['ActiveRootID']}  active" in capsys.readouterr().out
+
+
+def test_the_audit_trail_names_the_restore_and_a_withdrawal(tmp_path, backup):
+    (file, bundle), trail = backup, tmp_path / "audit.log"
+    with Cluster(tmp_path, ("n1",), settings={**SINGLE, "audit": {"file": str(trail)}}) as cluster:
+        (node,) = cluster.nodes
+        node.extra = (f"-restore={file}",)
+        cluster.start_ready()
+        for step in ("distrust", f"withdraw?root={bundle['ActiveRootID']}"):
+            node.put(f"/v1/connect/ca/{step}").json()
+
+    lines = {each.get("operation"): each for each in map(json.loads, trail.read_text().splitlines())}
+    assert [lines["RestoreAtStart"]["roots"]] == lines["PruneRoots"]["withdrawn"] == [bundle["ActiveRootID"]]
