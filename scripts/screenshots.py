@@ -68,6 +68,10 @@ def main() -> None:
         page = browser.new_page(viewport={"width": WIDTH, "height": HEIGHT}, timezone_id="UTC")
         page.goto(f"{first.url}/ui/")
         first.put("/v1/connect/ca/rotate").json()
+        moving = set(SERVICES)
+        while len(moving) > len(SERVICES) / 2:  # a service moves when it reads a leaf with a cross-signed certificate
+            leaves = {name: first.get(f"/v1/agent/connect/ca/leaf/{name}").json()["CertPEM"] for name in moving}
+            moving = {name for name, chain in leaves.items() if chain.count("BEGIN") == 1}
         expect(page.locator("#rotation .key")).to_have_text(HALF, timeout=60_000)
         take(page, directory)
 
