@@ -156,7 +156,8 @@ def test_both_clients_inspect_snapshots_of_each_other(tmp_path: Path, node: Node
     assert done.returncode == 0, done.stderr
     expected, found = theirs(tmp_path, "snapshot", "inspect", str(path)), ours("snapshot", "inspect", str(path))
 
-    assert (found.returncode, found.stdout, found.stderr) == (0, expected.stdout, expected.stderr)
+    consuls_rows = found.stdout.partition("Saved ")[0] + "\n"  # date, trust domain and roots follow them
+    assert (found.returncode, consuls_rows, found.stderr) == (0, expected.stdout, expected.stderr)
 
 
 def test_both_clients_reject_a_damaged_snapshot(tmp_path: Path, node: Node) -> None:
