@@ -86,7 +86,7 @@ class Installed(Cluster):
     """Three servers, each on a machine with a terminal."""
 
     def __init__(self, directory: Path, settings: Mapping[str, Any], tell: Callable[[str], None]) -> None:
-        self.secret = keygen()
+        self.secret = "/A" + keygen()[2:]  # one secret in 64 begins like a path
         self.token = ""  # the management token
         self.terminals: dict[str, Terminal] = {}
         self._tell = tell
@@ -142,10 +142,11 @@ class Installed(Cluster):
 
         pair = self.web_ca.issue(node.name)
         config = json.loads(terminal.adapt(node.config_file.read_text()))
+        del config["cluster_secret"]
         config |= {"data_dir": f"{root}/var/lib/caserver", "cert_file": str(pair.cert), "key_file": str(pair.key)}
         config["ports"]["https"] = self._https[node.name]
         for name, text in (
-            ("etc/caserver/cluster_secret", config.pop("cluster_secret")),
+            ("etc/caserver/cluster_secret", self.secret),
             ("etc/caserver/conf.d/node.json", json.dumps(config)),
             ("root/management.token", self.token),
         ):
