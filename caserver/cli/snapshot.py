@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -57,14 +56,13 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
-    from caserver.node.archive import ARCHIVE_MAX, read, read_meta  # noqa: PLC0415 - loads the certificate library
+    from caserver.node.archive import encoded_state, unpack  # noqa: PLC0415 - loads the certificate library
 
     source = _file(parsed)
     try:
         with source.open("rb") as file:
-            data = file.read(ARCHIVE_MAX)
-        meta = read_meta(BytesIO(data))
-        facts = _facts(meta) | (_content(*read(BytesIO(data))) if meta.seal else {})
+            meta, state = unpack(file)
+        facts = _facts(meta) | (_content(meta, encoded_state(state)) if meta.seal else {})
     except OSError as exc:
         raise _unopened(source, exc) from exc
     except InvalidArchive as exc:

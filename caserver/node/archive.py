@@ -140,16 +140,22 @@ class Making:
 
 def read_meta(source: BinaryIO) -> Meta:
     """Verify a snapshot of caserver or Consul, but not its state; InvalidArchive."""
-    return _read(source)[0]
+    return unpack(source)[0]
 
 
 def read(source: BinaryIO) -> tuple[Meta, bytes]:
     """Verify a snapshot of caserver; return its description and the encoded state. The seal is left to the caller."""
-    meta, state = _read(source)
-    return meta, b"".join(_records(state))
+    meta, state = unpack(source)
+    return meta, encoded_state(state)
 
 
-def _read(source: BinaryIO) -> tuple[Meta, bytes]:
+def encoded_state(file: bytes) -> bytes:
+    """Return the encoded state in ``state.bin``; InvalidArchive unless caserver wrote it."""
+    return b"".join(_records(file))
+
+
+def unpack(source: BinaryIO) -> tuple[Meta, bytes]:
+    """Verify a snapshot of caserver or Consul; return its description and ``state.bin``."""
     files: dict[str, bytes] = {}
     with gzip.GzipFile(fileobj=source) as plain:
         while (found := _tar_entry(_take(plain, _BLOCK))) is not None:
