@@ -1,4 +1,4 @@
-"""Which roots a client takes from a server, once it has had a leaf.
+"""Rules for the roots that a client takes from a server, once it has had a leaf.
 
 It stays with its CA, and does not go back to a root that this CA has removed. That guards against mistakes, such as an empty
 cluster at the usual address. Only HTTPS guards against a server that lies.

@@ -54,7 +54,7 @@ def holder_of(token: Token | None, address: str) -> str:
 
 
 class Census(Struct):
-    """Who depends on roots that are not active. All but ``unlisted`` are by service."""
+    """The holders that depend on former roots. All but ``unlisted`` are by service."""
 
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> the leaf that it got last
     unknown: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # root ID -> a leaf of unknown holders

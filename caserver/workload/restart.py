@@ -1,4 +1,4 @@
-"""What the agent knows after a restart: the files of its services, and its state file.
+"""Reads the identities for a restart from the files of the services and the state file, and writes that file.
 
 The default state file is in a directory that services can see, and perhaps change. So it holds no keys and no roots.
 """

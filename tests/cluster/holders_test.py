@@ -1,4 +1,4 @@
-"""Who is behind after a rotation, on real servers that restart, hang and die."""
+"""Holders that are behind after a rotation, on real servers that restart, hang and die."""
 
 from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
 from tests.testkit.workload_agent import WorkloadAgent

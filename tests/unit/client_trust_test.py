@@ -1,4 +1,4 @@
-"""Which roots a client takes. Letters stand for roots; the last one of a bundle is active."""
+"""Rules for the roots that a client takes. Letters stand for roots; the last one of a bundle is active."""
 
 from __future__ import annotations
 
