@@ -173,8 +173,9 @@ def _check_chain(
         issuer = leaf.issuer.rfc4514_string()
         problem = f"this CA no longer knows the issuer {issuer}: its root was removed, or the chain is incomplete"
         return Check("chain", problem, renewal, now)
-    if own.id in bundle.distrusted:
-        return Check("chain", f"leads to the distrusted {own}: services reject the leaf after the withdrawal", renewal)
+    for root in bundle.roots:  # a withdrawal also removes the roots that have cross-signed the distrusted one
+        if root.id in bundle.distrusted and own in (root, *bundle.accepting([load_certificate(root.pem)], known, now)):
+            return Check("chain", f"services reject the leaf after the withdrawal of the distrusted {root}", renewal)
     accepting = bundle.accepting([leaf], sent, now)
     complete = bundle.accepting([leaf], [*sent, *own.chain(now)], now)
     if missing := [str(root) for root in complete if root not in accepting]:

@@ -130,10 +130,13 @@ def test_lost_servers(cluster: Cluster, doctor: Doctor) -> None:
 def test_a_leaf_under_a_distrusted_root_is_a_problem(tmp_path, capsys):
     with Cluster(tmp_path, ["n1"], dev=True).start_ready() as cluster:
         (node,) = cluster.nodes
+        (tmp_path / "cross-signer").write_text(node.get("/v1/agent/connect/ca/leaf/api").json()["CertPEM"])
+        node.put("/v1/connect/ca/rotate").json()
         (tmp_path / "old").write_text(node.get("/v1/agent/connect/ca/leaf/web").json()["CertPEM"])
         node.put("/v1/connect/ca/distrust").json()
         (tmp_path / "new").write_text(node.get("/v1/agent/connect/ca/leaf/db").json()["CertPEM"])
         command = ["connect", "ca", "doctor", f"-http-addr={node.url}"]
 
-        assert [main([*command, f"-cert={tmp_path / name}"], {}) for name in ("old", "new")] == [1, 0]
-    assert "leads to the distrusted root" in capsys.readouterr().out
+        codes = [main([*command, f"-cert={tmp_path / name}"], {}) for name in ("cross-signer", "old", "new")]
+    assert codes == [1, 1, 0]
+    assert "the withdrawal of the distrusted root" in capsys.readouterr().out
