@@ -32,6 +32,7 @@ _log = structlog.get_logger("caserver.workload")
 @dataclass(slots=True)
 class _Waiting:
     at: float = 0.0  # monotonic
+    delays: dict[str, float] = field(default_factory=dict)  # service -> monotonic end of its delay
     pause: float = _RETRY[0]  # after the next failure
     done: list[Callable[[], None]] = field(default_factory=list)
 
@@ -56,10 +57,11 @@ class Commands:
         """Drop the commands that the settings do not have any more."""
         self._waiting = {each: waiting for each, waiting in self._waiting.items() if each in commands}
 
-    def add(self, command: Command, done: Callable[[], None], *, delay: float = 0.0) -> None:
-        """Run a command after ``delay`` seconds, and call ``done`` when it has succeeded."""
+    def add(self, command: Command, done: Callable[[], None], *, service: str = "", delay: float = 0.0) -> None:
+        """Run a command when the latest ``delay`` of each service is over, and call ``done`` when it has succeeded."""
         waiting = self._waiting.setdefault(command, _Waiting())
-        waiting.at = self._clock.monotonic() + delay
+        waiting.delays[service] = self._clock.monotonic() + delay
+        waiting.at = max(waiting.delays.values())
         waiting.done.append(done)
         self._added.set()
 

@@ -107,7 +107,8 @@ class Delivery:
             version = await self._workers.run(write_files, workload, directory, leaf, bundle)
             if workload.command and not is_applied(directory, version):
                 delay = 0.0 if bundle.accepts(leaf) else _LEAF_TIME
-                self._commands.add(workload.command, partial(set_applied, directory, version), delay=delay)
+                done = partial(set_applied, directory, version)
+                self._commands.add(workload.command, done, service=workload.service, delay=delay)
         except (OSError, ValueError) as exc:
             return str(exc)
         if is_same:

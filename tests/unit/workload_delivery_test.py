@@ -72,6 +72,22 @@ async def test_a_service_gets_each_change_and_its_command(tmp_path: Path) -> Non
         assert rig.ran == [RELOAD, RELOAD]
 
 
+async def test_a_shared_command_waits_for_the_leaf_that_a_withdrawal_breaks(tmp_path):
+    host = Host("web", "db")
+    host.add_root()
+    host.renew("db")
+    async with delivering(host, web(tmp_path), Workload("db", directory=tmp_path / "db", command=RELOAD)) as rig:
+        await rig.clock.advance(5)
+        rig.ran.clear()
+        bundle = host.identities.bundle
+        host.publish(replace(host.identities, bundle=replace(bundle, roots=bundle.roots[1:])))
+        await settle()
+        assert not rig.ran
+        host.renew("web")
+        await settle()
+        assert rig.ran == [RELOAD]
+
+
 async def test_after_a_restart_nothing_runs_for_files_that_are_in_use(tmp_path: Path) -> None:
     host = Host("web")
     async with delivering(host, web(tmp_path)):
