@@ -110,6 +110,7 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Reissue-Window": str(math.ceil(window)),
         "X-Caserver-Leaf-Domains": ",".join(domains),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
+        "X-Caserver-Restored": str(state.restored_index),
         **({"X-Caserver-Withdrawn": _fingerprints(removals_of(state).roots)} if state.level >= REMOVALS_LEVEL else {}),
     }
 

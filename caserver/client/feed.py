@@ -18,7 +18,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.handover import STEP, with_lost_roots
+from caserver.client.handover import with_lost_roots
 from caserver.client.leaf import Identities, Leaf, TrustBundle, is_accepted, read_leaf
 from caserver.client.renewal import Renewals
 from caserver.client.servers import Servers, is_outage
@@ -55,10 +55,9 @@ class _Known(Struct, frozen=True):
     datacenter: str
     window: float  # seconds over which new leaves are spread after a rotation
     domains: tuple[str, ...]  # of the DNS names of leaves
-    roots: TrustBundle
+    roots: TrustBundle  # for services; in a handover it has more roots than ``bundle``
     trust: Trust
     is_other_ca: bool  # than that of the present leaves
-    handover_at: float  # beginning of the handover in progress, or 0
 
     def signs_like(self, other: _Known | None) -> bool:
         """Whether new leaves have the same issuer and names as at another time."""
@@ -103,6 +102,7 @@ class Feed:
             for leaf in leaves.values():
                 self._renewals.received(leaf, leaf.not_before)
             self.identities = Identities(start_with.version + 1, start_with.bundle, leaves, start_with.trust)
+        self._is_reload = start_with is not None and start_with.version > 0  # identities from files have version 0
         self._known: _Known | None = None
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
@@ -161,7 +161,8 @@ class Feed:
 
     def _read(self, answer: Answer) -> _Known:
         """Return the roots in an answer; ClientError if they must not be used."""
-        return _read_roots(answer, self.identities, self._trust_domain, self._known.handover_at if self._known else 0.0)
+        was_running = self._is_reload or self._known is not None or _BUNDLE in self._problems
+        return _read_roots(answer, self.identities, self._trust_domain, is_late=not was_running)
 
     def _learn(self, answer: Answer) -> int:
         """Publish the trust bundle if it is new, plan the replacement of leaves, and return the index."""
@@ -173,9 +174,9 @@ class Feed:
             self._note({_BUNDLE: ""})
             if is_new:
                 self._follow(self.identities.leaves.values(), known)
-                if known.time < (until := known.handover_at + STEP):
+                if (handover := known.trust.handover) and known.time < handover.move_at:
                     _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
-                    self._renewals.postpone(self.identities.leaves.values(), until, known.window)
+                    self._renewals.postpone(self.identities.leaves.values(), handover.move_at, known.window)
             if not known.is_other_ca:
                 self._publish(replace(self.identities, bundle=known.roots, trust=self.identities.trust and known.trust))
             self._changed.notify_all()  # also because of the time
@@ -325,7 +326,7 @@ def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:
     return leaf
 
 
-def _read_roots(answer: Answer, held: Identities, trust_domain: str, handover_at: float) -> _Known:
+def _read_roots(answer: Answer, held: Identities, trust_domain: str, *, is_late: bool) -> _Known:
     try:
         headers, shown = answer.headers, msgspec.json.decode(answer.body, type=Shown)
         shown = replace(shown, index=int(headers["X-Consul-Index"]), origin=headers.get("X-Caserver-Origin", ""))
@@ -333,10 +334,12 @@ def _read_roots(answer: Answer, held: Identities, trust_domain: str, handover_at
             raise ClientError("the server has no active root")
         if (withdrawn := headers["X-Caserver-Withdrawn"]) is not None:
             shown = replace(shown, withdrawn=tuple(filter(None, withdrawn.split(","))))
+        if (restored := headers["X-Caserver-Restored"]) is not None:
+            shown = replace(shown, restored=int(restored))
         time, window = parsedate_to_datetime(headers["Date"]).timestamp(), float(headers["X-Caserver-Reissue-Window"])
-        shown, handover_at = with_lost_roots(held, shown, time, handover_at, window)
         trust = followed(held.trust, shown, trust_domain)
         roots = tuple(each for each in shown.roots if fingerprint(each.der) in trust.roots)
+        trusted, trust = with_lost_roots(held, shown, trust, now=time, window=window, is_late=is_late)
         return _Known(
             bundle=diagnosis.TrustBundle(shown.trust_domain, roots),
             index=shown.index,
@@ -344,10 +347,9 @@ def _read_roots(answer: Answer, held: Identities, trust_domain: str, handover_at
             datacenter=headers["X-Caserver-Datacenter"],
             window=window,
             domains=tuple(filter(None, headers["X-Caserver-Leaf-Domains"].split(","))),
-            roots=TrustBundle(shown.trust_domain, tuple(each.der for each in roots)),
+            roots=trusted,
             trust=trust,
             is_other_ca=held.trust is not None and not held.trust.is_same_ca(shown),
-            handover_at=handover_at,
         )
     except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc

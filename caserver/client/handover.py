@@ -6,27 +6,47 @@ lost root when all have new leaves. A withdrawal gets no such delay.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, TrustBundle
-from caserver.client.trust import Root, Shown, fingerprint
-from caserver.pki.keys import encode_pem
+from caserver.client.trust import Handover, Shown, Trust, fingerprint
 
 STEP = 45.0  # seconds in which every client learns of a change, also one whose server hangs
 
 
-def with_lost_roots(held: Identities, shown: Shown, now: float, began: float, window: float) -> tuple[Shown, float]:
-    """Return the roots to trust, and when the handover ``began``; 0 if there is none."""
-    if held.bundle is None or held.trust is None or shown.withdrawn is None or not held.trust.is_same_ca(shown):
-        return shown, 0.0
-    listed = TrustBundle(shown.trust_domain, tuple(each.der for each in shown.roots))
-    lost = [each for each in held.bundle.roots if each not in listed.roots and fingerprint(each) in held.trust.roots]
-    if not lost or any(fingerprint(each).startswith(shown.withdrawn) for each in lost):
-        return shown, 0.0
-    usable = replace(listed, roots=tuple(each for each in listed.roots if not held.trust.has_dropped(each)))
-    if not began and any(leaf.not_after > now and not usable.accepts(leaf) for leaf in held.leaves.values()):
-        began = now
-    if now >= began + 2 * STEP + window:
-        return shown, 0.0
-    kept = (Root("", encode_pem("CERTIFICATE", each), None, "", active=False) for each in lost)
-    return replace(shown, roots=(*shown.roots, *kept)), began
+def with_lost_roots(
+    held: Identities, shown: Shown, trust: Trust, *, now: float, window: float, is_late: bool
+) -> tuple[TrustBundle, Trust]:
+    """Return the trust bundle for services, and ``trust`` with the lost roots in it.
+
+    ``is_late`` means that the client did not run during the restore, so the others may have finished long ago.
+    """
+    usable = TrustBundle(shown.trust_domain, _among((each.der for each in shown.roots), trust.roots))
+    before = held.trust
+    if held.bundle is None or before is None or not before.is_same_ca(shown) or _may_withdraw(before, shown):
+        return usable, trust
+    lost, handover = _among(held.bundle.roots, before.roots - trust.roots), before.handover
+    if before.is_restored(shown):
+        handover = Handover(now if is_late or trust.roots <= before.roots else now + STEP, now + 2 * STEP + window)
+    if not lost or handover is None:
+        return usable, trust
+    if any(leaf.not_after > now and not usable.accepts(leaf) for leaf in held.leaves.values()):
+        handover = replace(handover, drop_at=max(handover.drop_at, now + STEP))  # the servers may be unable to sign
+    if now >= handover.drop_at:
+        return usable, trust
+    roots = (*usable.roots, *lost)
+    return replace(usable, roots=roots), replace(trust, roots=frozenset(map(fingerprint, roots)), handover=handover)
+
+
+def _may_withdraw(trust: Trust, shown: Shown) -> bool:
+    """Whether the answer may hold a withdrawal that is new to the client. A cluster cannot name a root that it has lost."""
+    dropped = (*trust.withdrawn, *trust.removed)
+    return shown.withdrawn is None or not all(
+        any(each.startswith(name) for each in dropped) for name in shown.withdrawn
+    )
+
+
+def _among(roots: Iterable[bytes], names: frozenset[str]) -> tuple[bytes, ...]:
+    return tuple(each for each in roots if fingerprint(each) in names)

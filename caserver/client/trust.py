@@ -39,6 +39,14 @@ class Shown(Struct, frozen=True, rename="pascal"):
     index: int = 0
     origin: str = ""  # differs between two CAs with one trust domain; servers of 41916ca do not name it
     withdrawn: tuple[str, ...] | None = None  # beginnings of fingerprints; None: the cluster does not remember them
+    restored: int | None = None  # index of the latest restore, or 0; servers of 41916ca do not name it
+
+
+class Handover(Struct, frozen=True):
+    """The deadlines of ``handover.py``, in epoch seconds."""
+
+    move_at: float  # replace no leaf before
+    drop_at: float  # trust the lost roots until
 
 
 class Trust(Struct, frozen=True):
@@ -50,6 +58,15 @@ class Trust(Struct, frozen=True):
     origin: str = ""
     removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone for an unknown reason
     withdrawn: tuple[str, ...] = ()  # as in ``Shown``; they never return
+    named: tuple[str, ...] = ()  # the withdrawn roots in the last answer
+    restored: int | None = None  # as in ``Shown``
+    handover: Handover | None = None
+
+    def is_restored(self, shown: Shown) -> bool:
+        """Whether the CA was restored since the last answer."""
+        return shown.index < self.index or (
+            None not in (self.restored, shown.restored) and shown.restored != self.restored
+        )
 
     def has_dropped(self, der: bytes) -> bool:
         """Whether the CA has withdrawn a root, or may have."""
@@ -94,7 +111,8 @@ def followed(trust: Trust | None, shown: Shown, wanted: str = "") -> Trust:
 
 def _continued(trust: Trust, shown: Shown) -> Trust:
     """Return the trust in other roots of the same CA. A removed root returns only if the CA has activated it since."""
-    removed, withdrawn = dict(trust.removed), tuple(dict.fromkeys((*trust.withdrawn, *(shown.withdrawn or ()))))
+    removed, named = dict(trust.removed), shown.withdrawn or ()
+    withdrawn = tuple(dict.fromkeys((*trust.withdrawn, *named, *_suspects(trust, shown))))
     listed = {fingerprint(each.der): each for each in shown.roots}
     for name, each in listed.items():
         if each.active and (name.startswith(withdrawn) or each.modify_index <= removed.pop(name, -1)):
@@ -107,6 +125,13 @@ def _continued(trust: Trust, shown: Shown) -> Trust:
         removed |= dict.fromkeys(trust.roots - roots, shown.index)
     index = min(trust.index, shown.index) if roots == trust.roots else shown.index
     origin = trust.origin if shown.origin in ("", DEV) else shown.origin  # a backup may be tried out with -dev
-    return Trust(
-        trust.trust_domain, roots, index, origin, dict([*removed.items()][-REMOVED_MAX:]), withdrawn[-REMOVED_MAX:]
-    )
+    removed = dict([*removed.items()][-REMOVED_MAX:])
+    return Trust(trust.trust_domain, roots, index, origin, removed, withdrawn[-REMOVED_MAX:], named, shown.restored)
+
+
+def _suspects(trust: Trust, shown: Shown) -> list[str]:
+    """Return the roots that a backup from before a withdrawal brings back; each may accept leaves of the stolen key."""
+    if not trust.is_restored(shown) or {*trust.named} <= {*(shown.withdrawn or ())}:
+        return []
+    names = (fingerprint(each.der) for each in shown.roots if each.create_index < (shown.restored or 0))
+    return [name for name in names if name not in trust.roots]

@@ -325,6 +325,7 @@ OWN_HEADERS: Mapping[str, str] = {
     "X-Caserver-Datacenter": "tells a client the datacenter of the SPIFFE ID in its CSR",
     "X-Caserver-Reissue-Window": "tells a client over how many seconds to spread its new leaves after a rotation",
     "X-Caserver-Leaf-Domains": "tells a client when its leaf has other DNS names than a new one",
+    "X-Caserver-Restored": "tells a client that a restore has happened",
     "X-Caserver-Withdrawn": "tells a client whether a missing root was withdrawn, or lost in a restore",
     "X-Caserver-Origin": "tells a client whether unknown roots are of its CA, or of a server with -dev",
     "Cache-Control": "prevents caches from storing private keys and tokens",

@@ -122,6 +122,17 @@ async def test_clients_learn_which_roots_are_withdrawn(world):
     assert (await get(world, f"{CA}/roots")).headers["X-Caserver-Withdrawn"] == name[:8]
 
 
+async def test_clients_learn_which_roots_come_from_a_backup(world):
+    assert (await get(world, f"{CA}/roots")).headers["X-Caserver-Restored"] == "0"
+    await effects(world, await save(world))
+    await change(world, "rotate")
+
+    answer = await get(world, f"{CA}/roots")
+
+    old, new = sorted(each["CreateIndex"] for each in json.loads(answer.text)["Roots"])
+    assert old < int(answer.headers["X-Caserver-Restored"]) < new
+
+
 async def test_the_configuration_is_restored_if_the_active_root_is_the_same(world):
     first = world.log.state.active_root.id
     await change(world, "rotate")

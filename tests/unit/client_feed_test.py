@@ -10,7 +10,6 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from caserver.client.feed import THREADS, Feed
-from caserver.client.handover import STEP
 from caserver.client.leaf import Identities
 from caserver.client.servers import FixedToken, Servers
 from caserver.client.trust import fingerprint
@@ -109,26 +108,6 @@ def test_leaves_under_a_withdrawn_root_are_replaced_at_once(ca: FakeCA) -> None:
 
     assert after.bundle is not None
     assert len(after.bundle.roots) == 1
-
-
-def test_a_root_that_a_restore_lost_is_trusted_until_all_clients_have_new_leaves(ca):
-    ca.window, ca.headers["X-Caserver-Withdrawn"], seen = 0, "", []
-    with feeding(ca, "web") as feed:
-        before = leaves(feed, "web")
-        feed.subscribe(seen.append)
-        ca.rotate(keep=False)
-        ca.await_request(f"index={ca.index}")
-        advance(ca, STEP)
-        moved = replaced(feed, before)
-        advance(ca, STEP)
-        until(feed, lambda found: len(found.bundle.roots) == 1)
-
-    assert [(len(each.bundle.roots), each.leaves == before.leaves) for each in seen] == [
-        (2, True),
-        (2, False),
-        (1, False),
-    ]
-    assert moved.leaves["web"].not_before == before.leaves["web"].not_before + STEP
 
 
 def test_a_root_that_the_server_names_as_withdrawn_gets_no_delay(ca):

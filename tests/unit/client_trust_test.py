@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.client.client import ClientError
 from caserver.client.trust import DEV, REMOVED_MAX, Root, Shown, Trust, fingerprint, followed
 from tests.testkit.mesh import root
 
-PEMS = {name: root("ec-256", name=name) for name in "ABC"}
+PEMS = {name: root("ec-256", name=name) for name in "ABCD"}
 FIRST = 3  # index of the first root of a CA
 
 
@@ -19,13 +20,20 @@ def shown(names: str, index: int = FIRST, *, domain: str = "ours", origin: str =
     return Shown(domain, roots, index, origin, withdrawn)
 
 
+def restored(names, *, new="", withdrawn=""):
+    """Return the roots of a new cluster: those of its backup, then those that it has made."""
+    made = (replace(each, create_index=7) for each in shown(new).roots)
+    found = shown(names + new, 5, withdrawn=withdrawn)
+    return replace(found, restored=5, roots=(*found.roots[: len(names)], *made))
+
+
 def after(*answers: Shown) -> str:
     """Return the roots that a client trusts after these answers."""
     trust = None
     for each in answers:
         trust = followed(trust, each)
     assert trust is not None
-    return "".join(each.id for each in shown("ABC").roots if fingerprint(each.der) in trust.roots)
+    return "".join(each.id for each in shown("ABCD").roots if fingerprint(each.der) in trust.roots)
 
 
 TAKEN = {
@@ -39,6 +47,12 @@ TAKEN = {
     "root that is distrusted again": ([shown("A"), shown("B", 9), shown("AC", 20)], "C"),
     "return to a retired root": ([shown("A"), shown("B", 9), shown("BA", 20)], "AB"),
     "old backup with a retired root": ([shown("A"), shown("B", 9, withdrawn=""), shown("A", 5, withdrawn="")], "A"),
+    "backup from before a withdrawal, after distrust": (
+        [shown("C", 9, withdrawn="B"), restored("A", new="D"), restored("A", new="D")],
+        "D",
+    ),
+    "backup from between distrust and withdrawal": ([shown("C", 9, withdrawn="B"), restored("BC")], "C"),
+    "backup from after a withdrawal": ([shown("C", 9, withdrawn="A"), restored("B", withdrawn="A")], "B"),
     "new cluster with the same root": ([shown("A", origin="1"), shown("A", origin="2")], "A"),
     "restarted dev server": ([shown("A", origin=DEV), shown("B", domain="new", origin=DEV)], "B"),
 }
@@ -53,6 +67,14 @@ REFUSED = {
     ),
     "withdrawn root at a later index": ([shown("A"), shown("B", 9, withdrawn="A"), shown("A", 99)], "has removed"),
     "withdrawn root that it never saw": ([shown("B", 9, withdrawn="A"), shown("A", 5, withdrawn="")], "has removed"),
+    "retired root that may have cross-signed a withdrawn one": (
+        [shown("C", 9, withdrawn="B"), restored("A")],
+        "root A, which the CA has removed",
+    ),
+    "lost root whose cross-signer was withdrawn": (
+        [shown("AB", 4, withdrawn=""), restored("A"), shown("C", 9, withdrawn="A"), restored("AB")],
+        "root B, which the CA has removed",
+    ),
     "withdrawn root that signs": ([shown("A"), shown("B", 9), shown("A", 5)], "root A, which the CA has removed"),
 }
 

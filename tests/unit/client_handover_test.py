@@ -1,0 +1,121 @@
+"""Clients after a restore that lost their root."""
+
+import pytest
+
+from caserver.client.handover import STEP
+from caserver.client.state_file import read_state, write_state
+from caserver.client.trust import fingerprint
+from tests.testkit.fake_ca import SIGN, FakeCA, Refusal
+from tests.testkit.fakes import ManualClock
+from tests.unit.client_feed_test import HOUR, advance, feeding, leaves, replaced
+
+WITHDRAWN, RESTORED = "X-Caserver-Withdrawn", "X-Caserver-Restored"
+
+
+@pytest.fixture
+def ca():
+    found = FakeCA(ManualClock(), origin="ours")
+    found.window, found.headers = 0, {WITHDRAWN: "", RESTORED: "0"}
+    return found
+
+
+def restore(ca, roots=None):
+    """Go back to ``roots``; by default to one that no client trusts any more."""
+    with ca.changed:
+        ca.rotate(keep=False)
+        ca.roots, ca.headers[RESTORED] = roots or ca.roots, str(ca.index)
+
+
+def later(ca, feed, seconds=0):
+    """Return the identities when the feed has read the roots after some time."""
+    advance(ca, seconds)
+    ca.await_request(f"index={ca.index}")
+    return feed.identities
+
+
+def saved(identities, tmp_path):
+    write_state(tmp_path / "state", identities)
+    return read_state(tmp_path / "state")
+
+
+def test_a_lost_root_is_trusted_until_all_clients_have_new_leaves(ca):
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        restore(ca)
+        assert len(later(ca, feed).bundle.roots) == 2
+        advance(ca, STEP)
+        assert replaced(feed, before).leaves["web"].not_before == before.leaves["web"].not_before + STEP
+        assert later(ca, feed, STEP - 1).bundle.accepts(before.leaves["web"])
+        assert not later(ca, feed, 1).bundle.accepts(before.leaves["web"])
+
+
+def test_a_lost_root_stays_while_the_restored_servers_do_not_sign(ca):
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        ca.refusals[SIGN] = Refusal(500, "Vault is sealed")
+        restore(ca)
+        later(ca, feed)
+        assert later(ca, feed, HOUR).bundle.accepts(before.leaves["web"])
+        assert later(ca, feed, 72 * HOUR).bundle.roots.count(before.bundle.roots[0]) == 0
+
+
+@pytest.mark.parametrize("which", [0, 1], ids=["restored root", "lost root"])
+def test_a_withdrawal_ends_the_handover_also_without_new_leaves(ca, which):
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        ca.refusals[SIGN] = Refusal(403, "ACL not found")
+        restore(ca)
+        root = later(ca, feed).bundle.roots[which]
+        with ca.changed:
+            ca.headers[WITHDRAWN] = fingerprint(root)[:8]
+            ca.rotate("ec-521", keep=False)
+        assert len(later(ca, feed).bundle.roots) == 1
+        assert not feed.identities.bundle.accepts(before.leaves["web"])
+
+
+def test_a_withdrawal_from_before_the_upgrade_gets_no_delay(ca):
+    """The cluster does not name such a root. Its only restore is older."""
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        restore(ca, ca.roots)
+        later(ca, feed)
+        ca.rotate(keep=False)
+        assert not later(ca, feed).bundle.accepts(before.leaves["web"])
+
+
+def test_a_client_that_starts_after_the_restore_does_not_wait(ca, tmp_path):
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+    restore(ca)
+    with feeding(ca, "web", start_with=saved(before, tmp_path)) as feed:
+        assert replaced(feed, before).bundle.accepts(before.leaves["web"])
+
+
+def test_the_handover_continues_over_reloads_and_restarts(ca, tmp_path):
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+    restore(ca)
+    with feeding(ca, "web", start_with=before) as feed:
+        waiting = later(ca, feed)
+    with feeding(ca, "web", start_with=saved(waiting, tmp_path)) as feed:
+        assert later(ca, feed, STEP - 1).leaves == before.leaves
+        advance(ca, 1)
+        moved = replaced(feed, before)
+    with feeding(ca, "web", start_with=saved(moved, tmp_path)) as feed:
+        assert later(ca, feed).bundle.accepts(before.leaves["web"])
+
+
+def test_a_restore_during_a_rotation_without_cross_signing(ca):
+    """All clients still trust the restored root, so nobody waits."""
+    ca.window = 10_000
+    with feeding(ca, "db") as unmoved:
+        leaves(unmoved, "db")
+        with ca.changed:
+            ca.rotate()
+            ca.roots[-1].intermediates = []
+        later(ca, unmoved)
+        with feeding(ca, "web") as moved:
+            before = leaves(moved, "web")
+            restore(ca, ca.roots[:1])
+            replaced(moved, before)
+        assert later(ca, unmoved).bundle.accepts(before.leaves["web"])
