@@ -105,13 +105,16 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
     """Return the headers for clients that have their own keys certified."""
     window = renew_window(state, reissued_leaves(state))  # there are no more services than leaves
     domains = () if state.configuration is None else state.configuration.stored.effective.leaf_domains
+    past = {
+        "X-Caserver-Withdrawn": _fingerprints(removals_of(state).roots),
+        "X-Caserver-Restored": str(state.restored_index),
+    }
     return {
         "X-Caserver-Datacenter": node.settings().datacenter,
         "X-Caserver-Reissue-Window": str(math.ceil(window)),
         "X-Caserver-Leaf-Domains": ",".join(domains),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
-        "X-Caserver-Restored": str(state.restored_index),
-        **({"X-Caserver-Withdrawn": _fingerprints(removals_of(state).roots)} if state.level >= REMOVALS_LEVEL else {}),
+        **(past if state.level >= REMOVALS_LEVEL else {}),
     }
 
 

@@ -18,7 +18,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.handover import with_lost_roots
+from caserver.client.handover import STEP, with_lost_roots
 from caserver.client.leaf import Identities, Leaf, TrustBundle, is_accepted, read_leaf
 from caserver.client.renewal import Renewals
 from caserver.client.servers import Servers, is_outage
@@ -102,7 +102,8 @@ class Feed:
             for leaf in leaves.values():
                 self._renewals.received(leaf, leaf.not_before)
             self.identities = Identities(start_with.version + 1, start_with.bundle, leaves, start_with.trust)
-        self._is_reload = start_with is not None and start_with.version > 0  # identities from files have version 0
+        # Monotonic. A restore in the first answer before this time may be old. Identities from files have version 0.
+        self._starts_until = 0.0 if start_with and start_with.version else self._clock.monotonic() + STEP
         self._known: _Known | None = None
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
@@ -161,8 +162,12 @@ class Feed:
 
     def _read(self, answer: Answer) -> _Known:
         """Return the roots in an answer; ClientError if they must not be used."""
-        was_running = self._is_reload or self._known is not None or _BUNDLE in self._problems
-        return _read_roots(answer, self.identities, self._trust_domain, is_late=not was_running)
+        is_starting = self._known is None and self._clock.monotonic() < self._starts_until
+        try:
+            return _read_roots(answer, self.identities, self._trust_domain, 0.0 if is_starting else self._now())
+        except ClientError:
+            self._starts_until = 0.0  # the other clients refuse these roots, too
+            raise
 
     def _learn(self, answer: Answer) -> int:
         """Publish the trust bundle if it is new, plan the replacement of leaves, and return the index."""
@@ -326,7 +331,8 @@ def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:
     return leaf
 
 
-def _read_roots(answer: Answer, held: Identities, trust_domain: str, *, is_late: bool) -> _Known:
+def _read_roots(answer: Answer, held: Identities, trust_domain: str, ran_until: float) -> _Known:
+    """Read an answer. ``ran_until`` is far behind the time of the servers after a start or a suspension."""
     try:
         headers, shown = answer.headers, msgspec.json.decode(answer.body, type=Shown)
         shown = replace(shown, index=int(headers["X-Consul-Index"]), origin=headers.get("X-Caserver-Origin", ""))
@@ -337,9 +343,10 @@ def _read_roots(answer: Answer, held: Identities, trust_domain: str, *, is_late:
         if (restored := headers["X-Caserver-Restored"]) is not None:
             shown = replace(shown, restored=int(restored))
         time, window = parsedate_to_datetime(headers["Date"]).timestamp(), float(headers["X-Caserver-Reissue-Window"])
+        shown = replace(shown, time=time)
         trust = followed(held.trust, shown, trust_domain)
         roots = tuple(each for each in shown.roots if fingerprint(each.der) in trust.roots)
-        trusted, trust = with_lost_roots(held, shown, trust, now=time, window=window, is_late=is_late)
+        trusted, trust = with_lost_roots(held, shown, trust, window=window, is_late=time > ran_until + STEP)
         return _Known(
             bundle=diagnosis.TrustBundle(shown.trust_domain, roots),
             index=shown.index,

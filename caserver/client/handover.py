@@ -17,14 +17,14 @@ STEP = 45.0  # seconds in which every client learns of a change, also one whose 
 
 
 def with_lost_roots(
-    held: Identities, shown: Shown, trust: Trust, *, now: float, window: float, is_late: bool
+    held: Identities, shown: Shown, trust: Trust, *, window: float, is_late: bool
 ) -> tuple[TrustBundle, Trust]:
     """Return the trust bundle for services, and ``trust`` with the lost roots in it.
 
     ``is_late`` means that the client did not run during the restore, so the others may have finished long ago.
     """
     usable = TrustBundle(shown.trust_domain, _among((each.der for each in shown.roots), trust.roots))
-    before = held.trust
+    before, now = held.trust, shown.time
     if held.bundle is None or before is None or not before.is_same_ca(shown) or _may_withdraw(before, shown):
         return usable, trust
     lost, handover = _among(held.bundle.roots, before.roots - trust.roots), before.handover
@@ -37,15 +37,18 @@ def with_lost_roots(
     if now >= handover.drop_at:
         return usable, trust
     roots = (*usable.roots, *lost)
-    return replace(usable, roots=roots), replace(trust, roots=frozenset(map(fingerprint, roots)), handover=handover)
+    bundle = held.bundle if {*roots} == {*held.bundle.roots} else replace(usable, roots=roots)
+    return bundle, replace(trust, roots=frozenset(map(fingerprint, roots)), handover=handover)
 
 
 def _may_withdraw(trust: Trust, shown: Shown) -> bool:
     """Whether the answer may hold a withdrawal that is new to the client. A cluster cannot name a root that it has lost."""
+    if shown.withdrawn is None:
+        return True
+    if trust.forgotten_at(shown):  # the operator withdraws the restored roots, maybe before the client has seen them
+        return any(each.startswith(shown.withdrawn) for each in trust.roots)
     dropped = (*trust.withdrawn, *trust.removed)
-    return shown.withdrawn is None or not all(
-        any(each.startswith(name) for each in dropped) for name in shown.withdrawn
-    )
+    return not all(any(each.startswith(name) for each in dropped) for name in shown.withdrawn)
 
 
 def _among(roots: Iterable[bytes], names: frozenset[str]) -> tuple[bytes, ...]:

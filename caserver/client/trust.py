@@ -39,7 +39,8 @@ class Shown(Struct, frozen=True, rename="pascal"):
     index: int = 0
     origin: str = ""  # differs between two CAs with one trust domain; servers of 41916ca do not name it
     withdrawn: tuple[str, ...] | None = None  # beginnings of fingerprints; None: the cluster does not remember them
-    restored: int | None = None  # index of the latest restore, or 0; servers of 41916ca do not name it
+    restored: int | None = None  # index of the latest restore, or 0; None where ``withdrawn`` is
+    time: float = 0.0  # of the server, in epoch seconds
 
 
 class Handover(Struct, frozen=True):
@@ -58,7 +59,7 @@ class Trust(Struct, frozen=True):
     origin: str = ""
     removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone for an unknown reason
     withdrawn: tuple[str, ...] = ()  # as in ``Shown``; they never return
-    named: tuple[str, ...] = ()  # the withdrawn roots in the last answer
+    named: dict[str, float] = {}  # withdrawn root -> time at which a server first named it
     restored: int | None = None  # as in ``Shown``
     handover: Handover | None = None
 
@@ -67,6 +68,11 @@ class Trust(Struct, frozen=True):
         return shown.index < self.index or (
             None not in (self.restored, shown.restored) and shown.restored != self.restored
         )
+
+    def forgotten_at(self, shown: Shown) -> float:
+        """Return the time of the latest withdrawal that a new restore lacks; 0 if there is none."""
+        missing = self.named.keys() - (shown.withdrawn or ()) if self.is_restored(shown) else ()
+        return max((self.named[name] for name in missing), default=0.0)
 
     def has_dropped(self, der: bytes) -> bool:
         """Whether the CA has withdrawn a root, or may have."""
@@ -111,7 +117,8 @@ def followed(trust: Trust | None, shown: Shown, wanted: str = "") -> Trust:
 
 def _continued(trust: Trust, shown: Shown) -> Trust:
     """Return the trust in other roots of the same CA. A removed root returns only if the CA has activated it since."""
-    removed, named = dict(trust.removed), shown.withdrawn or ()
+    removed, named = dict(trust.removed), dict(trust.named)
+    named |= {name: shown.time for name in shown.withdrawn or () if name not in named}
     withdrawn = tuple(dict.fromkeys((*trust.withdrawn, *named, *_suspects(trust, shown))))
     listed = {fingerprint(each.der): each for each in shown.roots}
     for name, each in listed.items():
@@ -125,13 +132,14 @@ def _continued(trust: Trust, shown: Shown) -> Trust:
         removed |= dict.fromkeys(trust.roots - roots, shown.index)
     index = min(trust.index, shown.index) if roots == trust.roots else shown.index
     origin = trust.origin if shown.origin in ("", DEV) else shown.origin  # a backup may be tried out with -dev
-    removed = dict([*removed.items()][-REMOVED_MAX:])
+    removed, named = dict([*removed.items()][-REMOVED_MAX:]), dict([*named.items()][-REMOVED_MAX:])
     return Trust(trust.trust_domain, roots, index, origin, removed, withdrawn[-REMOVED_MAX:], named, shown.restored)
 
 
 def _suspects(trust: Trust, shown: Shown) -> list[str]:
     """Return the roots that a backup from before a withdrawal brings back; each may accept leaves of the stolen key."""
-    if not trust.is_restored(shown) or {*trust.named} <= {*(shown.withdrawn or ())}:
-        return []
-    names = (fingerprint(each.der) for each in shown.roots if each.create_index < (shown.restored or 0))
+    at, saved = trust.forgotten_at(shown), (each for each in shown.roots if each.create_index < (shown.restored or 0))
+    names = (
+        fingerprint(each.der) for each in saved if load_certificate(each.pem).not_valid_before_utc.timestamp() < at
+    )
     return [name for name in names if name not in trust.roots]

@@ -9,6 +9,8 @@ import pytest_asyncio
 from caserver.client.trust import fingerprint
 from caserver.internode.releases import Release
 from caserver.state.codec import encode_state
+from caserver.state.commands import RaiseLevel
+from caserver.state.log import submit
 from caserver.state.sealing import sealed_values
 from tests.contract.acl_world import MASTER, get, guarded, made_token, put
 from tests.contract.hosts_test import KEY, OTHER_KEY, hosts, join, made, proof
@@ -131,6 +133,14 @@ async def test_clients_learn_which_roots_come_from_a_backup(world):
 
     old, new = sorted(each["CreateIndex"] for each in json.loads(answer.text)["Roots"])
     assert old < int(answer.headers["X-Caserver-Restored"]) < new
+
+
+async def test_a_cluster_that_forgets_withdrawals_names_no_restore():
+    """Otherwise a client that was away could take a withdrawn root for a lost one."""
+    async with guarded(**LEVEL_1) as world:
+        assert "X-Caserver-Restored" not in (await get(world, f"{CA}/roots")).headers
+        await submit(world.log, RaiseLevel(int(world.clock.now().timestamp()), 2))
+        assert "X-Caserver-Restored" in (await get(world, f"{CA}/roots")).headers
 
 
 async def test_the_configuration_is_restored_if_the_active_root_is_the_same(world):

@@ -5,7 +5,8 @@ import pytest
 from caserver.client.handover import STEP
 from caserver.client.state_file import read_state, write_state
 from caserver.client.trust import fingerprint
-from tests.testkit.fake_ca import SIGN, FakeCA, Refusal
+from tests.testkit.cluster import wait_for
+from tests.testkit.fake_ca import ROOTS, SIGN, FakeCA, Refusal
 from tests.testkit.fakes import ManualClock
 from tests.unit.client_feed_test import HOUR, advance, feeding, leaves, replaced
 
@@ -59,13 +60,13 @@ def test_a_lost_root_stays_while_the_restored_servers_do_not_sign(ca):
         assert later(ca, feed, 72 * HOUR).bundle.roots.count(before.bundle.roots[0]) == 0
 
 
-@pytest.mark.parametrize("which", [0, 1], ids=["restored root", "lost root"])
+@pytest.mark.parametrize("which", [0, 1], ids=["lost root", "restored root"])
 def test_a_withdrawal_ends_the_handover_also_without_new_leaves(ca, which):
     with feeding(ca, "web") as feed:
         before = leaves(feed, "web")
         ca.refusals[SIGN] = Refusal(403, "ACL not found")
         restore(ca)
-        root = later(ca, feed).bundle.roots[which]
+        root = sorted(later(ca, feed).bundle.roots, key=lambda each: each not in before.bundle.roots)[which]
         with ca.changed:
             ca.headers[WITHDRAWN] = fingerprint(root)[:8]
             ca.rotate("ec-521", keep=False)
@@ -87,7 +88,10 @@ def test_a_client_that_starts_after_the_restore_does_not_wait(ca, tmp_path):
     with feeding(ca, "web") as feed:
         before = leaves(feed, "web")
     restore(ca)
+    ca.refusals[ROOTS] = Refusal(502, "the network is not up yet")
     with feeding(ca, "web", start_with=saved(before, tmp_path)) as feed:
+        wait_for("a failed attempt", lambda: feed.problem("web") or None)
+        ca.refusals.clear()
         assert replaced(feed, before).bundle.accepts(before.leaves["web"])
 
 
@@ -119,3 +123,34 @@ def test_a_restore_during_a_rotation_without_cross_signing(ca):
             restore(ca, ca.roots[:1])
             replaced(moved, before)
         assert later(ca, unmoved).bundle.accepts(before.leaves["web"])
+
+
+def test_a_resumed_machine_does_not_wait(ca):
+    with feeding(ca, "web", clock=ManualClock()) as feed:
+        before = leaves(feed, "web")
+        with ca.changed:
+            ca.clock.jump(HOUR)
+            restore(ca)
+        assert replaced(feed, before).bundle.accepts(before.leaves["web"])
+
+
+def test_a_client_waits_also_if_it_misses_the_distrust_of_a_restored_root(ca):
+    """The new cluster lacks a withdrawal of the old one, and has withdrawn a root that the client never saw."""
+    ca.headers[WITHDRAWN] = "0000aaaa"
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        with ca.changed:
+            restore(ca)
+            ca.headers |= {WITHDRAWN: "0000bbbb", RESTORED: "5"}
+        later(ca, feed)
+        assert later(ca, feed, STEP - 1).leaves == before.leaves
+        assert feed.identities.bundle.accepts(before.leaves["web"])
+
+
+def test_the_same_roots_keep_their_order(ca):
+    """Otherwise every service would reload."""
+    ca.rotate("ec-521")
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        restore(ca, ca.roots[1:])
+        assert later(ca, feed).bundle == before.bundle

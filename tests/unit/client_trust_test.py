@@ -10,6 +10,7 @@ from caserver.client.trust import DEV, REMOVED_MAX, Root, Shown, Trust, fingerpr
 from tests.testkit.mesh import root
 
 PEMS = {name: root("ec-256", name=name) for name in "ABCD"}
+LATE = 2.0**40  # a time after the creation of all roots
 FIRST = 3  # index of the first root of a CA
 
 
@@ -17,7 +18,7 @@ def shown(names: str, index: int = FIRST, *, domain: str = "ours", origin: str =
     roots = tuple(Root(each, PEMS[each], None, "", each == names[-1], FIRST, index) for each in names)
     if withdrawn is not None:
         withdrawn = tuple(fingerprint(each.der)[:8] for each in shown(withdrawn).roots)
-    return Shown(domain, roots, index, origin, withdrawn)
+    return Shown(domain, roots, index, origin, withdrawn, time=LATE)
 
 
 def restored(names, *, new="", withdrawn=""):
@@ -53,6 +54,10 @@ TAKEN = {
     ),
     "backup from between distrust and withdrawal": ([shown("C", 9, withdrawn="B"), restored("BC")], "C"),
     "backup from after a withdrawal": ([shown("C", 9, withdrawn="A"), restored("B", withdrawn="A")], "B"),
+    "backup with a root that is newer than the withdrawal": (
+        [replace(shown("C", 9, withdrawn="B"), time=1.0), restored("D", withdrawn="A")],
+        "D",
+    ),
     "new cluster with the same root": ([shown("A", origin="1"), shown("A", origin="2")], "A"),
     "restarted dev server": ([shown("A", origin=DEV), shown("B", domain="new", origin=DEV)], "B"),
 }
@@ -74,6 +79,10 @@ REFUSED = {
     "lost root whose cross-signer was withdrawn": (
         [shown("AB", 4, withdrawn=""), restored("A"), shown("C", 9, withdrawn="A"), restored("AB")],
         "root B, which the CA has removed",
+    ),
+    "older backup in a second new cluster": (
+        [shown("C", 9, withdrawn="B"), restored("BC"), replace(restored("A"), restored=4)],
+        "root A, which the CA has removed",
     ),
     "withdrawn root that signs": ([shown("A"), shown("B", 9), shown("A", 5)], "root A, which the CA has removed"),
 }
