@@ -124,7 +124,8 @@ class BackupSchedule:
         pieces = await self._watched(self._save(), "a majority to confirm the state, and for its snapshot")
         if files != self._files_in(directory):  # a restore has just brought another CA
             return
-        backup = await self._watched(self._disk.run(files.add, pieces, self._clock.now(), self._settings.retain), disk)
+        adding = self._disk.run(files.add, pieces, self._clock.now(), self._settings.retain, self._last)
+        backup = await self._watched(adding, disk)
         self._note(backup)
         _log.info("backup written", file=str(backup.path))
         if self._trail is not None:

@@ -40,6 +40,12 @@ class Backup(Struct, frozen=True):
     at: datetime
     essentials: tuple[object, ...]
     fullness: float  # share of the largest size that a restore accepts
+    index: int
+    restored_index: int
+
+    def continues(self, earlier: Backup) -> bool:
+        """Whether no restore lies between an earlier backup and this one."""
+        return self.restored_index == earlier.restored_index and self.index >= earlier.index
 
 
 class BackupFiles(Struct, frozen=True):
@@ -56,8 +62,11 @@ class BackupFiles(Struct, frozen=True):
                 return self._verified(path, file)
         return None
 
-    def add(self, pieces: Sequence[bytes], at: datetime, retain: int) -> Backup:
-        """Write and verify a backup; only then remove all but ``retain``. OSError or InvalidArchive."""
+    def add(self, pieces: Sequence[bytes], at: datetime, retain: int, last: Backup | None = None) -> Backup:
+        """Write and verify a backup; only then remove all but ``retain``. OSError or InvalidArchive.
+
+        After a restore, the ``last`` backup gets a name that keeps it: the restored file may be the wrong one.
+        """
         former = self._numbered(".snap")
         for _, draft in self._numbered(".snap.new"):  # left by a crash
             draft.unlink()
@@ -75,6 +84,9 @@ class BackupFiles(Struct, frozen=True):
             with open(file.fileno(), "rb", closefd=False) as stored:  # without the buffer of the writer
                 stored.seek(0)
                 backup = self._verified(path, stored)
+        if last is not None and not backup.continues(last):
+            with suppress(FileNotFoundError):
+                last.path.rename(last.path.with_stem(f"{last.path.stem}-before-restore"))
         for _, old in former[::-1][retain - 1 :]:
             try:
                 old.unlink(missing_ok=True)
@@ -102,4 +114,6 @@ class BackupFiles(Struct, frozen=True):
             at=datetime.fromisoformat(path.name.partition("-")[0]),
             essentials=essentials(snapshot.state, sealed_key_id(snapshot.meta.seal)),
             fullness=max(snapshot.meta.size / archive.STATE_MAX, len(data) / archive.ARCHIVE_MAX),
+            index=snapshot.state.index,
+            restored_index=snapshot.state.restored_index,
         )

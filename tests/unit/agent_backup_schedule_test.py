@@ -78,11 +78,15 @@ async def started(directory, *, log=None, clock=None, seed=1, keyring=KEYRING, c
 
 
 def files(directory):
-    return dict(sorted((int(path.stem.rpartition("-")[2]), path) for path in directory.iterdir()))
+    return dict(sorted((int(path.stem.rpartition("-")[2]), path) for path in directory.glob("*[0-9].snap*")))
 
 
 def newest(directory):
     return [*files(directory).values()][-1]
+
+
+def kept(directory):
+    return [path.read_bytes() for path in directory.glob("*-before-restore.snap")]
 
 
 async def test_the_newest_files_are_kept_and_private(tmp_path):
@@ -114,15 +118,44 @@ async def test_each_change_of_the_roots_is_saved_at_once(tmp_path):
 
 async def test_an_empty_cluster_with_the_same_id_removes_nothing_and_a_restored_one_continues(tmp_path):
     async with started(tmp_path) as lost:
-        real = newest(tmp_path)
+        saved = newest(tmp_path).read_bytes()
     async with started(tmp_path, seed=2, clock=lost.clock) as rig:
         await rig.clock.advance(4 * INTERVAL)
         assert rig.log.state.trust_domain == lost.log.state.trust_domain
 
-        await rig.server.node.backups.restore(Caller(), real.read_bytes())
+        await rig.server.node.backups.restore(Caller(), saved)
         await rig.clock.advance(1)
 
-        assert list(files(tmp_path)) == [1, 2, 4, 5]
+        assert (list(files(tmp_path)), kept(tmp_path)) == ([2, 4, 5], [saved])
+
+
+async def test_the_last_backup_from_before_a_restore_is_kept(tmp_path):
+    """The restored file may be the wrong one."""
+    async with started(tmp_path) as rig:
+        old = newest(tmp_path).read_bytes()
+        await rig.change(RotateRoot())
+        last = newest(tmp_path).read_bytes()
+
+        await rig.server.node.backups.restore(Caller(), old)
+        await rig.clock.advance(4 * INTERVAL)
+
+    assert (kept(tmp_path), len(files(tmp_path))) == ([last], 2)
+
+
+async def test_a_second_cluster_from_the_same_file_keeps_the_last_backup_of_the_first(tmp_path):
+    async with started(tmp_path / "old") as rig:
+        old = newest(tmp_path / "old").read_bytes()
+    newest_files = []
+    for rotations in (1, 0):
+        async with started(None, clock=rig.clock) as rig:
+            await rig.server.node.backups.restore(Caller(), old)
+            for _ in range(rotations):
+                await rig.change(RotateRoot())
+            rig.server.backup_schedule.configure(SnapshotSettings(tmp_path / "new", INTERVAL, retain=1))
+            await rig.clock.advance(2 * INTERVAL)
+        newest_files.append(newest(tmp_path / "new").read_bytes())
+
+    assert kept(tmp_path / "new") == newest_files[:1]
 
 
 async def test_a_leader_without_a_quorum_is_overdue_also_after_a_restart(tmp_path):
