@@ -17,7 +17,7 @@ from msgspec import Meta
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.connect_ca import check_enabled, same_roots
 from caserver.api.documents import Count, Document, instant
-from caserver.api.freshness import block, fresh_state, metadata, wait_time
+from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.api.options import Options
 from caserver.environment import first, release, within
 from caserver.errors import InvalidQuery
@@ -241,6 +241,7 @@ async def _news(node: NodeView, options: Options) -> None:
     left = began + min(PAUSE, wait_time(options)) - node.clock.monotonic()
     with node.blocked.slot(), suppress(TimeoutError):
         await within(node.clock, max(0.0, left), log.changed(urgent_facts, seen))
+    await refresh(node, options)
 
 
 def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], census: Census) -> CAStatus:

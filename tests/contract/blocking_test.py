@@ -45,6 +45,19 @@ async def test_an_isolated_server_ends_the_query(path: str, options: str) -> Non
         assert world.node.blocked.count == 0
 
 
+async def test_a_new_holder_wakes_no_unconfirmed_status() -> None:
+    async with follower() as world:
+        await query(world, LEAF, "")
+        await world.fetch("PUT", f"/v1/connect/ca/rotate?token={MASTER}")
+        asked = await waiting(world, await query(world, "/v1/connect/ca/status", "wait=5m&consistent"))
+        del world.hop.servers["n2"]
+        await world.clock.advance(3)
+        await query(world, LEAF, "")
+        await world.clock.advance(15)
+
+        assert sends_to_another_server(await asked)
+
+
 @pytest.mark.parametrize("path", PATHS)
 async def test_a_stale_query_needs_no_leader(path: str) -> None:
     async with follower() as world:
