@@ -15,13 +15,14 @@ from collections.abc import Mapping
 import structlog
 from msgspec import Struct, structs
 
+from caserver.acl.gate import TokenHasher
 from caserver.acl.permissions import Caller
 from caserver.authority.barred_roots import checked_restore
 from caserver.authority.ca_keys import NONCE_BYTES
 from caserver.authority.resealing import purpose_of
 from caserver.authority.restoration import require_keys
 from caserver.environment import Clock, Entropy, Workers
-from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive
+from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
 from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed, sealed_key_id
 from caserver.node import archive
@@ -127,7 +128,11 @@ class Backups:
 
     def _report(self, state: CAState, snapshot: CAState) -> RestoreReport:
         now = int(self._clock.now().timestamp())
-        return restore_report(state, snapshot, checked_restore(state, snapshot, self._log.leadership, now), now)
+        after = checked_restore(state, snapshot, self._log.leadership, now)
+        hasher, is_own = TokenHasher(self._keyring), False
+        with contextlib.suppress(Unavailable):  # this server lacks the key of the present state
+            is_own = hasher.origin(state) == hasher.origin(snapshot)
+        return restore_report(state, snapshot, after, now, is_own=is_own)
 
     async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
         """Store all pieces in the log; return the request that puts them in force."""

@@ -43,8 +43,8 @@ class _Item(Struct, frozen=True):
     access: object = None  # the permissions that it gives
 
 
-def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int) -> RestoreReport:
-    """Compare the state before a restore with the snapshot and the result."""
+def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int, *, is_own: bool) -> RestoreReport:
+    """Compare the state before a restore with the snapshot and the result. ``is_own``: both have the same origin."""
     old, saved, new = (dict(_items(each, now)) for each in (before, snapshot, after))
     effects: dict[tuple[str, str], Effect] = {key: "stays away" for key in saved if key not in new}
     effects |= {key: "vanishes" for key in old if key not in new}
@@ -60,7 +60,7 @@ def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int)
             effects.items(), key=lambda each: (each[0][0] != "root", each[0][0], each[1], each[0])
         )
     )
-    return RestoreReport(changes, tuple(_warnings(before, snapshot, after, changes)))
+    return RestoreReport(changes, tuple(_warnings(before, snapshot, after, changes, is_own=is_own)))
 
 
 def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
@@ -84,10 +84,12 @@ def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
             yield ("host", host.id), _Item(kind, host.id, described, kind)
 
 
-def _warnings(before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...]) -> Iterator[str]:
+def _warnings(
+    before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
+) -> Iterator[str]:
     if before.cluster_id not in {None, after.cluster_id}:
         yield f"the trust domain changes from {before.trust_domain} to {after.trust_domain}"
-    if before.cluster_id != snapshot.cluster_id or before.index < snapshot.index:
+    if not is_own or before.cluster_id != snapshot.cluster_id or before.index < snapshot.index:
         yield UNKNOWN_PAST
     elif snapshot.level < REMOVALS_LEVEL:
         yield (
