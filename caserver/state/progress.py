@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
@@ -40,7 +40,7 @@ def progress(state: CAState, services: Iterable[str], census: Census, now: int) 
     their leaves themselves, late in their life.
     """
     former, active = state.former_root, state.active_root
-    ends_at = max((root.leaf_not_after_max for root in state.roots if not root.active), default=0)
+    ends_at = max(_last_expiries(state, census), default=0)
     if former is None or active is None or former.rotated_out_at is None or ends_at <= now:
         return None
     began, waiting = former.rotated_out_at, census.behind.keys() | census.unknown.keys()
@@ -65,6 +65,16 @@ def progress(state: CAState, services: Iterable[str], census: Census, now: int) 
         ends_at=ends_at,
         points=((began, 0), *past, (max(now, began), len(moved)), *expected),
     )
+
+
+def _last_expiries(state: CAState, census: Census) -> Iterator[int]:
+    """Yield the instants until which leaves under former roots are valid. After a restore, the state lacks some."""
+    for root in state.roots:
+        if root.rotated_out_at is not None and not root.active:
+            yield root.leaf_not_after_max
+            if root.id in census.unlisted:
+                yield root.rotated_out_at + root.leaf_ttl_max
+    yield from (leaf.not_after for leaves in census.behind.values() for leaf in leaves.values())
 
 
 def _renews_at(leaf: LeafBatch, now: int) -> int:
