@@ -44,14 +44,15 @@ def _faults(state: CAState, barred: Iterable[BarredRoot], pem: str | None, key: 
     crossed, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
     for each in barred:
         has_key = _key(each.pem) == key
-        if not each.distrusted:
-            # An operator may withdraw one certificate of a key and keep another one.
-            if each.id == root_id or (has_key and all(_key(root.pem) != key for root in state.roots)):
-                yield f"the root {each.id} was withdrawn"
-        elif has_key:
+        if has_key and each.distrusted:
             yield f"the root {each.id} is distrusted because its key is compromised"
+        elif has_key:
+            # An operator may withdraw one certificate of a key and keep another one.
+            if each.id == root_id or all(_key(root.pem) != key for root in state.roots):
+                yield f"the root {each.id} was withdrawn"
         elif pem is not None and accepts(pem, each.pem, [*each.intermediates, *crossed], at):
-            yield f"the root {root_id} has cross-signed the distrusted root {each.id}, so proxies would accept its leaves"
+            kind = "distrusted" if each.distrusted else "withdrawn"
+            yield f"the root {root_id} has cross-signed the {kind} root {each.id}, so proxies would accept its leaves"
 
 
 def _key(pem: str) -> object:

@@ -28,7 +28,7 @@ from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState
-from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, removals_of
+from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, removals_of
 
 _NAMED_MAX = 5  # services or holders in a warning
 
@@ -139,25 +139,37 @@ def _decide(
 ) -> tuple[Plan, commands.DistrustRoot | PruneRoots]:
     """Return the plan for a root that is not active, and the command that carries it out."""
     root = _inactive(state, request.root_id)
-    vouchers = vouching(state, root, now)
-    if (active := next((each for each in vouchers if each.active), None)) is not None:
-        raise InvalidConfig(
-            f"the active root {active.id} has cross-signed the root {root.id}, so proxies would still accept its leaves; "
-            "run first: caserver connect ca rotate"
-        )
+    gone = _leaving_with(state, root, now, is_compromised=isinstance(request, DistrustRoot))
     index = state.configuration_index
     if isinstance(request, DistrustRoot):
-        if (active := next((each for each in _with_key_of(state, root) if each.active), None)) is not None:
-            raise InvalidConfig(
-                f"the active root {active.id} has the same key; run first: caserver connect ca distrust {active.id}"
-            )
         plan = Plan(Effect.STORE, index, steps=distrust_steps(root), warnings=distrust_warnings(state, root))
         return plan, commands.DistrustRoot(request_id, now, root.id)
-    gone = (root, *vouchers)
     steps = tuple(f"Remove the root {each.id} from the trust bundle." for each in gone)
     is_compromised = any(each.distrusted_at is not None for each in gone)
     plan = Plan(Effect.STORE, index, steps=steps, warnings=(_backup_advice(state),) if is_compromised else ())
     return plan, PruneRoots(now, state.ca_epoch, tuple(each.id for each in gone), request_id)
+
+
+def _leaving_with(state: CAState, root: CARoot, now: int, *, is_compromised: bool) -> list[CARoot]:
+    """Return ``root`` and the roots that must leave with it; InvalidConfig if the active one is among them.
+
+    These are its cross-signers, and the other certificates of a compromised key.
+    """
+    gone = [root]
+    for each in gone:
+        vouchers = vouching(state, each, now)
+        if active := next((other for other in vouchers if other.active), None):
+            raise InvalidConfig(
+                f"the active root {active.id} has cross-signed the root {each.id}, so proxies would still accept its "
+                "leaves; run first: caserver connect ca rotate"
+            )
+        twins = _with_key_of(state, each) if each.distrusted_at is not None or (is_compromised and each is root) else []
+        if active := next((other for other in twins if other.active), None):
+            raise InvalidConfig(
+                f"the active root {active.id} has the same key; run first: caserver connect ca distrust {active.id}"
+            )
+        gone += [other for other in state.roots if other in (*vouchers, *twins) and other not in gone]
+    return gone
 
 
 def distrust_steps(root: CARoot | None) -> tuple[str, ...]:
@@ -183,11 +195,13 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
 
 
 def _backup_advice(state: CAState) -> str:
-    cluster = "a new cluster" if state.level >= REMOVALS_LEVEL else f"at cluster level {state.level}, any cluster"
-    return (
-        f"{cluster} that is restored from an older backup trusts the compromised root again; "
-        "after the withdrawal, run: caserver snapshot save FILE"
-    )
+    risk = "a new cluster that is restored from an older backup trusts the compromised root again"
+    if state.level < REMOVALS_LEVEL:
+        risk = (
+            f"at cluster level {state.level}, an older backup or a configuration with that key "
+            "brings the compromised root back"
+        )
+    return f"{risk}; after the withdrawal, run: caserver snapshot save FILE"
 
 
 def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:
@@ -213,11 +227,13 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
 
 def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
     """Say which services and holders break when the roots with these IDs go."""
+    # A root that a restore lost is in neither list. Its leaves work only through a cross-signature of an earlier root.
+    unaffected = {each.id for each in state.roots}.union(barred_roots(state)).difference(gone)
     behind = sorted(
         (service, holder)
         for service, leaves in census.behind.items()
         for holder, leaf in leaves.items()
-        if leaf.root_id in gone
+        if leaf.root_id not in unaffected
     )
     unknown = {service for service, leaves in census.unknown.items() if leaves.keys() & gone}
     renewed = {name for batch in unexpired(state.ledger, now) if batch.root_id not in gone for name in batch.services}

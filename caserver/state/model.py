@@ -191,7 +191,7 @@ class BarredRoot(Value, frozen=True):
 
     id: RootID
     pem: str
-    intermediates: tuple[str, ...]  # of a distrusted root; with them, other roots accept its leaves
+    intermediates: tuple[str, ...]  # with them, other roots accept its leaves
     distrusted: bool  # False: it was only withdrawn
     generated: bool  # by the built-in provider
 

@@ -72,7 +72,7 @@ def bar_host(state: CAState, host: Host) -> CAState:
 
 def _barred(root: CARoot) -> BarredRoot:
     distrusted, generated = root.distrusted_at is not None, not (root.own or root.backend)
-    return BarredRoot(root.id, root.pem, root.intermediates if distrusted else (), distrusted, generated)
+    return BarredRoot(root.id, root.pem, root.intermediates, distrusted, generated)
 
 
 def predates_removal(snapshot: CAState, state: CAState) -> bool:
@@ -127,7 +127,7 @@ def _merged_initial(state: CAState, snapshot: CAState) -> tuple[bytes, ...] | No
     if ours is None:
         return theirs
     kept = (each for each in ours if each not in state.acl.by_hash or each in snapshot.acl.by_hash)
-    return tuple(dict.fromkeys((*(theirs or ()), *kept)))
+    return tuple(dict.fromkeys((*(theirs or ()), *kept))) or theirs  # an unknown past stays unknown
 
 
 def may_create_initial(state: CAState, secret_hash: bytes) -> bool:

@@ -44,6 +44,14 @@ async def get_from(world, address):
     await closed(writer)
 
 
+async def save(world):
+    return b"".join((await get_snapshot(world.node, Call(Options(), ""))).pieces)
+
+
+async def restore(world, backup):
+    assert (await world.fetch("PUT", "/v1/snapshot", body=backup)).status == 200
+
+
 def csr(world):
     return csr_for("web", trust_domain=world.log.state.trust_domain)
 
@@ -154,15 +162,39 @@ async def test_the_cache_of_a_server_that_cannot_be_asked_has_unknown_holders(le
 async def test_after_a_restore_holders_are_named_and_others_unknown_for_one_leaf_lifetime():
     async with running(config={"LeafCertTTL": "1h"}) as world:
         old = world.log.state.active_root.id
-        backup = b"".join((await get_snapshot(world.node, Call(Options(), ""))).pieces)
+        backup = await save(world)
         await put(world, "sign", csr(world).encode())
-        assert (await world.fetch("PUT", "/v1/snapshot", body=backup)).status == 200
+        await restore(world, backup)
         await put(world, "rotate")
         found = read(await world.fetch("GET", f"{LEAVES}?root=former"))
         assert found["Leaves"][0]["Behind"][0]["Holder"] == HERE
         assert "restored backup" in (await put(world, f"withdraw?plan&root={old}"))["Warnings"][-1]
         await world.clock.advance(HOUR)
         assert read(await world.fetch("GET", LEAVES))["Unknown"] == ""
+
+
+async def test_holders_are_unknown_after_the_restore_of_a_backup_without_leaves():
+    async with running(config={"LeafCertTTL": "1h"}) as world:
+        await restore(world, await save(world))
+        await put(world, "distrust")
+
+        assert "restored backup" in (await rotation(world))["Unknown"]
+        await world.clock.advance(HOUR)
+        assert await rotation(world) is None
+
+
+async def test_a_withdrawal_names_a_holder_whose_root_a_restore_has_lost():
+    """Its leaf works only through the cross-signature of the restored root."""
+    async with running() as world:
+        restored, backup = world.log.state.active_root.id, await save(world)
+        await put(world, "rotate")
+        await put(world, "sign", csr(world).encode())
+        await restore(world, backup)
+        await put(world, "distrust")
+
+        warnings = (await put(world, f"withdraw?plan&root={restored}"))["Warnings"]
+
+        assert f"holders whose leaf proxies will reject: web on {HERE}" in warnings
 
 
 async def test_a_new_process_gets_all_receipts_and_evicted_ones_are_unknown():

@@ -11,6 +11,7 @@ from caserver.internode.releases import Release
 from caserver.state.codec import encode_state
 from caserver.state.commands import RaiseLevel
 from caserver.state.log import submit
+from caserver.state.model import HOUR
 from caserver.state.sealing import sealed_values
 from tests.contract.acl_world import MASTER, get, guarded, made_token, put
 from tests.contract.hosts_test import KEY, OTHER_KEY, hosts, join, made, proof
@@ -74,8 +75,8 @@ def bundle(world):
     return {root.pem for root in world.log.state.roots}
 
 
-def own_root(world, *members):
-    root = operator_root("ec-256", trust_domain=world.log.state.trust_domain)
+def own_root(world, *members, **options):
+    root = operator_root("ec-256", trust_domain=world.log.state.trust_domain, **options)
     return {"Provider": "consul", "Config": {name: root[name] for name in members}}
 
 
@@ -294,3 +295,69 @@ async def test_a_withdrawal_finds_a_cross_signer_from_before_a_restore(world):
     await replace_root(world)
 
     assert not verifies(stolen, bundle(world))
+
+
+@pytest.mark.parametrize("distrusted", [0, 1])
+async def test_a_withdrawal_removes_every_certificate_of_the_compromised_key(world, distrusted):
+    roots, stolen = [], []
+    for name in ("Company Root", "Company Root 2"):
+        configuration = own_root(world, "PrivateKey", "RootCert", name=name, serial=len(name))
+        await change(world, "configuration", {**configuration, "ForceWithoutCrossSigning": bool(roots)})
+        roots.append(world.log.state.active_root.id)
+        stolen.append(await leaf(world, f"thief{len(roots)}"))
+    await change(world, "rotate")
+    await change(world, f"distrust?root={roots[distrusted]}")
+
+    await change(world, f"withdraw?root={roots[distrusted]}")
+
+    assert [verifies(each, bundle(world)) for each in stolen] == [False, False]
+
+
+async def test_a_root_that_cross_signed_a_withdrawn_one_does_not_become_active_again(world):
+    configuration = own_root(world, "PrivateKey", "RootCert")
+    await change(world, "configuration", configuration)
+    await change(world, "rotate")
+    withdrawn = world.log.state.active_root.id
+    await world.clock.advance(146 * HOUR)  # the own root is pruned, and its cross-signature lasts another day
+    assert len(world.log.state.roots) == 1
+    await change(world, "rotate")
+    await change(world, f"withdraw?root={withdrawn}")
+
+    refused = await put(world, f"{CA}/configuration", configuration)
+
+    assert (refused.status, withdrawn in refused.text) == (400, True)
+    await world.clock.advance(24 * HOUR)
+    await change(world, "configuration", configuration)
+
+
+async def test_level_1_warns_that_it_forgets_a_withdrawn_key():
+    async with guarded(**LEVEL_1) as world:
+        root_id = world.log.state.active_root.id
+        await change(world, "distrust")
+
+        (warning,) = json.loads((await put(world, f"{CA}/withdraw?root={root_id}")).text)["Warnings"]
+
+        assert "a configuration with that key" in warning
+
+
+async def test_an_initial_token_that_was_deleted_before_a_backup_of_level_1_stays_deleted(world):
+    async with guarded(**LEVEL_1) as old:
+        initial = json.loads((await get(old, "/v1/acl/token/self")).text)["AccessorID"]
+        second = {"X-Consul-Token": (await made_token(old, Policies=[{"Name": "global-management"}]))["SecretID"]}
+        await old.fetch("DELETE", f"/v1/acl/token/{initial}", second)
+        backup = unchunked((await old.fetch("GET", "/v1/snapshot", second)).body)
+    await effects(world, backup)
+
+    await world.hop.servers["n1"].tokens.initialize()
+
+    assert (await get(world, "/v1/acl/tokens")).status == 403
+
+
+async def test_another_ca_with_the_same_trust_domain_says_that_it_cannot_know_the_past(world):
+    backup = await save(world)
+    assert "cannot know" not in (await restore(world, backup)).text
+    async with guarded(dev=False, seed=2) as other:
+        await leaf(other, "web")
+        assert other.log.state.trust_domain == world.log.state.trust_domain
+
+        assert "cannot know" in (await restore(other, backup)).text

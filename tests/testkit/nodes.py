@@ -204,6 +204,7 @@ def operator_root(
     days: int = 3650,
     serial: int = 77,
     permitted: str = "",
+    name: str = "",
 ) -> dict[str, object]:
     """Config keys for an operator's own root on a stored test key; equal arguments give equal certificates.
 
@@ -213,7 +214,7 @@ def operator_root(
     pem = make_root(
         private_key(key),
         trust_domain=trust_domain,
-        common_name=root_common_name(trust_domain, key.encode().ljust(16, b".")),
+        common_name=name or root_common_name(trust_domain, key.encode().ljust(16, b".")),
         serial=serial,
         not_before=not_before,
         not_after=datetime.fromtimestamp(not_before.timestamp() + days * DAY, UTC),
