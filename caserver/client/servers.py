@@ -117,8 +117,7 @@ class Servers:
         self._token: Secret | None = None  # the last one; asking the credentials may take long
         self._wait = _WAIT
         self._timeout = _FIRST_ANSWER_TIME if len(self._addresses) > 1 else _ANSWER_TIME
-        self._watching: Client | None = None
-        self._calling: set[Client] = set()
+        self._calling: dict[Client, int | None] = {}  # with the server whose failure ends the call
         self._closed = False
         for each in self._addresses:
             self._client(each, None, 0)
@@ -166,8 +165,8 @@ class Servers:
         if at is not None:
             try:
                 # Roots need no token, but servers prefer clients with one.
-                self._watching = self._client(self._addresses[at], self._token, self._wait + _LATE)
-                return self._roots_of(self._watching, {"index": str(index), "wait": f"{self._wait}s"})
+                client = self._client(self._addresses[at], self._token, self._wait + _LATE)
+                return self._roots_of(client, at, {"index": str(index), "wait": f"{self._wait}s"})
             except ClientError as exc:
                 if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT:
                     self._wait = max(self._wait // 2, _WAIT_MIN)
@@ -175,7 +174,7 @@ class Servers:
         return self.roots()
 
     def move_on(self) -> None:
-        """Prefer the next server, also for the blocking query in progress."""
+        """Prefer the next server, also for the calls in progress."""
         self._leave(self._current)
 
     def log_in(self) -> Secret | None:
@@ -202,7 +201,7 @@ class Servers:
             at = self._usable()
             try:
                 client = self._client(self._addresses[at], token, timeout or self._timeout)
-                return self._call_one(client, method, path, query, body)
+                return self._call_one(client, at, method, path, query=query, body=body)
             except ClientError as exc:
                 if not anonymous and _is_unknown_token(exc):
                     self._credentials.refused(token)
@@ -237,34 +236,42 @@ class Servers:
     def _leave(self, at: int) -> None:
         if self._current == at:  # otherwise another thread has already left it
             self._current, self._checked = (at + 1) % len(self._addresses), None
-            if self._watching is not None:
-                self._watching.interrupt()
+            for client, server in tuple(self._calling.items()):
+                if server == at:
+                    client.interrupt()
 
     def _ask(self, at: int, client: Client, report: Callable[[tuple[int, Answer | ClientError]], None]) -> None:
         result: Answer | ClientError = ClientError("unexpected error")
         try:
-            result = self._roots_of(client, None)
+            result = self._roots_of(client, None, None)
         except ClientError as exc:
             result = exc
         finally:
             report((at, result))
 
-    def _roots_of(self, client: Client, query: Mapping[str, str] | None) -> Answer:
-        answer = self._call_one(client, "GET", _ROOTS, query, None)
+    def _roots_of(self, client: Client, at: int | None, query: Mapping[str, str] | None) -> Answer:
+        answer = self._call_one(client, at, "GET", _ROOTS, query=query, body=None)
         if self.check is not None:
             self.check(answer)
         return answer
 
     def _call_one(
-        self, client: Client, method: str, path: str, query: Mapping[str, str] | None, body: bytes | None
+        self,
+        client: Client,
+        at: int | None,
+        method: str,
+        path: str,
+        *,
+        query: Mapping[str, str] | None,
+        body: bytes | None,
     ) -> Answer:
-        self._calling.add(client)
+        self._calling[client] = at
         try:
             if self._closed:
                 raise ClientError("the client is closed")
             return client.call(method, path, query=query, body=body)
         finally:
-            self._calling.discard(client)
+            self._calling.pop(client, None)
 
     def _client(self, address: str, token: Secret | None, timeout: float) -> Client:
         return Client(replace(self._settings, address=address, token=token, read_timeout=timeout))

@@ -1,6 +1,8 @@
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -122,3 +124,15 @@ def test_an_answer_above_the_limit_names_it(cas: list[tuple[FakeCA, str]]) -> No
     ca.refusals = {ROOTS: Refusal(200, " " * (ANSWER_MAX + 1))}
     with pytest.raises(ClientError, match="larger than 64 MiB"):
         Servers([address]).call("GET", ROOTS)
+
+
+def test_a_call_leaves_a_hanging_server_together_with_the_other_threads(cas):
+    _, (_, healthy) = cas
+    with socket.create_server(("127.0.0.1", 0)) as hanging, ThreadPoolExecutor() as pool:
+        servers = Servers([f"127.0.0.1:{hanging.getsockname()[1]}", healthy])
+        calling = pool.submit(servers.call, "GET", ROOTS, timeout=600)
+        with hanging.accept()[0] as connection:
+            connection.recv(1)
+            servers.move_on()
+
+            assert calling.result(20).json()["Roots"]
