@@ -88,8 +88,10 @@ def _check_cluster(api: API) -> list[Check]:
         with contextlib.suppress(NoLevels):
             releases = [check_releases(read_upgrade(api, **query))]
     except CommandFailed as exc:
-        refused = Check("CA", str(exc), "try again, with a token that has operator:read: -token-file=FILE")
-        return [refused, *check_problems("this server", problems, remedies())]
+        remedy = "try again, with a token that has operator:read: -token-file=FILE"
+        if "ACL not found" in str(exc):
+            remedy += "; if the token is right, the servers may have started empty: caserver help recovery"
+        return [Check("CA", str(exc), remedy), *check_problems("this server", problems, remedies())]
     known = health.get("Degraded", [])  # by the leader; it alone watches the provider
     problems = [each for each in problems if each not in known and each["Code"] != "ServerUnreachable"]
     return [

@@ -57,3 +57,12 @@ def test_wrong_flags(flags: list[str], error: str, capsys: pytest.CaptureFixture
 
     out, err = capsys.readouterr()
     assert (code, out, err.splitlines()[0]) == (1, "", error)
+
+
+def test_an_unknown_token_may_mean_that_the_servers_lost_their_data(capsys):
+    with scripted_server() as server:
+        server.answers_in_turn(NO_ROOTS, json.dumps({"Ready": True, "Degraded": []}))
+        server.answers("ACL not found", 403)
+        main(["connect", "ca", "doctor", f"-http-addr={server.address}"], {})
+
+    assert "started empty" in capsys.readouterr().out
