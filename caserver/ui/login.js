@@ -31,7 +31,7 @@ function open() {
 
 async function logIn(secret) {
   try {
-    const answer = await ask('/v1/acl/token/self', { secret });
+    const answer = await ask('/v1/acl/token/self?stale', { secret });
     if (answer.ok) {
       setToken(secret);
       $('door-form').reset();

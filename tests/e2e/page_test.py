@@ -12,7 +12,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 
 from caserver.internode.releases import HIGHEST_LEVEL
 from tests.testkit.browser import CHROMIUM, running_browser
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node
+from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, wait_for
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
 
@@ -184,3 +184,8 @@ def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster
 
         cluster.kill(follower)
         expect(title).to_have_text("This server does not answer")
+
+    (survivor,) = (each for each in cluster.nodes if each not in (leader, follower))
+    wait_for("the loss of the majority", lambda: survivor.get("/v1/status/ready").status == 503 or None)
+    with opened(browser, survivor) as page:
+        expect(page.get_by_role("heading", level=1)).to_have_text("No leader")
