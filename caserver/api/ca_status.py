@@ -203,11 +203,11 @@ class LiveLeaves(Document, frozen=True):
     unknown: Doubt
 
 
-async def _survey(node: NodeView) -> tuple[CAState, dict[str, ServiceLeaves], Census]:
+async def _survey(node: NodeView, *, always: bool = False) -> tuple[CAState, dict[str, ServiceLeaves], Census]:
     """Return the present state, its services and its census. They are valid until the caller awaits something."""
     while True:
         before = node.log.state
-        census = await node.receipts.census(before)
+        census = await node.receipts.census(before, always=always)
         state, services = await node.inventory.read()
         if same_roots(state, before):
             break
@@ -272,7 +272,7 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     offset, limit = call.options.number("offset", 0), min(call.options.number("limit", 0) or PAGE, PAGE_MAX)
     last = _last_expiry(node, flags.get("expires-within", ""))
     await fresh_state(node, call)
-    state, services, census = await _survey(node)
+    state, services, census = await _survey(node, always=root_id == _FORMER)
     if root_id not in {"", _FORMER} and not any(root.id.startswith(root_id) for root in state.roots):
         raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
     shown = {

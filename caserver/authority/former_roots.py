@@ -244,6 +244,11 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         "services that may break": sorted(unknown - broken),
     }
     warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
+    if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):
+        warnings.append(
+            "these holders may still accept the compromised key, until they fetch the roots again; "
+            "to follow them, run: caserver connect ca leaves -root=former"
+        )
     if doubt := census.doubt(gone):
         warnings.append(f"it is unknown who else needs these roots: {doubt}")
     return warnings

@@ -135,7 +135,7 @@ def _rotation_text(rotation: Any, now: datetime | None) -> str:
     lines = [f"Rotation to root {rotation['ToRootID'][:ROOT_ID_SHOWN]}", f"[{bar}] {int(100 * share)} %"]
     unknown = rotation.get("Unknown", _NOT_COUNTED)
     if unknown:
-        lines.append(f"{moved} of {services} services have moved.")
+        lines.append(f"{moved} of {services} services are known to have moved.")
     elif moved == services:
         lines.append(f"All {services} services have moved.")
     else:

@@ -85,10 +85,13 @@ class Receipts:
         for peer in self._peers.values():
             peer.due.set()
 
-    async def census(self, state: CAState) -> Census:
-        """Return who depends on the former roots of ``state``. A server that hangs delays this by a second at most."""
+    async def census(self, state: CAState, *, always: bool = False) -> Census:
+        """Return who depends on the former roots of ``state``. A server that hangs delays this by a second at most.
+
+        Without a former root in the trust bundle, only ``always`` finds the holders under a withdrawn or lost one.
+        """
         found = Census()
-        if len(state.roots) > 1:
+        if always or len(state.roots) > 1:
             heard, now = await self._exchange_with_all(), int(self._clock.now().timestamp())
             floor, (_, restored_at) = self._floor, self._latest_restore()
             receipts = (each for _, each in list(self._known.values()) if each.index > floor)

@@ -91,6 +91,22 @@ async def test_a_renewed_leaf_counts_for_each_holder_when_it_is_read(leader):
         assert (found["Moved"], found["Unknown"], world.log.state.index) == (1, "", index)
 
 
+async def test_a_holder_that_misses_a_withdrawal_stays_listed():
+    async with running() as world:
+        old = world.log.state.active_root.id
+        await get_from(world, "127.0.0.1")
+        await put(world, "distrust")
+
+        warnings = (await put(world, f"withdraw?root={old}"))["Warnings"]
+
+        assert "may still accept the compromised key" in " ".join(warnings)
+        (service,) = read(await world.fetch("GET", f"{LEAVES}?root=former"))["Leaves"]
+        assert [each["Holder"] for each in service["Behind"]] == [HERE]
+        await world.clock.advance(1)
+        await get_from(world, "127.0.0.1")
+        assert read(await world.fetch("GET", f"{LEAVES}?root=former"))["Leaves"] == []
+
+
 async def test_a_blocking_query_delivers_the_new_leaf():
     async with running() as world:
         index = (await world.fetch("GET", LEAF)).headers["X-Consul-Index"]
