@@ -81,6 +81,7 @@ class Feed:
         services: Iterable[str],
         *,
         start_with: Identities | None = None,
+        renew: bool = False,
         trust_domain: str = "",
         subscribers: Iterable[Callable[[Identities], object]] = (),
         clock: Clock | None = None,
@@ -88,7 +89,8 @@ class Feed:
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
-        With ``trust_domain``, only servers of that trust domain are used, also if the earlier identities have another one.
+        With ``renew``, their leaves are due at once. With ``trust_domain``, only servers of that trust domain are used, also
+        if the earlier identities have another one.
         """
         self._servers, self._trust_domain = servers, trust_domain
         self._clock, self._entropy = clock or SystemClock(), entropy or SystemEntropy()
@@ -99,7 +101,7 @@ class Feed:
         if start_with is not None:
             now, names = self._now(), self._renewals.services
             leaves = {name: leaf for name, leaf in start_with.leaves.items() if name in names and leaf.not_after > now}
-            for leaf in leaves.values():
+            for leaf in () if renew else leaves.values():
                 self._renewals.received(leaf, leaf.not_before)
             self.identities = Identities(start_with.version + 1, start_with.bundle, leaves, start_with.trust)
         # Monotonic. A restore in the first answer before this time may be old. Identities from files have version 0.
@@ -118,6 +120,14 @@ class Feed:
         with self._changed:
             self._changed.wait_for(lambda: self.identities.version > seen or self._closed, timeout)
             return self.identities
+
+    def catch_up(self, timeout: float) -> None:
+        """Wait until a server has shown its roots and no leaf is due, until that fails, or for ``timeout`` seconds."""
+        with self._changed:
+            self._changed.wait_for(
+                lambda: any(self._problems.values()) or (self._known and not self._renewals.due(self._now(), 1)),
+                timeout,
+            )
 
     def subscribe(self, callback: Callable[[Identities], object]) -> None:
         """Call ``callback`` in a thread of the feed with each later snapshot, in order. It must return at once."""
@@ -181,7 +191,7 @@ class Feed:
                 self._follow(self.identities.leaves.values(), known)
                 if (handover := known.trust.handover) and known.time < handover.move_at:
                     _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
-                    self._renewals.postpone(self.identities.leaves.values(), handover.move_at, known.window)
+                    self._renewals.postpone(self.identities.leaves.values(), handover.move_at, handover.window)
             if not known.is_other_ca:
                 self._publish(replace(self.identities, bundle=known.roots, trust=self.identities.trust and known.trust))
             self._changed.notify_all()  # also because of the time
@@ -299,6 +309,8 @@ class Feed:
         with self._changed:
             changed = {each: problem for each, problem in problems.items() if self._problems.get(each, "") != problem}
             self._problems |= changed
+            if changed:
+                self._changed.notify_all()
         if changed and not self._closed:
             first, problem = next(iter(changed.items()))
             what = first[1:] if first in (_BUNDLE, _TOKEN) else f"certificates for {_listed([*changed])}"

@@ -26,6 +26,7 @@ from caserver.pki import tls
 from caserver.pki.spiffe import NAMESPACE, parse_service_uri
 
 FIRST_WITHIN = 60.0  # seconds until the first certificate
+CATCH_UP_WITHIN = 3.0  # seconds that a start from the state file waits for the servers
 CONTEXT_SECONDS = 300.0  # life of a context; clients with TLS 1.2 can resume sessions, which skips the verification
 
 _log = logging.getLogger("caserver.client")
@@ -76,7 +77,7 @@ class Identity:
 
         ``trust_domain`` is the only one to accept. ``state_file`` keeps certificate, key and roots for the next start.
         """
-        source = source or _source(service, socket, servers, trust_domain, state_file)
+        source = source or _source(service, socket, servers, trust_domain, state_file, timeout)
         self._service, self._source, self._process = service, source, os.getpid()
         clock = SystemClock()
         end = clock.monotonic() + timeout
@@ -121,17 +122,25 @@ class Identity:
         self.close()
 
 
-def _source(service: str, socket: str, servers: Sequence[str], trust_domain: str, state_file: str | Path) -> Source:
+def _source(
+    service: str, socket: str, servers: Sequence[str], trust_domain: str, state_file: str | Path, timeout: float
+) -> Source:
     if not servers:
         socket = socket or os.environ.get("SPIFFE_ENDPOINT_SOCKET", "")
     if not socket:
-        return Feed(
+        saved = read_state(Path(state_file)) if state_file else None
+        if saved and saved.trust and trust_domain not in ("", saved.trust.trust_domain):
+            saved = None
+        feed = Feed(
             Servers.from_environ(os.environ, servers),
             [service],
-            start_with=read_state(Path(state_file)) if state_file else None,
+            start_with=saved,
             trust_domain=trust_domain,
             subscribers=[partial(_save, Path(state_file).absolute())] if state_file else [],
         )
+        if service in feed.identities.leaves:  # its root may be withdrawn by now
+            feed.catch_up(min(timeout, CATCH_UP_WITHIN))
+        return feed
     from caserver.client.workload_api import WorkloadAPI  # noqa: PLC0415 - loads the gRPC library
 
     return WorkloadAPI(socket, trust_domain)

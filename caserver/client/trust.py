@@ -48,6 +48,8 @@ class Handover(Struct, frozen=True):
 
     move_at: float  # replace no leaf before
     drop_at: float  # trust the lost roots until
+    window: float = 0.0  # seconds after ``move_at`` over which new leaves are spread
+    is_final: bool = False  # otherwise the lost roots stay as long as a leaf needs them
 
 
 class Trust(Struct, frozen=True):
@@ -82,12 +84,12 @@ class Trust(Struct, frozen=True):
         """Whether the roots are of this CA, at any time of its life."""
         if shown.trust_domain != self.trust_domain:
             return False
-        if not self.roots or any(
-            fingerprint(each.der) in self.roots or self.has_dropped(each.der) for each in shown.roots
-        ):
+        if not self.roots or any(fingerprint(each.der) in self.roots for each in shown.roots):
             return True
         if self.origin and shown.origin:
             return self.origin == shown.origin
+        if any(self.has_dropped(each.der) for each in shown.roots):
+            return True
         # A CA that removes our roots, or is restored, changes the index of every other root. A new CA has changed none.
         return not all(0 < each.create_index == each.modify_index for each in shown.roots)
 

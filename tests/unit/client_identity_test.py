@@ -356,5 +356,25 @@ def test_a_state_file_keeps_the_identity_until_another_trust_domain_is_named(tmp
         with Identity("web", servers=[address], state_file=state) as second:
             assert 'trust_domain = "new.consul"' in wait_for("the problem", lambda: second.problem or None)
             assert shake(second.context(any_service=True), peer)
+        with pytest.raises(ClientError, match="no certificate"):
+            Identity("web", servers=[address], state_file=state, trust_domain="third.consul", timeout=0.1)
         with Identity("web", servers=[address], state_file=state, trust_domain="new.consul"):
             wait_for("the new leaf", lambda: "spiffe://new.consul" in state.read_text() or None)
+
+
+def test_a_start_from_the_state_file_first_learns_of_a_withdrawal(tmp_path):
+    """A short program would otherwise never learn of it."""
+    ca, state = FakeCA(), tmp_path / "state"
+    with serving(ca) as address:
+        with Identity("web", servers=[address], state_file=state) as first:
+            withdrawn = first.context(any_service=True)
+        ca.rotate(keep=False)
+        ca.delay = 0.05
+
+        Identity("web", servers=[address], state_file=state).close()
+
+    with Identity("web", servers=[address], state_file=state) as second:  # no server answers
+        context = second.context(any_service=True)
+        assert shake(context, context)
+        with pytest.raises(ssl.SSLError):
+            shake(context, withdrawn)

@@ -65,6 +65,10 @@ REFUSED = {
     "other trust domain": ([shown("A"), shown("A", domain="new")], 'trust_domain = "new"'),
     "same ID": ([shown("A", origin="1"), shown("BC", 90, origin="2")], "another CA"),
     "same ID without an origin": ([shown("A"), shown("B")], "another CA"),
+    "same ID and the configured root, which is withdrawn": (
+        [shown("A", origin="1"), shown("B", 9, origin="1", withdrawn="A"), shown("AC", 6, origin="2", withdrawn="")],
+        "another CA",
+    ),
     "stray dev server": ([shown("A"), shown("B", domain="new", origin=DEV)], "instead of ours"),
     "dev server after a backup": (
         [shown("A"), shown("A", 5, origin=DEV), shown("B", domain="new", origin=DEV)],
