@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -21,6 +21,8 @@ from caserver.workload.files import are_written, is_applied, read_files, set_app
 from caserver.workload.settings import Workload
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
+HANGS_AFTER = 10.0  # seconds
+_HANGS = f"the disk has not answered for {HANGS_AFTER:g} seconds"
 _LEAF_TIME = 1.0  # seconds that a command waits for the successor of a rejected leaf; a second run must wait longer
 
 _log = structlog.get_logger("caserver.workload")
@@ -41,24 +43,29 @@ class Delivery:
     def __init__(self, source: Source, commands: Commands, *, clock: Clock, workers: Workers) -> None:
         # May be changed at any time; a new version of the identities must follow.
         self.workloads: Sequence[Workload] = ()
+        self.outdated: Collection[Leaf] = ()  # leaves that do not count as the newest
         self.complete = asyncio.Event()  # every service has the newest leaf
         self._source = source
         self._commands = commands
         self._clock, self._workers = clock, workers
         self._held: dict[Workload, Held] = {}
+        self._tasks: dict[str, asyncio.Task[Held]] = {}  # the latest delivery to each service
 
     async def run(self) -> None:
         """Deliver each change, and repair the files, until cancelled."""
-        while True:
-            identities, workloads = self._source.identities, self.workloads
-            results = await asyncio.gather(*(self._deliver(each, identities) for each in workloads))
-            self._held = dict(zip(workloads, results, strict=True))
-            if self.missing():
-                self.complete.clear()
-            else:
-                self.complete.set()
-            with contextlib.suppress(TimeoutError):
-                await within(self._clock, CHECK, self._source.changed(identities.version))
+        try:
+            while True:
+                identities = self._source.identities
+                await self._deliver_all(self.workloads, identities)
+                if self.missing():
+                    self.complete.clear()
+                else:
+                    self.complete.set()
+                with contextlib.suppress(TimeoutError):
+                    await within(self._clock, CHECK, self._source.changed(identities.version))
+        finally:
+            for task in self._tasks.values():
+                task.cancel()
 
     def held(self, workload: Workload) -> Held:
         """Return what a service had at the last check."""
@@ -76,7 +83,25 @@ class Delivery:
     def missing(self) -> list[str]:
         """Return the services without their newest leaf."""
         leaves, held = self._source.identities.leaves, {each.service: self.held(each) for each in self.workloads}
-        return [name for name, each in held.items() if each.bundle is None or each.leaf != leaves.get(name)]
+        return [
+            name
+            for name, each in held.items()
+            if each.bundle is None or each.leaf != leaves.get(name) or each.leaf in self.outdated
+        ]
+
+    async def _deliver_all(self, workloads: Sequence[Workload], identities: Identities) -> None:
+        """Deliver to all services at once. One whose disk hangs is left out until its call returns."""
+        self._tasks = {service: task for service, task in self._tasks.items() if not task.done()}
+        idle = (each for each in workloads if each.service not in self._tasks)
+        started = {each: asyncio.create_task(self._deliver(each, identities)) for each in idle}
+        self._tasks |= {each.service: task for each, task in started.items()}
+        if started:
+            with contextlib.suppress(TimeoutError):
+                await within(self._clock, HANGS_AFTER, asyncio.wait(started.values()))
+        held = {each: task.result() for each, task in started.items() if task.done()}
+        for each in started.keys() - held.keys():
+            _log.error("cannot write the files", service=each.service, directory=each.directory, error=_HANGS)
+        self._held = {each: held.get(each) or Held(self.held(each).leaf, error=_HANGS) for each in workloads}
 
     async def _deliver(self, workload: Workload, identities: Identities) -> Held:
         leaf, bundle, before = identities.leaves.get(workload.service), identities.bundle, self.held(workload)

@@ -139,8 +139,9 @@ class _Agent:
 
     async def run_once(self, settings: Settings) -> int:
         """Write the files of all services and run each command once; return 1 if anything failed, which is logged."""
-        self._delivery.workloads = settings.workloads
-        self._start_feed(settings, Identities(trust=recall(settings, Identities()).trust))
+        found = recall(settings, Identities())
+        self._delivery.workloads, self._delivery.outdated = settings.workloads, tuple(found.leaves.values())
+        self._start_feed(settings, found, renew=True)
         delivering = asyncio.create_task(self._delivery.run())
         try:
             with contextlib.suppress(TimeoutError):
@@ -211,14 +212,14 @@ class _Agent:
         await self._serve(dict(_sockets(settings, self._owners)))
         await self._serve_metrics(settings.metrics)
 
-    def _start_feed(self, settings: Settings, start_with: Identities) -> None:
+    def _start_feed(self, settings: Settings, start_with: Identities, *, renew: bool = False) -> None:
         """Follow the identities of all services; ``start_with`` are those of an earlier time."""
         if self._access is None or self._access[0] != settings.access:
             self._access = settings.access, credentials_of(settings.access, self._send_login)
         self._access[1].renew()  # there may be a new join token
         loop, services = asyncio.get_running_loop(), [each.service for each in settings.workloads]
         self._settings, self._ca = settings, servers_of(settings.access, self._access[1])
-        self._feed = Feed(self._ca, services, start_with=start_with, trust_domain=settings.trust_domain)
+        self._feed = Feed(self._ca, services, start_with=start_with, renew=renew, trust_domain=settings.trust_domain)
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)
 

@@ -225,6 +225,23 @@ def test_one_certificate_is_written_once(tmp_path: Path) -> None:
     assert failed.returncode == 1
 
 
+def test_once_keeps_a_root_that_a_restore_has_lost_and_gets_a_new_leaf(tmp_path):
+    ca, out = FakeCA(origin="ours"), tmp_path / "tls"
+    ca.headers = {"X-Caserver-Withdrawn": "", "X-Caserver-Restored": "0"}
+    with serving(ca) as address:
+        command = ("workload", f"-http-addr={address}", "-service=web", f"-out={out}", "-once")
+        leaves = set()
+        for is_restored in (False, False, True):
+            if is_restored:
+                lost = ca.roots[0].pem
+                ca.rotate(keep=False)
+                ca.headers["X-Caserver-Restored"] = str(ca.index)
+            assert run_cli(*command).returncode == 0
+            leaves.add((out / "cert.pem").read_text())
+
+    assert (len(leaves), lost in (out / "roots.pem").read_text()) == (3, True)
+
+
 def test_an_agent_needs_no_stored_token(tmp_path: Path) -> None:
     join_token, key, jwt = (tmp_path / name for name in ("join-token", "host.key", "jwt"))
     blocks = {

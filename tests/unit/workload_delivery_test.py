@@ -25,6 +25,18 @@ from tests.testkit.mesh import TRUST_DOMAIN
 RELOAD = ("nginx", "-s", "reload")
 
 
+class Disk(InlineWorkers):
+    """Calls for the services in ``hanging`` wait for their event."""
+
+    def __init__(self):
+        self.hanging = {}
+
+    async def run(self, function, workload, *args):
+        if workload.service in self.hanging:
+            await self.hanging[workload.service].wait()
+        return function(workload, *args)
+
+
 class Rig:
     """A delivery whose commands succeed at once."""
 
@@ -33,7 +45,8 @@ class Rig:
         self.clock.set_wall(time.time() - self.clock.now().timestamp())
         self.ran: list[Command] = []
         self.commands = Commands(self.clock, self._execute)
-        self.delivery = Delivery(host, self.commands, clock=self.clock, workers=InlineWorkers())
+        self.disk = Disk()
+        self.delivery = Delivery(host, self.commands, clock=self.clock, workers=self.disk)
         self.delivery.workloads = workloads
 
     async def _execute(self, command: Command) -> str:
@@ -184,3 +197,18 @@ async def test_a_service_without_a_new_leaf_still_gets_new_roots(tmp_path: Path)
 
         assert read_files(web(tmp_path)) == (leaf, host.identities.bundle)
         assert rig.delivery.missing() == ["web"]
+
+
+async def test_a_hanging_disk_is_reported_and_stops_only_its_own_service(tmp_path):
+    host, db = Host("web", "db"), Workload("db", directory=tmp_path / "db")
+    async with delivering(host, db, web(tmp_path)) as rig:
+        rig.disk.hanging["db"] = repaired = asyncio.Event()
+        await rig.clock.advance(20)
+        host.add_root()
+        await settle()
+
+        assert read_files(web(tmp_path))[1] == host.identities.bundle
+        assert [rig.delivery.is_ready(each) for each in (db, web(tmp_path))] == [False, True]
+        repaired.set()
+        await rig.clock.advance(5)
+        assert (rig.delivery.is_ready(db), read_files(db)[1]) == (True, host.identities.bundle)
