@@ -14,6 +14,7 @@ from caserver.client.leaf import Identities, TrustBundle
 from caserver.client.trust import Handover, Shown, Trust, fingerprint
 
 STEP = 45.0  # seconds in which every client learns of a change, also one whose server hangs
+LATE_STEP = 8.0  # the same with healthy servers; a late client may be rejected while it waits
 
 
 def with_lost_roots(
@@ -21,18 +22,24 @@ def with_lost_roots(
 ) -> tuple[TrustBundle, Trust]:
     """Return the trust bundle for services, and ``trust`` with the lost roots in it.
 
-    ``is_late`` means that the client did not run during the restore, so the others may have finished long ago.
+    ``is_late`` means that the client did not run during the restore, so the others may have finished long ago, or just begun.
     """
     usable = TrustBundle(shown.trust_domain, _among((each.der for each in shown.roots), trust.roots))
     before, now = held.trust, shown.time
-    if held.bundle is None or before is None or not before.is_same_ca(shown) or _may_withdraw(before, shown):
+    if held.bundle is None or before is None or not before.is_same_ca(shown):
+        return usable, trust
+    has_withdrawal = _has_new_withdrawal(before, shown)
+    if has_withdrawal and (is_late or not _may_be_of_backup(before, shown)):
         return usable, trust
     lost, handover = _among(held.bundle.roots, before.roots - trust.roots), before.handover
     if before.is_restored(shown):
-        handover = Handover(now if is_late or trust.roots <= before.roots else now + STEP, now + 2 * STEP + window)
+        wait = 0.0 if trust.roots <= before.roots else LATE_STEP if is_late else STEP
+        handover = Handover(now + wait, now + 2 * STEP + window, 0.0 if is_late else window, is_final=has_withdrawal)
     if not lost or handover is None:
         return usable, trust
-    if any(leaf.not_after > now and not usable.accepts(leaf) for leaf in held.leaves.values()):
+    if not handover.is_final and any(
+        each.not_after > now and not usable.accepts(each) for each in held.leaves.values()
+    ):
         handover = replace(handover, drop_at=max(handover.drop_at, now + STEP))  # the servers may be unable to sign
     if now >= handover.drop_at:
         return usable, trust
@@ -41,14 +48,19 @@ def with_lost_roots(
     return bundle, replace(trust, roots=frozenset(map(fingerprint, roots)), handover=handover)
 
 
-def _may_withdraw(trust: Trust, shown: Shown) -> bool:
+def _has_new_withdrawal(trust: Trust, shown: Shown) -> bool:
     """Whether the answer may hold a withdrawal that is new to the client. A cluster cannot name a root that it has lost."""
-    if shown.withdrawn is None:
-        return True
-    if trust.forgotten_at(shown):  # the operator withdraws the restored roots, maybe before the client has seen them
-        return any(each.startswith(shown.withdrawn) for each in trust.roots)
     dropped = (*trust.withdrawn, *trust.removed)
-    return not all(any(each.startswith(name) for each in dropped) for name in shown.withdrawn)
+    return shown.withdrawn is None or not all(
+        any(each.startswith(name) for each in dropped) for name in shown.withdrawn
+    )
+
+
+def _may_be_of_backup(trust: Trust, shown: Shown) -> bool:
+    """Whether the withdrawal may only repeat one that the backup lacks, before the client has seen the restored roots."""
+    if shown.withdrawn is None or not trust.forgotten_at(shown):
+        return False
+    return not any(each.startswith(shown.withdrawn) for each in trust.roots)
 
 
 def _among(roots: Iterable[bytes], names: frozenset[str]) -> tuple[bytes, ...]:

@@ -69,7 +69,9 @@ def is_accepted(leaf: Leaf, bundle: diagnosis.TrustBundle) -> bool:
     if leaf.trust_domain != bundle.trust_domain:  # two clusters can have the same root
         return False
     first, *rest = map(x509.load_der_x509_certificate, leaf.chain)
-    # Not the present time: the clock of this machine may be wrong. A root is valid as long as its leaves.
+    # Not the present time: the clock of this machine may be wrong. Root and intermediate are valid as long as their
+    # leaves, but a cross-signed certificate may end earlier.
+    rest = [each for each in rest if each.not_valid_after_utc >= first.not_valid_after_utc]
     return bool(bundle.accepting([first], rest, datetime.fromtimestamp(leaf.not_after, UTC)))
 
 

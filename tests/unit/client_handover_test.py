@@ -2,7 +2,7 @@
 
 import pytest
 
-from caserver.client.handover import STEP
+from caserver.client.handover import LATE_STEP, STEP
 from caserver.client.state_file import read_state, write_state
 from caserver.client.trust import fingerprint
 from tests.testkit.cluster import wait_for
@@ -84,7 +84,9 @@ def test_a_withdrawal_from_before_the_upgrade_gets_no_delay(ca):
         assert not later(ca, feed).bundle.accepts(before.leaves["web"])
 
 
-def test_a_client_that_starts_after_the_restore_does_not_wait(ca, tmp_path):
+def test_a_client_that_starts_after_the_restore_waits_only_for_those_with_a_healthy_server(ca, tmp_path):
+    """The restore may be an hour ago, or a second."""
+    ca.window = 30
     with feeding(ca, "web") as feed:
         before = leaves(feed, "web")
     restore(ca)
@@ -92,6 +94,9 @@ def test_a_client_that_starts_after_the_restore_does_not_wait(ca, tmp_path):
     with feeding(ca, "web", start_with=saved(before, tmp_path)) as feed:
         wait_for("a failed attempt", lambda: feed.problem("web") or None)
         ca.refusals.clear()
+        later(ca, feed)
+        assert later(ca, feed, LATE_STEP - 1).leaves == before.leaves
+        advance(ca, 1)
         assert replaced(feed, before).bundle.accepts(before.leaves["web"])
 
 
@@ -125,12 +130,14 @@ def test_a_restore_during_a_rotation_without_cross_signing(ca):
         assert later(ca, unmoved).bundle.accepts(before.leaves["web"])
 
 
-def test_a_resumed_machine_does_not_wait(ca):
+def test_a_resumed_machine_waits_only_briefly(ca):
     with feeding(ca, "web", clock=ManualClock()) as feed:
         before = leaves(feed, "web")
         with ca.changed:
             ca.clock.jump(HOUR)
             restore(ca)
+        later(ca, feed)
+        advance(ca, LATE_STEP)
         assert replaced(feed, before).bundle.accepts(before.leaves["web"])
 
 
@@ -145,6 +152,41 @@ def test_a_client_waits_also_if_it_misses_the_distrust_of_a_restored_root(ca):
         later(ca, feed)
         assert later(ca, feed, STEP - 1).leaves == before.leaves
         assert feed.identities.bundle.accepts(before.leaves["web"])
+
+
+@pytest.mark.parametrize("was_down", [True, False], ids=["down", "cut off"])
+def test_a_client_that_missed_withdrawals_drops_the_lost_root_also_without_a_new_leaf(ca, tmp_path, was_down):
+    """The operator may have withdrawn twice, because the lost root is compromised, too."""
+    ca.headers[WITHDRAWN] = "0000aaaa"
+
+    def recover():
+        with ca.changed:
+            restore(ca)
+            ca.headers |= {WITHDRAWN: "0000bbbb,0000dddd", RESTORED: "5"}
+            ca.refusals[SIGN] = Refusal(403, "the host is newer than the backup")
+
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        if not was_down:
+            recover()
+            later(ca, feed)
+            assert not later(ca, feed, 2 * STEP).bundle.accepts(before.leaves["web"])
+            return
+    recover()
+    with feeding(ca, "web", start_with=saved(before, tmp_path)) as feed:
+        assert not later(ca, feed).bundle.accepts(before.leaves["web"])
+
+
+def test_a_lost_root_stays_for_a_leaf_that_outlives_its_cross_signature(ca):
+    backup = [*ca.roots]
+    ca.rotate()
+    ca.clock.jump(6.5 * 24 * HOUR)  # the cross-signature lasts seven days
+    with feeding(ca, "web") as feed:
+        lost = set(leaves(feed, "web").bundle.roots)
+        ca.refusals[SIGN] = Refusal(500, "Vault is sealed")
+        restore(ca, backup)
+        later(ca, feed)
+        assert set(later(ca, feed, 24 * HOUR).bundle.roots) == lost
 
 
 def test_the_same_roots_keep_their_order(ca):
