@@ -170,7 +170,7 @@ class Servers:
             except ClientError as exc:
                 if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT:
                     self._wait = max(self._wait // 2, _WAIT_MIN)
-                self._leave(at)
+                self._leave(at, interrupt=isinstance(exc.__cause__, TimeoutError))  # a busy server may still sign
         return self.roots()
 
     def move_on(self) -> None:
@@ -233,11 +233,11 @@ class Servers:
             if not is_outage(failure):
                 _log.warning("skipped the server %s: %s", self._addresses[other], failure)
 
-    def _leave(self, at: int) -> None:
+    def _leave(self, at: int, *, interrupt: bool = True) -> None:
         if self._current == at:  # otherwise another thread has already left it
             self._current, self._checked = (at + 1) % len(self._addresses), None
             for client, server in tuple(self._calling.items()):
-                if server == at:
+                if interrupt and server == at:
                     client.interrupt()
 
     def _ask(self, at: int, client: Client, report: Callable[[tuple[int, Answer | ClientError]], None]) -> None:

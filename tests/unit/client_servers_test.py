@@ -11,7 +11,7 @@ import pytest
 from caserver.client.client import ANSWER_MAX, ClientError, UnexpectedResponse
 from caserver.client.servers import FixedToken, Servers, TokenFile
 from caserver.fields import Secret
-from tests.testkit.fake_ca import ROOTS, FakeCA, Refusal, serving
+from tests.testkit.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 
 GONE = "127.0.0.1:1"  # nothing listens there
 
@@ -136,3 +136,30 @@ def test_a_call_leaves_a_hanging_server_together_with_the_other_threads(cas):
             servers.move_on()
 
             assert calling.result(20).json()["Roots"]
+
+
+def test_a_refused_blocking_query_ends_no_other_call():
+    """An overloaded server refuses to wait, but still signs."""
+
+    def answer(status):
+        return f"HTTP/1.1 {status} X\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{{}}".encode()
+
+    def accept():
+        connection = stack.enter_context(listener.accept()[0])
+        connection.recv(4096)
+        return connection
+
+    with ThreadPoolExecutor() as pool, socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as stack:
+        servers = Servers([f"127.0.0.1:{listener.getsockname()[1]}"])
+        first = pool.submit(servers.roots)
+        accept().sendall(answer(200))
+        first.result(20)
+        signing = pool.submit(servers.call, "PUT", SIGN)
+        slow = accept()
+        watching = pool.submit(servers.newer_roots, 1)
+        for status in (503, 200):
+            accept().sendall(answer(status))
+        watching.result(20)
+        slow.sendall(answer(200))
+
+        assert signing.result(20).json() == {}
