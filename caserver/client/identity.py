@@ -147,6 +147,8 @@ def _source(
 
 
 def _save(path: Path, identities: Identities) -> None:
+    if identities.trust is None:  # until the first leaf, the file may hold an identity that still works
+        return
     try:
         write_state(path, identities)
     except OSError as exc:

@@ -27,7 +27,7 @@ from caserver.workload.attestation import ServedSocket, of_everyone
 from caserver.workload.grpc_server import serve
 from tests.testkit import mesh
 from tests.testkit.cluster import wait_for
-from tests.testkit.fake_ca import FakeCA, serving
+from tests.testkit.fake_ca import SIGN, FakeCA, Refusal, serving
 from tests.testkit.fakes import ManualClock
 from tests.testkit.identities import Host
 from tests.testkit.keys import key_pem
@@ -352,12 +352,15 @@ def test_a_state_file_keeps_the_identity_until_another_trust_domain_is_named(tmp
     with serving(FakeCA()) as address, Identity("web", servers=[address], state_file=state) as first:
         peer = first.context(any_service=True)
     assert state.stat().st_mode & 0o777 == 0o600
-    with serving(FakeCA(trust_domain="new.consul")) as address:
+    with serving(ca := FakeCA(trust_domain="new.consul")) as address:
         with Identity("web", servers=[address], state_file=state) as second:
             assert 'trust_domain = "new.consul"' in wait_for("the problem", lambda: second.problem or None)
             assert shake(second.context(any_service=True), peer)
+        ca.refusals[SIGN], saved = Refusal(403, "ACL not found"), state.read_text()
         with pytest.raises(ClientError, match="no certificate"):
-            Identity("web", servers=[address], state_file=state, trust_domain="third.consul", timeout=0.1)
+            Identity("web", servers=[address], state_file=state, trust_domain="new.consul", timeout=0.5)
+        assert state.read_text() == saved
+        ca.refusals.clear()
         with Identity("web", servers=[address], state_file=state, trust_domain="new.consul"):
             wait_for("the new leaf", lambda: "spiffe://new.consul" in state.read_text() or None)
 
