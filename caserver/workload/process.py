@@ -20,7 +20,7 @@ from caserver.client.client import Answer
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
 from caserver.client.servers import Credentials, Servers
-from caserver.environment import SystemClock, ThreadWorkers, first, within
+from caserver.environment import DetachedWorkers, SystemClock, first, within
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify
 from caserver.net.unix_socket import UnixSocket
@@ -103,7 +103,7 @@ class _Agent:
 
     def __init__(self, read: Callable[[], Settings], environ: Mapping[str, str]) -> None:
         self._read, self._environ, self._clock = read, environ, SystemClock()
-        self._workers = ThreadWorkers(4)  # files of several services share the time of the disk
+        self._workers = DetachedWorkers()  # a hanging disk would fill a pool
         self._newest = Newest()
         self._commands = Commands(self._clock, execute)
         self._delivery = Delivery(self._newest, self._commands, clock=self._clock, workers=self._workers)
@@ -264,7 +264,6 @@ class _Agent:
             self._feed.close()
         await self._serve({})
         await self._serve_metrics(None)
-        self._workers.close()
 
 
 def _sockets(settings: Settings, owners: Mapping[str, int]) -> Iterator[tuple[_Key, ServedSocket]]:

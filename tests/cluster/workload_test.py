@@ -225,6 +225,24 @@ def test_one_certificate_is_written_once(tmp_path: Path) -> None:
     assert failed.returncode == 1
 
 
+def test_hanging_files_of_many_services_do_not_stop_another_one(tmp_path):
+    ca, file, passwords = FakeCA(), tmp_path / "workload.hcl", [tmp_path / f"password{each}" for each in range(8)]
+    with serving(ca) as address:
+        text = f'servers = ["{address}"]\nworkload "web" {{ directory = "{tmp_path}/web" }}\n'
+        for each in passwords:
+            each.write_text("secret")
+            text += f'workload "{each.name}" {{ directory = "{each}.d" pkcs12_password_file = "{each}" }}\n'
+        file.write_text(text)
+        with WorkloadAgent(tmp_path, f"-config-file={file}") as agent:
+            for each in passwords:  # reading a pipe hangs like a lost mount
+                os.mkfifo(tmp_path / "pipe")
+                (tmp_path / "pipe").replace(each)
+            wait_for("the report", lambda: "has not answered" in agent.log or None)
+            ca.rotate()
+
+            wait_for("the new root", lambda: ca.roots[-1].pem in (tmp_path / "web/roots.pem").read_text() or None)
+
+
 def test_once_keeps_a_root_that_a_restore_has_lost_and_gets_a_new_leaf(tmp_path):
     ca, out = FakeCA(origin="ours"), tmp_path / "tls"
     ca.headers = {"X-Caserver-Withdrawn": "", "X-Caserver-Restored": "0"}
