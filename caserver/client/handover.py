@@ -12,9 +12,11 @@ from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, TrustBundle
 from caserver.client.trust import Handover, Shown, Trust, fingerprint
+from caserver.pki.certificates import load_certificate
 
 STEP = 45.0  # seconds in which every client learns of a change, also one whose server hangs
 LATE_STEP = 8.0  # the same with healthy servers; a late client may be rejected while it waits
+_SETTLED = 600.0  # seconds after the NotBefore of a root, which is five minutes before its creation
 
 
 def with_lost_roots(
@@ -29,7 +31,7 @@ def with_lost_roots(
     if held.bundle is None or before is None or not before.is_same_ca(shown):
         return usable, trust
     has_withdrawal = _has_new_withdrawal(before, shown)
-    if has_withdrawal and (is_late or not _may_be_of_backup(before, shown)):
+    if has_withdrawal and ((is_late and _is_settled(shown)) or not _may_be_of_backup(before, shown)):
         return usable, trust
     lost, handover = _among(held.bundle.roots, before.roots - trust.roots), before.handover
     if before.is_restored(shown):
@@ -61,6 +63,12 @@ def _may_be_of_backup(trust: Trust, shown: Shown) -> bool:
     if shown.withdrawn is None or not trust.forgotten_at(shown):
         return False
     return not any(each.startswith(shown.withdrawn) for each in trust.roots)
+
+
+def _is_settled(shown: Shown) -> bool:
+    """Whether the active root is so old that the other clients have moved to it."""
+    starts = (load_certificate(each.pem).not_valid_before_utc for each in shown.roots if each.active)
+    return all(each.timestamp() + _SETTLED < shown.time for each in starts)
 
 
 def _among(roots: Iterable[bytes], names: frozenset[str]) -> tuple[bytes, ...]:

@@ -154,27 +154,34 @@ def test_a_client_waits_also_if_it_misses_the_distrust_of_a_restored_root(ca):
         assert feed.identities.bundle.accepts(before.leaves["web"])
 
 
-@pytest.mark.parametrize("was_down", [True, False], ids=["down", "cut off"])
-def test_a_client_that_missed_withdrawals_drops_the_lost_root_also_without_a_new_leaf(ca, tmp_path, was_down):
+def recover_from_an_old_backup(ca):
     """The operator may have withdrawn twice, because the lost root is compromised, too."""
+    with ca.changed:
+        restore(ca)
+        ca.headers |= {WITHDRAWN: "0000bbbb,0000dddd", RESTORED: "5"}
+        ca.refusals[SIGN] = Refusal(403, "the host is newer than the backup")
+
+
+def test_a_client_that_missed_withdrawals_drops_the_lost_root_also_without_a_new_leaf(ca):
     ca.headers[WITHDRAWN] = "0000aaaa"
-
-    def recover():
-        with ca.changed:
-            restore(ca)
-            ca.headers |= {WITHDRAWN: "0000bbbb,0000dddd", RESTORED: "5"}
-            ca.refusals[SIGN] = Refusal(403, "the host is newer than the backup")
-
     with feeding(ca, "web") as feed:
         before = leaves(feed, "web")
-        if not was_down:
-            recover()
-            later(ca, feed)
-            assert not later(ca, feed, 2 * STEP).bundle.accepts(before.leaves["web"])
-            return
-    recover()
+        recover_from_an_old_backup(ca)
+        later(ca, feed)
+        assert not later(ca, feed, 2 * STEP).bundle.accepts(before.leaves["web"])
+
+
+@pytest.mark.parametrize(("delay", "is_trusted"), [(1, True), (HOUR, False)])
+def test_a_client_that_starts_after_withdrawals_keeps_the_lost_root_only_while_others_move(
+    ca, tmp_path, delay, is_trusted
+):
+    ca.headers[WITHDRAWN] = "0000aaaa"
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+    recover_from_an_old_backup(ca)
+    ca.clock.jump(delay)
     with feeding(ca, "web", start_with=saved(before, tmp_path)) as feed:
-        assert not later(ca, feed).bundle.accepts(before.leaves["web"])
+        assert later(ca, feed).bundle.accepts(before.leaves["web"]) == is_trusted
 
 
 def test_a_lost_root_stays_for_a_leaf_that_outlives_its_cross_signature(ca):
