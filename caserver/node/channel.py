@@ -106,6 +106,8 @@ class _Link:
             async for message in self._socket:
                 if message.type is aiohttp.WSMsgType.BINARY:
                     self._settle(message.data)
+        except ConnectionError:
+            pass  # aiohttp could not answer a ping
         finally:
             for answer in self._answers.values():
                 if not answer.done():

@@ -12,7 +12,7 @@ from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidReque
 from caserver.fields import Secret
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
-from caserver.node.channel import Channel
+from caserver.node.channel import Channel, _Link
 from caserver.node.frames import decode_answer, encode_request
 from caserver.operations.ca import SignLeaves
 from caserver.operations.cluster import LeadershipMoved, ReadAt, ReadIndex
@@ -321,3 +321,22 @@ async def test_the_listener_serves_no_other_path() -> None:
                 assert get.status == 404
             async with session.post(f"https://{host}:{port}/v1/connect/ca/sign") as post:
                 assert post.status == 404
+
+
+async def test_a_ping_on_a_lost_connection_ends_the_link_without_an_error():
+    class Socket:
+        """Like that of aiohttp, which answers pings while it reads."""
+
+        def __aiter__(self):
+            return self
+
+        async def __anext__(self):
+            raise ConnectionResetError("Cannot write to closing transport")
+
+        async def close(self):
+            pass
+
+    link = _Link(Socket())
+    await link.close()
+
+    assert not link.is_open
