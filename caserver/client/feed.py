@@ -185,10 +185,12 @@ class Feed:
             known = self._read(answer)
             self._ahead = known.time - self._clock.monotonic()
             is_new = not known.signs_like(self._known)
+            # A process that has just started does not spread its leaves: it may end soon.
+            window = 0.0 if self._known is None and self._starts_until else known.window
             self._known = known
             self._note({_BUNDLE: ""})
             if is_new:
-                self._follow(self.identities.leaves.values(), known)
+                self._follow(self.identities.leaves.values(), replace(known, window=window))
                 if (handover := known.trust.handover) and known.time < handover.move_at:
                     _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
                     self._renewals.postpone(self.identities.leaves.values(), handover.move_at, handover.window)

@@ -196,6 +196,17 @@ def test_a_lost_root_stays_for_a_leaf_that_outlives_its_cross_signature(ca):
         assert set(later(ca, feed, 24 * HOUR).bundle.roots) == lost
 
 
+def test_a_start_from_files_replaces_a_leaf_of_the_former_root_at_once(ca, tmp_path):
+    """A short program would never reach its point of the window."""
+    ca.window = 10_000
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+    ca.rotate()
+    with feeding(ca, "web", start_with=saved(before, tmp_path)) as feed:
+        feed.catch_up(20)
+        assert feed.identities.leaves != before.leaves
+
+
 def test_the_same_roots_keep_their_order(ca):
     """Otherwise every service would reload."""
     ca.rotate("ec-521")
