@@ -147,7 +147,7 @@ class _Agent:
             with contextlib.suppress(TimeoutError):
                 await within(self._clock, ONCE_WITHIN, self._delivery.complete.wait())
             if missing := ", ".join(self._delivery.missing()):
-                _log.error("services have no certificate yet", services=missing, waited_seconds=ONCE_WITHIN)
+                _log.error("services have no new certificate yet", services=missing, waited_seconds=ONCE_WITHIN)
             await self._save_state()
             succeeded = [await self._commands.run_one(each) for each in self._commands.waiting]  # also for roots alone
             return 0 if all(succeeded) and not missing and not self._is_unsaved else EXIT_FAILED
