@@ -19,7 +19,7 @@ from caserver.agent.assembly import Server
 from caserver.agent.supervision import Supervisor
 from caserver.authority.authority import Authority
 from caserver.config.acl_settings import ACLSettings
-from caserver.environment import Clock, InlineWorkers, SystemClock, SystemEntropy
+from caserver.environment import Clock, DetachedWorkers, SystemClock, SystemEntropy
 from caserver.fields import Secret
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
@@ -212,7 +212,8 @@ async def _start(
     acl: ACLSettings,
     external: Callable[[Clock], Mapping[str, ProviderFactory]],
 ) -> Member:
-    entropy, workers, keyring = SystemEntropy(), InlineWorkers(), Keyring([SECRET])
+    # Threads, as in a real server: on the loop, the proof of a rotation would use up the deadline of every request.
+    entropy, workers, keyring = SystemEntropy(), DetachedWorkers(), Keyring([SECRET])
     raft_settings = RaftSettings(node=name, peers=servers, bind=servers[name], multiplier=MULTIPLIER, data_dir=None)
     own, log_clock = SkewedClock(clock), SkewedClock(SystemClock())
     raft: RaftThread[Command, CAState, Result] = RaftThread(
