@@ -31,7 +31,7 @@ from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
 from caserver.workload.pages import Pages, serve_pages
-from caserver.workload.restart import recall, remember
+from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings
 
 if TYPE_CHECKING:
@@ -208,7 +208,7 @@ class _Agent:
         self._commands.keep({each.command for each in settings.workloads})
         self._owners.clear()
         self._owners.update(settings.owners)
-        self._start_feed(settings, await self._workers.run(recall, settings, before))
+        self._start_feed(settings, await recall_in_time(settings, before, self._clock, self._workers))
         await self._serve(dict(_sockets(settings, self._owners)))
         await self._serve_metrics(settings.metrics)
 

@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from caserver.client.leaf import Identities
 from caserver.client.state_file import read_state, write_state
+from caserver.environment import Clock, Workers, within
+from caserver.workload.delivery import HANGS_AFTER
 from caserver.workload.files import opened, read_identities
 from caserver.workload.settings import Settings
 
@@ -29,6 +31,20 @@ def recall(settings: Settings, running: Identities) -> Identities:
         bundle=next((each for each in bundles if not any(map(has_dropped, each.roots))), None),
         leaves={name: leaf for name, leaf in {**saved.leaves, **found.leaves}.items() if leaf.trust_domain == domain},
     )
+
+
+async def recall_in_time(settings: Settings, running: Identities, clock: Clock, workers: Workers) -> Identities:
+    """Like ``recall``, but a running agent goes on with its own identities if a disk hangs.
+
+    A new process must wait: only the files name its CA.
+    """
+    reading = workers.run(recall, settings, running)
+    if running.trust is None:
+        return await reading
+    try:
+        return await within(clock, HANGS_AFTER, reading)
+    except TimeoutError:
+        return running
 
 
 def remember(settings: Settings, identities: Identities) -> None:

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -8,9 +9,11 @@ from msgspec.structs import replace
 from caserver.client.client import ClientSettings
 from caserver.client.leaf import Identities
 from caserver.client.trust import Trust, fingerprint
+from caserver.workload.delivery import HANGS_AFTER
 from caserver.workload.files import write_files
-from caserver.workload.restart import recall, remember
+from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings, read_settings
+from tests.testkit.fakes import ManualClock
 from tests.testkit.identities import Host
 from tests.testkit.mesh import TRUST_DOMAIN
 
@@ -59,3 +62,18 @@ def test_stale_files_do_not_bring_a_withdrawn_root_back(tmp_path: Path) -> None:
     remember(settings, Identities(trust=Trust(TRUST_DOMAIN, removed={root: 9})))
 
     assert recall(settings, Identities()).bundle is None
+
+
+async def test_a_hanging_disk_delays_a_start_but_not_a_reload():
+    class Hanging:
+        async def run(self, *_):
+            await asyncio.Event().wait()
+
+    clock, running = ManualClock(), Identities(3, trust=Trust("ours.consul"))
+    reload, start = (
+        asyncio.ensure_future(recall_in_time(None, each, clock, Hanging())) for each in (running, Identities())
+    )
+    await clock.advance(HANGS_AFTER)
+
+    assert (reload.result(), start.done()) == (running, False)
+    start.cancel()
