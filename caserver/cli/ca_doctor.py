@@ -16,6 +16,7 @@ from caserver.cli.help import remedies
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.client import UnexpectedResponse
+from caserver.client.servers import is_unknown_token
 from caserver.fields import Secret
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ def _check_cluster(api: API) -> list[Check]:
             releases = [check_releases(read_upgrade(api, **query))]
     except CommandFailed as exc:
         remedy = "try again, with a token that has operator:read: -token-file=FILE"
-        if "ACL not found" in str(exc):
+        if is_unknown_token(exc.__cause__):
             remedy += "; if the token is right, the servers may have started empty: caserver help recovery"
         return [Check("CA", str(exc), remedy), *check_problems("this server", problems, remedies())]
     known = health.get("Degraded", [])  # by the leader; it alone watches the provider

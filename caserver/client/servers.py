@@ -203,7 +203,7 @@ class Servers:
                 client = self._client(self._addresses[at], token, timeout or self._timeout)
                 return self._call_one(client, at, method, path, query=query, body=body)
             except ClientError as exc:
-                if not anonymous and _is_unknown_token(exc):
+                if not anonymous and is_unknown_token(exc):
                     self._credentials.refused(token)
                 if self._closed or not _is_of_one_server(exc):
                     raise
@@ -284,7 +284,8 @@ def is_outage(error: ClientError) -> bool:
     return isinstance(error, ConnectionFailed)
 
 
-def _is_unknown_token(error: ClientError) -> bool:
+def is_unknown_token(error: BaseException | None) -> bool:
+    """Whether the servers refused a token because they do not know it."""
     return isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.FORBIDDEN and _UNKNOWN in error.text
 
 
