@@ -78,7 +78,8 @@ async def started(directory, *, log=None, clock=None, seed=1, keyring=KEYRING, c
 
 
 def files(directory):
-    return dict(sorted((int(path.stem.rpartition("-")[2]), path) for path in directory.glob("*[0-9].snap*")))
+    paths = (path for path in directory.iterdir() if not path.name.endswith("-before-restore.snap"))
+    return dict(sorted((int(path.stem.rpartition("-")[2]), path) for path in paths))
 
 
 def newest(directory):
