@@ -28,7 +28,7 @@ from caserver.state.model import CAState, RequestRecord
 
 ROUNDS = 3  # decisions on one request while other writes change the same thing
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.acl_writes")
 
 # Returns the command that does what a request asks, or the answer if there is nothing to do.
 Decide = Callable[[CAState, Caller, Any], ACLCommand | Removed]

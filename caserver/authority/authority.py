@@ -95,7 +95,7 @@ from caserver.state.settings import not_in_force
 RETRY_MIN, RETRY_MAX = 1.0, 60.0  # seconds between two attempts to start the CA
 LOGGED_MAX = 256  # request IDs of configuration writes that were logged
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.authority")
 
 _Term = tuple[int, Index] | None
 

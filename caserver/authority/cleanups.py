@@ -30,7 +30,7 @@ from caserver.state.model import CAState, PendingCleanup
 RETRY_MIN, RETRY_MAX = 60.0, 600.0  # seconds between two attempts
 TIMEOUT = 10.0  # seconds for one attempt, during which rotations wait
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.cleanups")
 
 
 class Cleanups:

@@ -23,7 +23,7 @@ LIMIT = 30.0  # seconds
 STEADY = 60.0  # seconds
 CHECK_EVERY = 5.0  # seconds
 _SAMPLE_EVERY = 1.0  # seconds; minimum between two samples
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.clock_guard")
 
 
 class ClockGuard:

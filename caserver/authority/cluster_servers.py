@@ -19,7 +19,7 @@ from caserver.state.log import Log, Raft
 TRAILING_MAX = 250  # log entries that a healthy server may lack (Consul: MaxTrailingLogs)
 UNHEARD = -1.0  # last_contact of a server that has not answered since this server started
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.cluster_servers")
 
 
 class ClusterServers:

@@ -19,7 +19,7 @@ from caserver.state.denial import remaining
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.denials")
 
 
 class Denials:

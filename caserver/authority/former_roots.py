@@ -34,7 +34,7 @@ _NAMED_MAX = 5  # services or holders in a warning
 
 TakeCensus = Callable[[CAState], Awaitable[Census]]
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.former_roots")
 
 
 def latest_former(state: CAState) -> CARoot:

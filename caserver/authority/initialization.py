@@ -33,7 +33,7 @@ REMEDY = (
     "configuration with `caserver connect ca set-config`"
 )
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.initialization")
 
 
 class Initialization:

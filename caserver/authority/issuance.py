@@ -51,7 +51,7 @@ PIPELINE = 3  # batches in progress
 AT_ONCE = 4  # CSRs of one request that are checked before other requests get a turn
 _STALE = (Reason.STALE_EPOCH, Reason.ROOT_NOT_ACTIVE)
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.issuance")
 
 
 class _Wanted(Struct, frozen=True):

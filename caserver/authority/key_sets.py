@@ -30,7 +30,7 @@ LOGIN_WAIT = 3.0  # seconds for which a login waits for new keys
 TIMEOUT = 5.0  # seconds of a fetch, from the first connection to the last byte
 SET_MAX = 256 * 1024  # bytes
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.key_sets")
 
 Source = tuple[str, str]  # URL, and the CA certificates of its server
 Fetch = Callable[[str, str], Awaitable[bytes]]

@@ -57,7 +57,7 @@ RECOUNT = 10  # seconds
 _LOCAL, _GLOBAL = "local", "global"
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.logins")
 
 
 class Logins:

@@ -39,7 +39,7 @@ RESEAL_RETRY = 60.0  # seconds after a failed resealing
 BACKOFF_MAX = 60.0  # seconds after any other failure
 _ENDS_WITH_ROOT = 3600  # seconds; Vault may shorten an intermediate so that it ends a little before its root
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.maintenance")
 
 _Agenda = tuple[Index, tuple[PendingCleanup, ...], str | None, str | None]
 

@@ -23,7 +23,7 @@ TIMEOUT = 30.0  # seconds for one check
 PAUSE_MIN, PAUSE_MAX = 1.0, 3600.0  # seconds between two checks
 RETRY = 15.0  # seconds after a failed check
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.provider_health")
 
 _Version = tuple[int, Index]
 

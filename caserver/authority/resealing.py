@@ -20,7 +20,7 @@ from caserver.state.model import CAState
 from caserver.state.sealing import sealed_values
 
 _BYTES_MAX = 128 << 10  # in one command, far below the limit of the log; later commands take the rest
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.resealing")
 
 
 class Resealing:

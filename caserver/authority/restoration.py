@@ -37,7 +37,7 @@ _BUSY = (
     "another restore is in progress; wait until it ends and try again "
     f"(it is given up after {RESTORE_IDLE} s without progress)"
 )
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.restoration")
 
 
 class Restoration:

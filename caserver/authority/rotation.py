@@ -59,7 +59,7 @@ ABORTED_CLEANUP_AFTER = 60  # seconds after an aborted change; a late provider c
 _ABORTED = "aborted"
 _UNKNOWN = "outcome unknown, read before repeating"
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.rotation")
 
 _Step = BeginChange | ActivateRoot | SetConfiguration | SetIntermediate
 

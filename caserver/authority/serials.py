@@ -26,7 +26,7 @@ RETRY = 1.0  # seconds between two attempts
 
 _Serial = tuple[Place, int]
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.serials")
 
 
 class SerialRecorder:

@@ -84,7 +84,7 @@ SECRET_MISSING = (
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _POLICY_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.tokens")
 
 
 class ResetFile(Protocol):

@@ -11,7 +11,7 @@ from caserver.state.commands import Applied, RaiseLevel
 from caserver.state.levels import highest_level, require_known
 from caserver.state.log import Log, submit
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.authority.upgrade")
 
 
 async def finish_upgrade(log: Log, clock: Clock, _caller: Caller, _request: FinishUpgrade) -> UpgradeFinished:
