@@ -12,7 +12,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from caserver.api.routes import ROUTES
+from caserver.api.routes.table import ROUTES
 from tests.testkit.cluster import Cluster
 from tests.testkit.fuzz import fuzz
 

@@ -16,8 +16,8 @@ from caserver.acl.refusals import Refusal, Refusals, log_refusal
 from caserver.agent.acl_upkeep import ACLUpkeep
 from caserver.agent.backup_schedule import BackupSchedule
 from caserver.agent.health import Health, Problem, Validity, trust_problems
-from caserver.api.agent_documents import Reloaded
 from caserver.api.call import BlockedQueries, LocalIndex, NodeView
+from caserver.api.documents.agent import Reloaded
 from caserver.api.freshness import confirm
 from caserver.api.metrics import Telemetry
 from caserver.audit.audit import Audit, Execute

@@ -33,7 +33,7 @@ from caserver.agent.own_secret import keyring_of
 from caserver.agent.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
 from caserver.agent.reloading import Reloading
 from caserver.agent.supervision import Supervisor
-from caserver.api.server import ApiServer
+from caserver.api.serving.server import ApiServer
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, ThreadWorkers, first
 from caserver.errors import CaserverError, Corrupt, ReloadFailed

@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec import Struct
 
 from caserver.agent.health import Validity
-from caserver.api.origin import Hosts, Restrictions
-from caserver.api.server import Listener
+from caserver.api.http.origin import Hosts, Restrictions
+from caserver.api.serving.server import Listener
 from caserver.config import listener_tls as tls
 from caserver.config.agent_config import AgentConfig
 from caserver.net.unix_socket import UnixSocket

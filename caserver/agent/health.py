@@ -10,8 +10,8 @@ from datetime import datetime
 
 import structlog
 
-from caserver.api import documents
-from caserver.api.server_documents import Degradation, Readiness
+from caserver.api.documents import ca as documents
+from caserver.api.documents.servers import Degradation, Readiness
 from caserver.authority.forecast import in_order, notice
 from caserver.environment import Clock
 from caserver.operations.ca import Expiry

@@ -13,7 +13,7 @@ import structlog
 from msgspec.structs import fields, replace
 
 from caserver.agent.endpoints import Endpoints, read_endpoints
-from caserver.api.agent_documents import KeptSetting, Reloaded
+from caserver.api.documents.agent import KeptSetting, Reloaded
 from caserver.config.agent_config import AgentConfig, ConnectSettings
 from caserver.environment import Workers
 from caserver.errors import InvalidConfig, ReloadFailed

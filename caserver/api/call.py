@@ -12,12 +12,12 @@ from functools import partial
 from msgspec import Struct, field
 
 from caserver.acl.permissions import Caller
-from caserver.api import documents
-from caserver.api.agent_documents import Reloaded
+from caserver.api.documents import ca as documents
+from caserver.api.documents.agent import Reloaded
+from caserver.api.documents.servers import Cluster, Readiness
 from caserver.api.leader_watch import LeaderWatch
 from caserver.api.metrics import Telemetry
 from caserver.api.options import Options
-from caserver.api.server_documents import Cluster, Readiness
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy
 from caserver.errors import InvalidQuery, InvalidRequest, Unavailable

@@ -10,8 +10,8 @@ from datetime import datetime
 
 from msgspec import Struct
 
-from caserver.api.documents import Count, Document, go_float
-from caserver.api.server_documents import Readiness
+from caserver.api.documents.ca import Count, Document, go_float
+from caserver.api.documents.servers import Readiness
 from caserver.authority.ca_keys import issuer_of
 from caserver.authority.cluster_servers import are_healthy, failure_tolerance, servers
 from caserver.authority.dispatch import Dispatcher

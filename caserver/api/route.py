@@ -9,7 +9,7 @@ from msgspec import Struct, field
 
 from caserver.acl.permissions import Permission
 from caserver.api.call import Call, NodeView, Reply
-from caserver.api.documents import Duration, Index
+from caserver.api.documents.ca import Duration, Index
 from caserver.raft.ports import Leadership
 from caserver.state.model import CAState
 

@@ -16,7 +16,7 @@ import pytest_asyncio
 
 from caserver.acl.permissions import Permission
 from caserver.api.route import Route
-from caserver.api.routes import ROUTES
+from caserver.api.routes.table import ROUTES
 from caserver.state.acl import ANONYMOUS_ID
 from tests.contract.acl_world import MASTER, UNKNOWN, at, guarded, made_token, put, secret_of
 from tests.contract.world import CLUSTER_ID, World

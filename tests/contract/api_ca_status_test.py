@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from caserver.api.ca_status import PAUSE
+from caserver.api.handlers.ca_status import PAUSE
 from caserver.operations.ca import IssuedLeaf
 from caserver.state.commands import IssueLeaves
 from caserver.state.model import HOUR, LeafBatch

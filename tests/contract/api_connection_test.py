@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from caserver.api.front import AHEAD_MAX, PIECE
-from caserver.api.incoming import HEAD_MAX
-from caserver.api.server import ApiServer, Listener
+from caserver.api.http.front import AHEAD_MAX, PIECE
+from caserver.api.http.incoming import HEAD_MAX
+from caserver.api.serving.server import ApiServer, Listener
 from tests.contract.acl_world import MASTER, guarded
 from tests.contract.world import World, closed, parsed, running
 from tests.testkit.web_certs import WebCA, client_context

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.api.server import ApiServer, Listener
+from caserver.api.serving.server import ApiServer, Listener
 from tests.contract.world import World, closed, running
 from tests.testkit.web_certs import WebCA, client_context
 

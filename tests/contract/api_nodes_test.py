@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from caserver.api.server import ApiServer, Listener
+from caserver.api.serving.server import ApiServer, Listener
 from caserver.errors import ReloadFailed
 from tests.contract.acl_world import MASTER, UNKNOWN, get, guarded, secret_of
 from tests.contract.world import Response, World, running, waiting

@@ -4,9 +4,9 @@ from ipaddress import ip_network
 
 import pytest
 
-from caserver.api.origin import Hosts, Restrictions
-from caserver.api.routes import ROUTES
-from caserver.api.server import ApiServer, Listener
+from caserver.api.http.origin import Hosts, Restrictions
+from caserver.api.routes.table import ROUTES
+from caserver.api.serving.server import ApiServer, Listener
 from caserver.errors import Misdirected, PermissionDenied
 from tests.contract.acl_world import MASTER, guarded
 from tests.contract.world import World, running

@@ -14,11 +14,11 @@ from caserver import errors
 from caserver.acl.permissions import Caller
 from caserver.api import status
 from caserver.api.call import BlockedQueries, Call
+from caserver.api.documents.servers import Degradation, Readiness
 from caserver.api.options import parse
-from caserver.api.responses import accepts_gzip
-from caserver.api.routes import ROUTES
-from caserver.api.server import ApiServer, Listener
-from caserver.api.server_documents import Degradation, Readiness
+from caserver.api.routes.table import ROUTES
+from caserver.api.serving.responses import accepts_gzip
+from caserver.api.serving.server import ApiServer, Listener
 from caserver.environment import CURVES
 from caserver.node.leaf_requests import LeafRequests
 from caserver.operations.ca import LeavesSigned, SignForClients

@@ -14,7 +14,7 @@ import kubernetes_validate  # type: ignore[import-untyped]
 import pytest
 import yaml  # type: ignore[import-untyped]
 
-from caserver.api.routes import ROUTES
+from caserver.api.routes.table import ROUTES
 from caserver.cli import main
 from caserver.client import ClientSettings
 from caserver.config.listener_tls import dns_names

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from caserver.api.openapi import document
-from caserver.api.routes import ROUTES
+from caserver.api.routes.openapi import document
+from caserver.api.routes.table import ROUTES
 from caserver.api.status import STATUS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -27,7 +27,7 @@ OPERATIONS = [
 def parameters_read() -> set[str]:
     """Return the names of the query parameters that the source reads."""
     found = set()
-    for path in (ROOT / "caserver" / "api").glob("*.py"):
+    for path in (ROOT / "caserver" / "api").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             match node:
                 case ast.Call(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from caserver.api.routes import ROUTES
+from caserver.api.routes.table import ROUTES
 from tests.testkit.cluster import Cluster
 from tests.testkit.fuzz import fuzz
 

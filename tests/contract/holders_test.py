@@ -5,10 +5,10 @@ import json
 
 import pytest
 
-from caserver.api.agent import get_leaf
 from caserver.api.call import Call
+from caserver.api.handlers.agent import get_leaf
+from caserver.api.handlers.snapshot import get_snapshot
 from caserver.api.options import Options
-from caserver.api.snapshot import get_snapshot
 from caserver.internode.releases import Release
 from caserver.node.receipts import PAGE, Receipts
 from caserver.state.acl import Token

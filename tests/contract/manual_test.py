@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from caserver.acl.permissions import parse_rules
-from caserver.api.routes import ROUTES
+from caserver.api.routes.table import ROUTES
 from caserver.cli import VERBS
 from caserver.client import ClientSettings
 from caserver.config.agent_config import KEYS, AgentConfig

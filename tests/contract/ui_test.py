@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from caserver.api.server import ApiServer, Listener
+from caserver.api.serving.server import ApiServer, Listener
 from tests.contract.world import running
 
 UI = Path(__file__).resolve().parents[2] / "caserver" / "ui"

@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from caserver.api.pace import BURST
-from caserver.api.server import ApiServer, Listener
+from caserver.api.http.pace import BURST
+from caserver.api.serving.server import ApiServer, Listener
 from caserver.state.codec import encode_state
 from tests.contract.acl_table_test import LINES
 from tests.contract.acl_world import MASTER, UNKNOWN, guarded

@@ -12,9 +12,9 @@ from contextlib import suppress
 import pytest
 import pytest_asyncio
 
-from caserver.api.routes import ROUTES
-from caserver.api.routing import EXACT, SUBTREES, Endpoint
-from caserver.api.server import ApiServer, Listener
+from caserver.api.routes.table import ROUTES
+from caserver.api.serving.routing import EXACT, SUBTREES, Endpoint
+from caserver.api.serving.server import ApiServer, Listener
 from caserver.node.archive import read_meta
 from tests.contract.world import Response, World, closed, parsed, running
 

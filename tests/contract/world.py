@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from caserver.agent.assembly import Server
 from caserver.agent.health import Validity
-from caserver.api.agent_documents import KeptSetting, Reloaded
 from caserver.api.call import NodeView
-from caserver.api.server import ApiServer, Listener
+from caserver.api.documents.agent import KeptSetting, Reloaded
+from caserver.api.serving.server import ApiServer, Listener
 from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
 from caserver.errors import CaserverError, NotLeader, ReloadFailed

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from caserver.api import documents
+from caserver.api.documents import ca as documents
 from caserver.cli import main
 from caserver.fields import Secret
 from caserver.state import configuration, model

@@ -161,8 +161,8 @@ def _settings():
 
 def offered():
     """Return the lines of the present code."""
-    from caserver.api import openapi
-    from caserver.api.routes import ROUTES
+    from caserver.api.routes import openapi
+    from caserver.api.routes.table import ROUTES
     from caserver.cli import VERBS
     from caserver.config.sources import CLIENT_VARIABLES
     from caserver.telemetry.metrics import METRICS, Reading, former

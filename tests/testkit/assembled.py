@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.agent.assembly import Server, assemble
-from caserver.api.agent_documents import Reloaded
+from caserver.api.documents.agent import Reloaded
 from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, InlineWorkers, Workers

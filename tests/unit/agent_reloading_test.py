@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from caserver.agent.endpoints import Endpoints
 from caserver.agent.reloading import Reloading
-from caserver.api.agent_documents import KeptSetting, Reloaded
+from caserver.api.documents.agent import KeptSetting, Reloaded
 from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import InlineWorkers

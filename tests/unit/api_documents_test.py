@@ -7,11 +7,11 @@ import pytest
 from immutables import Map
 from msgspec import structs
 
-from caserver.api import documents
-from caserver.api.acl_documents import decode_token
-from caserver.api.documents import Configuration, Leaf, Roots, SignRequest
+from caserver.api.documents import ca as documents
+from caserver.api.documents.acl import decode_token
+from caserver.api.documents.ca import Configuration, Leaf, Roots, SignRequest
+from caserver.api.documents.servers import Cluster, Health, RaftConfiguration, contact_text
 from caserver.api.metrics import Metrics
-from caserver.api.server_documents import Cluster, Health, RaftConfiguration, contact_text
 from caserver.errors import InvalidRequest
 from caserver.operations.ca import IssuedLeaf
 from caserver.operations.cluster import ServersRead, ServerStatus

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from caserver.api.call import BODIES_MAX, BlockedQueries, Body, BodyCache, Call, NodeView
+from caserver.api.documents.servers import Readiness
 from caserver.api.freshness import block, fresh_state, metadata, wait_time
 from caserver.api.options import Options, parse
-from caserver.api.server_documents import Readiness
 from caserver.errors import Unavailable
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.raft.ports import Leadership

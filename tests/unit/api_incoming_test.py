@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.api.incoming import HEAD_MAX, LINES_MAX, OVERHEAD_MAX, Incoming, InvalidHTTP, Request
+from caserver.api.http.incoming import HEAD_MAX, LINES_MAX, OVERHEAD_MAX, Incoming, InvalidHTTP, Request
 from caserver.errors import InvalidRequest
 
 READ = b"GET /a?b=%20 HTTP/1.1\r\nHost: x\r\nX-One:  a b \r\nx-one: c\r\n\r\n"

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import asyncio
 
-from caserver.api.pace import BURST, Pace
+from caserver.api.http.pace import BURST, Pace
 from tests.testkit.fakes import ManualClock, settle
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from caserver import errors
 from caserver.api import status
-from caserver.api.responses import error_reply
+from caserver.api.serving.responses import error_reply
 
 
 @pytest.mark.parametrize("kind", status.STATUS, ids=lambda kind: kind.__name__)

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.documents import Count, Document
+from caserver.api.documents.ca import Count, Document
 from caserver.api.freshness import fresh_state, reached
 from caserver.operations.cluster import FinishUpgrade
 from caserver.state.levels import highest_level, running_releases, steps_to

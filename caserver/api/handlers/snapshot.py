@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.documents import Document
+from caserver.api.documents.ca import Document
 from caserver.api.freshness import confirm, fresh_state, metadata, reached
 from caserver.errors import InvalidQuery
 from caserver.state.restore_report import Effect, Kind

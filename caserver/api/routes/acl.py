@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from caserver.acl.permissions import ACL_MODE, ACL_READ, MANAGEMENT
-from caserver.api import acl, login
-from caserver.api.acl_documents import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
-from caserver.api.login_documents import (
+from caserver.api.documents.acl import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
+from caserver.api.documents.login import (
     AuthMethodAnswer,
     AuthMethodChange,
     BindingRuleAnswer,
@@ -15,6 +14,7 @@ from caserver.api.login_documents import (
     JoinTokenRequest,
     LoginRequest,
 )
+from caserver.api.handlers import acl, login
 from caserver.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Parameter, Route
 
 ACL_ROUTES: tuple[Route, ...] = (

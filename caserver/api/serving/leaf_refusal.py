@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.api.call import NodeView
-from caserver.api.front import Connection
-from caserver.api.incoming import Request
+from caserver.api.http.front import Connection
+from caserver.api.http.incoming import Request
 from caserver.api.options import token_of
-from caserver.api.plan import Plan
-from caserver.api.responses import error_reply
-from caserver.api.routing import EXACT, SUBTREES, Endpoint
+from caserver.api.serving.plan import Plan
+from caserver.api.serving.responses import error_reply
+from caserver.api.serving.routing import EXACT, SUBTREES, Endpoint
 from caserver.node.overload import overloaded
 
 _LEAF = next(each for each in SUBTREES if each.path == "/v1/agent/connect/ca/leaf/")

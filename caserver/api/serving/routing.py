@@ -11,10 +11,10 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 from msgspec import Struct
 
 from caserver.api.call import Body, Reply
-from caserver.api.incoming import Request
+from caserver.api.http.incoming import Request
 from caserver.api.options import BROKEN_ESCAPE
 from caserver.api.route import Route
-from caserver.api.routes import ROUTES
+from caserver.api.routes.table import ROUTES
 
 _HTML = "text/html; charset=utf-8"
 _PATH_SAFE = "/$&+,:;=@~!*'()"

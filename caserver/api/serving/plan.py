@@ -10,13 +10,13 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from caserver.api.call import Call, Reply
-from caserver.api.front import Connection
-from caserver.api.incoming import Request
+from caserver.api.http.front import Connection
+from caserver.api.http.incoming import Request
+from caserver.api.http.origin import Hosts, Restrictions, refuse_exposed
 from caserver.api.options import Options, parse
-from caserver.api.origin import Hosts, Restrictions, refuse_exposed
-from caserver.api.responses import error_reply, method_reply
 from caserver.api.route import Route
-from caserver.api.routing import Endpoint, find
+from caserver.api.serving.responses import error_reply, method_reply
+from caserver.api.serving.routing import Endpoint, find
 from caserver.errors import CaserverError
 from caserver.state.acl import ACLState
 

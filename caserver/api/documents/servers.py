@@ -13,7 +13,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
-from caserver.api.documents import Count, Document, Expiry, instant
+from caserver.api.documents.ca import Count, Document, Expiry, instant
 from caserver.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.environment import release
 from caserver.fields import format_go_duration

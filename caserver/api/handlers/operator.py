@@ -9,9 +9,8 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.documents import Success
-from caserver.api.freshness import fresh_state
-from caserver.api.server_documents import (
+from caserver.api.documents.ca import Success
+from caserver.api.documents.servers import (
     AuditEntries,
     AuditEntry,
     Autopilot,
@@ -21,6 +20,7 @@ from caserver.api.server_documents import (
     RaftConfiguration,
     contact_text,
 )
+from caserver.api.freshness import fresh_state
 from caserver.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
 from caserver.errors import CaserverError, InvalidRequest, NoLeader
 from caserver.operations.cluster import ReadAudit, ReadBackups, ReadServers, ServersRead, TransferLeadership

@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import datetime
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.connect_ca import check_enabled
-from caserver.api.documents import Count, Document, instant
+from caserver.api.documents.ca import Count, Document, instant
 from caserver.api.freshness import reached
+from caserver.api.handlers.connect_ca import check_enabled
 from caserver.errors import InvalidRequest
 from caserver.operations.ca import ChangeDenial
 

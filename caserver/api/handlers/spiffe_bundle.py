@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
-from caserver.api import documents
 from caserver.api.call import Call, NodeView, Reply
-from caserver.api.connect_ca import check_enabled, roots_key, roots_now, same_roots
-from caserver.api.documents import Count, Document
+from caserver.api.documents import ca as documents
+from caserver.api.documents.ca import Count, Document
 from caserver.api.freshness import initialized
+from caserver.api.handlers.connect_ca import check_enabled, roots_key, roots_now, same_roots
 from caserver.pki.certificates import load_certificate
 from caserver.state.model import CAState
 

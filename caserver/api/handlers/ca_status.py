@@ -15,9 +15,9 @@ from typing import Annotated
 from msgspec import Meta
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.connect_ca import check_enabled, same_roots
-from caserver.api.documents import Count, Document, instant
+from caserver.api.documents.ca import Count, Document, instant
 from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_time
+from caserver.api.handlers.connect_ca import check_enabled, same_roots
 from caserver.api.options import Options
 from caserver.environment import first, release, within
 from caserver.errors import InvalidQuery

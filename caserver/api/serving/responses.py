@@ -8,8 +8,8 @@ from http import HTTPStatus
 
 from caserver.api import status
 from caserver.api.call import Body, Reply
-from caserver.api.front import SlowBody
-from caserver.api.incoming import Request
+from caserver.api.http.front import SlowBody
+from caserver.api.http.incoming import Request
 from caserver.errors import CaserverError, ProviderUnavailable, RateLimited
 
 PROVIDER_RETRY = 5  # seconds; the server checks an unavailable provider as often

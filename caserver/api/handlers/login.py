@@ -7,12 +7,10 @@ from http import HTTPStatus
 
 from msgspec.structs import replace
 
-from caserver.api.acl import acl_reply, check_acls, id_of, new_secret, read_acls, removed, written_token
-from caserver.api.acl_documents import TokenAnswer
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.documents import decode
-from caserver.api.freshness import reached
-from caserver.api.login_documents import (
+from caserver.api.documents.acl import TokenAnswer
+from caserver.api.documents.ca import decode
+from caserver.api.documents.login import (
     AuthMethodAnswer,
     BindingRuleAnswer,
     HostAnswer,
@@ -23,6 +21,8 @@ from caserver.api.login_documents import (
     decode_binding_rule,
     seconds,
 )
+from caserver.api.freshness import reached
+from caserver.api.handlers.acl import acl_reply, check_acls, id_of, new_secret, read_acls, removed, written_token
 from caserver.errors import InvalidRequest
 from caserver.fields import Secret
 from caserver.operations.acl import TokenWritten

@@ -6,7 +6,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.acl.gate import UNKNOWN_TOKEN
-from caserver.api.acl_documents import (
+from caserver.api.call import Call, NodeView, Reply, json_reply
+from caserver.api.documents.acl import (
     Mode,
     ModeChange,
     PolicyAnswer,
@@ -14,8 +15,7 @@ from caserver.api.acl_documents import (
     decode_policy,
     decode_token,
 )
-from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.documents import decode
+from caserver.api.documents.ca import decode
 from caserver.api.freshness import block, fresh_state, metadata, reached
 from caserver.errors import ACLDisabled, InvalidRequest, PermissionDenied
 from caserver.fields import Secret

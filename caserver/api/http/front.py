@@ -16,7 +16,7 @@ from http import HTTPStatus
 from ssl import SSLContext
 from typing import Any
 
-from caserver.api.incoming import Incoming, InvalidHTTP, Request
+from caserver.api.http.incoming import Incoming, InvalidHTTP, Request
 from caserver.environment import Clock, within
 from caserver.errors import CaserverError, InvalidRequest, TooLarge
 from caserver.net.listening import Address, Limits, Listening, client_of

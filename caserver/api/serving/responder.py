@@ -24,15 +24,15 @@ from caserver.acl.permissions import Resource
 from caserver.api import status
 from caserver.api.call import Call, NodeView, Reply
 from caserver.api.freshness import block, confirm, is_fresh, metadata, refresh
-from caserver.api.front import Connection
-from caserver.api.incoming import Request
-from caserver.api.leaf_refusal import refused_leaf, without_service
+from caserver.api.http.front import Connection
+from caserver.api.http.incoming import Request
+from caserver.api.http.origin import Hosts, Restrictions
+from caserver.api.http.pace import Pace
 from caserver.api.options import token_of
-from caserver.api.origin import Hosts, Restrictions
-from caserver.api.pace import Pace
-from caserver.api.plan import Plan, Repeat, plan_of
-from caserver.api.responses import encode, error_reply, text_reply
 from caserver.api.route import Admission, Route
+from caserver.api.serving.leaf_refusal import refused_leaf, without_service
+from caserver.api.serving.plan import Plan, Repeat, plan_of
+from caserver.api.serving.responses import encode, error_reply, text_reply
 from caserver.environment import within
 from caserver.errors import CaserverError, Unavailable
 from caserver.net.open_connections import client_address

@@ -19,23 +19,8 @@ from caserver.acl.permissions import (
     OPERATOR_WRITE,
     SERVICE_WRITE,
 )
-from caserver.api import (
-    agent,
-    ca_status,
-    connect_ca,
-    denials,
-    nodes,
-    openapi,
-    operator,
-    snapshot,
-    spiffe_bundle,
-    ui,
-    upgrade,
-)
-from caserver.api.acl_routes import ACL_ROUTES
-from caserver.api.agent_documents import AgentSelf, Authorization, AuthorizeRequest, Reloaded
-from caserver.api.ca_status import CAStatus, LiveLeaves
-from caserver.api.documents import (
+from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest, Reloaded
+from caserver.api.documents.ca import (
     Cleanups,
     Configuration,
     ConfigurationChange,
@@ -51,10 +36,7 @@ from caserver.api.documents import (
     SignResults,
     Success,
 )
-from caserver.api.freshness import confirmed
-from caserver.api.metrics import Metrics
-from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Parameter, Present, Route
-from caserver.api.server_documents import (
+from caserver.api.documents.servers import (
     AuditEntries,
     Autopilot,
     Check,
@@ -66,6 +48,24 @@ from caserver.api.server_documents import (
     RaftConfiguration,
     Readiness,
 )
+from caserver.api.freshness import confirmed
+from caserver.api.handlers import (
+    agent,
+    ca_status,
+    connect_ca,
+    denials,
+    nodes,
+    operator,
+    snapshot,
+    spiffe_bundle,
+    ui,
+    upgrade,
+)
+from caserver.api.handlers.ca_status import CAStatus, LiveLeaves
+from caserver.api.metrics import Metrics
+from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Parameter, Present, Route
+from caserver.api.routes import openapi
+from caserver.api.routes.acl import ACL_ROUTES
 from caserver.node.archive import ARCHIVE_MAX
 from caserver.state.lifecycle import roots_index
 

@@ -7,8 +7,8 @@ import platform
 from collections.abc import Sequence
 from typing import Any
 
-from caserver.api.documents import Document
-from caserver.api.server_documents import (
+from caserver.api.documents.ca import Document
+from caserver.api.documents.servers import (
     CONSUL_VERSION,
     META,
     Cluster,

@@ -10,7 +10,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from caserver.acl.auth_methods import ONLY_JWT
-from caserver.api.documents import UUID, Count, Document, Duration, decode, instant
+from caserver.api.documents.ca import UUID, Count, Document, Duration, decode, instant
 from caserver.errors import InvalidRequest
 from caserver.fields import format_go_duration, go_duration
 from caserver.state.login import AuthMethod, BindingRule, Host, JWTConfig

@@ -10,12 +10,12 @@ from contextlib import nullcontext
 from msgspec.structs import replace
 
 from caserver.acl.permissions import SERVICE_WRITE
-from caserver.api import documents
-from caserver.api.agent_documents import AgentSelf, Authorization, AuthorizeRequest
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
-from caserver.api.connect_ca import check_enabled, renew_after, roots_body, roots_key, roots_now, same_roots
-from caserver.api.debug_config import debug_config
+from caserver.api.documents import ca as documents
+from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest
+from caserver.api.documents.debug_config import debug_config
 from caserver.api.freshness import CONTACT_MAX, initialized, metadata, wait_time
+from caserver.api.handlers.connect_ca import check_enabled, renew_after, roots_body, roots_key, roots_now, same_roots
 from caserver.authority.cluster_servers import servers
 from caserver.errors import InvalidCSR, InvalidQuery, InvalidRequest
 from caserver.node.leaf_cache import CachedLeaf

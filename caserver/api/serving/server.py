@@ -13,9 +13,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.api.call import NodeView
-from caserver.api.front import Entrance, Front, bare_answer
-from caserver.api.origin import Hosts, Restrictions
-from caserver.api.responder import Responder
+from caserver.api.http.front import Entrance, Front, bare_answer
+from caserver.api.http.origin import Hosts, Restrictions
+from caserver.api.serving.responder import Responder
 from caserver.net.listening import OPENING_SECONDS, Address, Limits
 from caserver.net.unix_socket import UnixSocket
 

@@ -10,7 +10,7 @@ from caserver.api.call import Body, Call, NodeView, Reply
 from caserver.errors import NotFound
 
 HTML_TYPE = "text/html"
-_FILES = Path(__file__).parents[1] / "ui"
+_FILES = Path(__file__).parents[2] / "ui"
 _INDEX = "index.html"
 _TYPES = {".html": HTML_TYPE, ".css": "text/css", ".js": "text/javascript"}
 _HEADERS = {

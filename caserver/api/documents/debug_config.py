@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from caserver.api.server_documents import CONSUL_VERSION, contact_text, node_id, revision, tagged
+from caserver.api.documents.servers import CONSUL_VERSION, contact_text, node_id, revision, tagged
 from caserver.authority.cluster_servers import TRAILING_MAX
 from caserver.config.agent_config import AgentConfig
 from caserver.config.listeners import DISABLED, HTTPAddress

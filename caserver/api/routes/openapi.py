@@ -10,9 +10,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
-from caserver.api import documents
 from caserver.api.call import Call, NodeView, Reply
-from caserver.api.documents import REF, Document
+from caserver.api.documents import ca as documents
+from caserver.api.documents.ca import REF, Document
 from caserver.api.route import Parameter, Route
 from caserver.environment import release
 

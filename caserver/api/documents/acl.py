@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from caserver.api.documents import UUID, Count, Document, Duration, decode, instant
+from caserver.api.documents.ca import UUID, Count, Document, Duration, decode, instant
 from caserver.errors import InvalidRequest
 from caserver.fields import Secret, go_duration
 from caserver.operations.acl import PolicyFields, TokenFields

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from caserver.acl.permissions import NODE_READ
 from caserver.api.call import Call, NodeView, Reply, json_reply
+from caserver.api.documents.servers import Check, Member, Node, Server
 from caserver.api.freshness import block, fresh_state, metadata
-from caserver.api.server_documents import Check, Member, Node, Server
 from caserver.errors import InvalidQuery, InvalidRequest
 from caserver.state.levels import running_releases
 

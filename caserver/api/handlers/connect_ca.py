@@ -13,9 +13,10 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.api import documents, status
+from caserver.api import status
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
-from caserver.api.documents import Cleanups, Configuration, Forecast, Leaf, NotSigned, Plan, Roots, Success
+from caserver.api.documents import ca as documents
+from caserver.api.documents.ca import Cleanups, Configuration, Forecast, Leaf, NotSigned, Plan, Roots, Success
 from caserver.api.freshness import fresh_state, initialized, metadata
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized
 from caserver.fields import Secret

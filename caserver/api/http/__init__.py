@@ -1,0 +1,1 @@
+"""HTTP connections: bytes become requests, within limits. Nothing here knows a route."""

@@ -1,0 +1,1 @@
+"""The way from a request to its answer: find the route, check the caller, call the handler."""
