@@ -23,15 +23,15 @@ from caserver.api.metrics import Telemetry
 from caserver.audit.audit import Audit, Execute
 from caserver.audit.recent import RecentEvents
 from caserver.audit.trail import Trail
-from caserver.authority.acl_writes import ACLWrites
+from caserver.authority.access.acl_writes import ACLWrites
+from caserver.authority.access.hosts import Hosts
+from caserver.authority.access.key_sets import KeySets
+from caserver.authority.access.logins import Logins
+from caserver.authority.access.tokens import ResetFile, Tokens
 from caserver.authority.authority import Authority
 from caserver.authority.cluster_servers import ClusterServers
 from caserver.authority.dispatch import Dispatcher
-from caserver.authority.forecast import https_certificate
-from caserver.authority.hosts import Hosts
-from caserver.authority.key_sets import KeySets
-from caserver.authority.logins import Logins
-from caserver.authority.tokens import ResetFile, Tokens
+from caserver.authority.upkeep.forecast import https_certificate
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, Workers
 from caserver.internode.keyring import Keyring

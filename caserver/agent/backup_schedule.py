@@ -13,7 +13,7 @@ from caserver.acl.gate import TokenHasher
 from caserver.acl.permissions import Caller
 from caserver.agent.health import Problem
 from caserver.audit.trail import Trail
-from caserver.authority.backoff import Backoff
+from caserver.authority.upkeep.backoff import Backoff
 from caserver.config.snapshot_settings import SnapshotSettings
 from caserver.environment import Clock, Workers, first
 from caserver.errors import CaserverError

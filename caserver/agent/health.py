@@ -12,7 +12,7 @@ import structlog
 
 from caserver.api.documents import ca as documents
 from caserver.api.documents.servers import Degradation, Readiness
-from caserver.authority.forecast import in_order, notice
+from caserver.authority.upkeep.forecast import in_order, notice
 from caserver.environment import Clock
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time

@@ -20,24 +20,24 @@ from msgspec import structs
 
 from caserver.acl.gate import UNKNOWN_ACCESSOR, Gate, admit, recorded
 from caserver.acl.permissions import SERVICE_WRITE, Caller
+from caserver.authority.access.tokens import Tokens
 from caserver.authority.ca_keys import CAKeys
-from caserver.authority.cleanups import Cleanups
 from caserver.authority.clock_guard import ClockGuard
-from caserver.authority.denials import Denials
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.authority.forecast import forecast
-from caserver.authority.former_roots import FormerRoots, TakeCensus, complete_id
 from caserver.authority.initialization import REMEDY, Initialization
-from caserver.authority.intent import AnyChange, check_index
-from caserver.authority.issuance import Issuance
-from caserver.authority.maintenance import Maintenance
-from caserver.authority.preparation import Preparation
-from caserver.authority.provider_health import ProviderHealth
-from caserver.authority.resealing import Resealing
+from caserver.authority.leaves.denials import Denials
+from caserver.authority.leaves.issuance import Issuance
 from caserver.authority.restoration import Restoration
-from caserver.authority.rotation import Rotation
-from caserver.authority.tokens import Tokens
+from caserver.authority.rotation.former_roots import FormerRoots, TakeCensus, complete_id
+from caserver.authority.rotation.intent import AnyChange, check_index
+from caserver.authority.rotation.preparation import Preparation
+from caserver.authority.rotation.rotation import Rotation
 from caserver.authority.upgrade import finish_upgrade
+from caserver.authority.upkeep.cleanups import Cleanups
+from caserver.authority.upkeep.forecast import forecast
+from caserver.authority.upkeep.maintenance import Maintenance
+from caserver.authority.upkeep.provider_health import ProviderHealth
+from caserver.authority.upkeep.resealing import Resealing
 from caserver.environment import Clock, Entropy, Workers, first
 from caserver.errors import (
     CaserverError,

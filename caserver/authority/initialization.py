@@ -13,7 +13,7 @@ from msgspec import structs
 
 from caserver.acl.gate import HMAC_KEY_PURPOSE
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
-from caserver.authority.intent import check_index
+from caserver.authority.rotation.intent import check_index
 from caserver.authority.upgrade import raise_level
 from caserver.environment import Clock, Entropy, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable

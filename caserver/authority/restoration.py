@@ -13,8 +13,8 @@ from typing import assert_never
 import structlog
 
 from caserver.acl.permissions import Caller
-from caserver.authority.barred_roots import checked_restore
 from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.authority.rotation.barred_roots import checked_restore
 from caserver.environment import Clock
 from caserver.errors import Conflict, InvalidArchive
 from caserver.internode.keyring import Keyring

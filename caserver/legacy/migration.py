@@ -11,7 +11,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from caserver.acl.bootstrap_secret import FILE as BOOTSTRAP_SECRET_FILE
-from caserver.authority.resealing import purpose_of
+from caserver.authority.upkeep.resealing import purpose_of
 from caserver.config.acl_settings import ACLSettings
 from caserver.errors import Corrupt
 from caserver.internode.keyring import Keyring

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from caserver.acl.gate import UNKNOWN_ACCESSOR
 from caserver.acl.permissions import Caller
-from caserver.authority.places import Places
+from caserver.authority.leaves.places import Places
 from caserver.environment import Clock
 from caserver.errors import RateLimited
 from caserver.state.acl import ANONYMOUS_ID

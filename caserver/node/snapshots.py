@@ -17,10 +17,10 @@ from msgspec import Struct, structs
 
 from caserver.acl.gate import TokenHasher
 from caserver.acl.permissions import Caller
-from caserver.authority.barred_roots import checked_restore
 from caserver.authority.ca_keys import NONCE_BYTES
-from caserver.authority.resealing import purpose_of
 from caserver.authority.restoration import require_keys
+from caserver.authority.rotation.barred_roots import checked_restore
+from caserver.authority.upkeep.resealing import purpose_of
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
 from caserver.fields import Secret

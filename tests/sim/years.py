@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
-from caserver.authority.forecast import fails_at
+from caserver.authority.upkeep.forecast import fails_at
 from caserver.errors import ProviderUnavailable
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import describe

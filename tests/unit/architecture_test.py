@@ -284,7 +284,7 @@ def test_packages_export_few_names() -> None:
 @pytest.mark.parametrize(
     ("importer", "imported"),
     [
-        ("caserver.state.apply", "caserver.authority.plan"),  # upwards
+        ("caserver.state.apply", "caserver.authority.rotation.plan"),  # upwards
         ("caserver.environment", "caserver.errors"),  # upwards between two files
         ("caserver.state.model", "caserver.config.agent_config"),  # forbidden though downwards
     ],

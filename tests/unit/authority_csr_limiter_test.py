@@ -9,7 +9,7 @@ from itertools import accumulate
 
 import pytest
 
-from caserver.authority.csr_limiter import CSRLimiter
+from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.errors import RateLimited
 from caserver.state.model import Effective
 from tests.testkit.fakes import ManualClock

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from caserver.acl.permissions import Caller
 from caserver.authority.exclusive_tasks import PROVIDER_TIMEOUT
-from caserver.authority.rotation import ABORTED_CLEANUP_AFTER
+from caserver.authority.rotation.rotation import ABORTED_CLEANUP_AFTER
 from caserver.errors import CSRRequired, InvalidConfig, NotLeader, ProviderRefused, ProviderUnavailable
 from caserver.fields import Secret
 from caserver.operations.ca import (

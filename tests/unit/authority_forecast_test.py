@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from caserver.authority.forecast import NOTICES, fails_at, https_certificate, is_urgent, notice
+from caserver.authority.upkeep.forecast import NOTICES, fails_at, https_certificate, is_urgent, notice
 from caserver.errors import ProviderUnavailable
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time

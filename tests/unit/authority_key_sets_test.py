@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
-from caserver.authority.key_sets import PAUSE, REFRESH, SET_MAX, KeySets, fetch
+from caserver.authority.access.key_sets import PAUSE, REFRESH, SET_MAX, KeySets, fetch
 from caserver.state.commands import SetAuthMethod
 from caserver.state.login import JWTConfig
 from tests.testkit import jwts

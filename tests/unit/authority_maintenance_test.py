@@ -6,8 +6,8 @@ from typing import TypeVar
 from structlog.testing import capture_logs
 
 from caserver.authority.clock_guard import STEADY
-from caserver.authority.forecast import fails_at
-from caserver.authority.maintenance import CHECK_AGAIN, agenda
+from caserver.authority.upkeep.forecast import fails_at
+from caserver.authority.upkeep.maintenance import CHECK_AGAIN, agenda
 from caserver.errors import ProviderUnavailable
 from caserver.raft.ports import Leadership
 from caserver.state.commands import AbortChange, ActivateRoot, EndCleanup, PruneRoots

@@ -6,9 +6,9 @@ import pytest
 from cryptography.x509 import DNSName, NameConstraints
 from msgspec.structs import replace
 
-from caserver.authority.intent import Intent
-from caserver.authority.plan import plan_change
-from caserver.authority.root_change import cross_signed_until, cross_signs
+from caserver.authority.rotation.intent import Intent
+from caserver.authority.rotation.plan import plan_change
+from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed

@@ -4,7 +4,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.authority.clock_guard import STEADY
-from caserver.authority.maintenance import CHECK_AGAIN, RESEAL_RETRY
+from caserver.authority.upkeep.maintenance import CHECK_AGAIN, RESEAL_RETRY
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.raft.ports import KeyReport
 from caserver.state.commands import Reseal

@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.authority.root_change import CROSS_SIGNED_TTL_MIN
+from caserver.authority.rotation.root_change import CROSS_SIGNED_TTL_MIN
 from caserver.errors import (
     CaserverError,
     CommitFailed,

@@ -11,7 +11,7 @@ from cryptography.x509 import DNSName, SubjectAlternativeName
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.authority.csr_limiter import CSRLimiter
+from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.operations.ca import LeavesSigned
 from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.certificates import extension, load_certificate

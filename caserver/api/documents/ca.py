@@ -19,7 +19,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from caserver import untrusted_json
 from caserver.authority.ca_keys import issuer_of
-from caserver.authority.forecast import fails_at, in_order, is_urgent
+from caserver.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.config.former_keys import SOURCES, without_sources
 from caserver.errors import InvalidRequest
 from caserver.fields import Fields

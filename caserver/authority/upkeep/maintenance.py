@@ -14,14 +14,14 @@ from typing import assert_never
 import structlog
 from msgspec import Struct, structs
 
-from caserver.authority.backoff import Backoff
 from caserver.authority.ca_keys import CAKeys, issuer_of
-from caserver.authority.cleanups import Cleanups
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.authority.provider_health import ProviderHealth
-from caserver.authority.resealing import Resealing
-from caserver.authority.rotation import Rotation
+from caserver.authority.rotation.rotation import Rotation
+from caserver.authority.upkeep.backoff import Backoff
+from caserver.authority.upkeep.cleanups import Cleanups
+from caserver.authority.upkeep.provider_health import ProviderHealth
+from caserver.authority.upkeep.resealing import Resealing
 from caserver.environment import Clock, first, within
 from caserver.errors import CaserverError, Corrupt
 from caserver.pki.certificates import describe, format_time

@@ -23,10 +23,10 @@ from msgspec.structs import replace
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.authority.intent import AnyChange, Intent, read_intent
-from caserver.authority.plan import PlannedChange, keeps_vault_root, plan_change
-from caserver.authority.preparation import Preparation, PreparedChange, cannot_cross_sign
-from caserver.authority.root_change import completed_root_change, cross_signs
+from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
+from caserver.authority.rotation.plan import PlannedChange, keeps_vault_root, plan_change
+from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
+from caserver.authority.rotation.root_change import completed_root_change, cross_signs
 from caserver.environment import Clock, Entropy
 from caserver.errors import (
     CaserverError,

@@ -11,10 +11,10 @@ from datetime import UTC, datetime, timedelta
 
 from msgspec import Struct
 
-from caserver.authority.barred_roots import require_not_barred
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, cross_signed, seal_root_key
-from caserver.authority.chain_proof import ChainProof, NewIssuer
-from caserver.authority.root_change import cross_signed_until, cross_signs
+from caserver.authority.rotation.barred_roots import require_not_barred
+from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
+from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe, load_certificate, serial_from

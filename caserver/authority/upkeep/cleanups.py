@@ -15,9 +15,9 @@ from msgspec import structs
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.authority.backoff import Backoff
 from caserver.authority.ca_keys import CAKeys
 from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.authority.upkeep.backoff import Backoff
 from caserver.environment import Clock
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
 from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed

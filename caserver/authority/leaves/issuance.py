@@ -20,8 +20,8 @@ import structlog
 from msgspec import Struct, structs
 
 from caserver.authority.ca_keys import CAKeys, Issuer
-from caserver.authority.csr_limiter import CSRLimiter
-from caserver.authority.serials import SerialRecorder
+from caserver.authority.leaves.csr_limiter import CSRLimiter
+from caserver.authority.leaves.serials import SerialRecorder
 from caserver.environment import Clock, Entropy, within
 from caserver.errors import (
     CaserverError,

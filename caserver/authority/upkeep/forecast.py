@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from caserver.authority.ca_keys import cross_signed, issuer_of
-from caserver.authority.maintenance import Failures, renewal_at
-from caserver.authority.root_change import cross_signed_ttl
+from caserver.authority.rotation.root_change import cross_signed_ttl
+from caserver.authority.upkeep.maintenance import Failures, renewal_at
 from caserver.fields import ROOT_ID_SHOWN
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.gate import Gate, TokenHasher, refused_login
 from caserver.acl.permissions import Caller
-from caserver.authority.acl_writes import ACLWrites
-from caserver.authority.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
+from caserver.authority.access.acl_writes import ACLWrites
+from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.errors import InvalidRequest
 from caserver.fields import format_go_duration
 from caserver.operations.ca import Removed

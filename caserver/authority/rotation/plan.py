@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from caserver.authority.barred_roots import require_not_barred
-from caserver.authority.former_roots import distrust_warnings
-from caserver.authority.intent import Intent
-from caserver.authority.plan_texts import effects, steps
-from caserver.authority.root_change import expected_root_change, root_public_key, with_effective
+from caserver.authority.rotation.barred_roots import require_not_barred
+from caserver.authority.rotation.former_roots import distrust_warnings
+from caserver.authority.rotation.intent import Intent
+from caserver.authority.rotation.plan_texts import effects, steps
+from caserver.authority.rotation.root_change import expected_root_change, root_public_key, with_effective
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, fault_text
 from caserver.operations.ca import Effect, Plan

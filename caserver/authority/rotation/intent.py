@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.authority.ca_keys import open_root_key
-from caserver.authority.former_roots import configuration_with, latest_former
+from caserver.authority.rotation.former_roots import configuration_with, latest_former
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import fold
 from caserver.internode.keyring import Keyring

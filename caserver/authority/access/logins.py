@@ -19,9 +19,9 @@ from caserver.acl.auth_methods import JWT, ONLY_JWT, check_claims, check_config,
 from caserver.acl.binding_rules import check_rule, has_ambiguous_name, services_of
 from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, TokenHasher, refused_login
 from caserver.acl.permissions import Caller
-from caserver.authority.acl_writes import ACLWrites
-from caserver.authority.key_sets import KeySets
-from caserver.authority.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
+from caserver.authority.access.acl_writes import ACLWrites
+from caserver.authority.access.key_sets import KeySets
+from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.errors import InvalidRequest, NotFound, PermissionDenied, RateLimited
 from caserver.fields import format_go_duration
 from caserver.operations.ca import Removed

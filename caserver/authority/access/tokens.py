@@ -14,7 +14,7 @@ from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.bootstrap_secret import FILE, BootstrapSecret
 from caserver.acl.gate import UNKNOWN_TOKEN, Gate, TokenHasher, recorded
 from caserver.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller, parse_rules
-from caserver.authority.acl_writes import ACLWrites
+from caserver.authority.access.acl_writes import ACLWrites
 from caserver.config.acl_settings import ALLOW, DENY, ACLSettings
 from caserver.environment import Entropy, Workers
 from caserver.errors import (

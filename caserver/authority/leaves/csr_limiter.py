@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 
-from caserver.authority.places import Places
+from caserver.authority.leaves.places import Places
 from caserver.environment import Clock
 from caserver.errors import RateLimited
 from caserver.state.model import Effective

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from caserver.authority.former_roots import distrust_steps
-from caserver.authority.root_change import cross_signed_until, cross_signs
+from caserver.authority.rotation.former_roots import distrust_steps
+from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
 from caserver.operations.ca import Effect, RootChange
 from caserver.pki.certificates import format_time
 from caserver.pki.dns_names import template_of

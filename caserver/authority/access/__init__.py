@@ -1,0 +1,1 @@
+"""The leader's decisions on tokens, policies, logins and hosts."""

@@ -1,0 +1,1 @@
+"""Issuing leaves: checks, limits, the ledger and denied services."""

@@ -1,0 +1,1 @@
+"""Every change of root, intermediate or settings: plan, announce, prepare, prove, activate."""
