@@ -14,14 +14,7 @@ from caserver.cli import (
     acl,
     agent,
     audit,
-    ca_change,
-    ca_doctor,
-    ca_forecast,
-    ca_services,
-    ca_status,
-    cleanup,
     completion,
-    connect_ca,
     login,
     migrate,
     nodes,
@@ -33,6 +26,7 @@ from caserver.cli import (
 )
 from caserver.cli import help as manual
 from caserver.cli.api import described
+from caserver.cli.ca import change, cleanup, connect_ca, doctor, forecast, services, status
 from caserver.cli.flags import Command, CommandFailed, UsageError
 from caserver.cli.output import complain, say
 from caserver.client import ClientError
@@ -46,11 +40,11 @@ _MODULES = (
     acl,
     agent,
     audit,
-    ca_change,
-    ca_doctor,
-    ca_forecast,
-    ca_services,
-    ca_status,
+    change,
+    doctor,
+    forecast,
+    services,
+    status,
     cleanup,
     connect_ca,
     login,

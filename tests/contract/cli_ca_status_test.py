@@ -12,7 +12,7 @@ import pytest
 
 from caserver.cli import main
 from caserver.cli.api import API
-from caserver.cli.ca_status import watch
+from caserver.cli.ca.status import watch
 from caserver.cli.flags import CommandFailed, Parsed
 from tests.testkit.scripted import Scripted, scripted_server
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from caserver import untrusted_json
 from caserver.cli.api import API, api_flags
-from caserver.cli.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, unreadable
+from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, unreadable
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.client import Answer
