@@ -1,4 +1,4 @@
-"""Every program of ``scripts/`` finds its imports from any directory, without PYTHONPATH."""
+"""Every program of ``scripts/`` finds its imports as its command starts it, without PYTHONPATH."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
 SHELL = {
     each.name: each.read_text() for each in sorted(SCRIPTS.iterdir()) if each.is_file() and each.suffix in ("", ".sh")
 }
-PROGRAMS = sorted({"lock.py", *re.findall(r"exec python scripts/(\w+\.py)", "".join(SHELL.values()))})
+PROGRAMS = sorted({"scripts.lock", *re.findall(r"exec python -m (scripts\S+)", "".join(SHELL.values()))})
 # The simulator is imported when it runs, after the hashes of strings are fixed.
-ARGUMENTS = {"sim.py": ["--seed=1", "--steps=1"]}
+ARGUMENTS = {"scripts.trials.sim": ["--seed=1", "--steps=1"]}
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_a_program_starts_anywhere(program: str, tmp_path: Path) -> None:
+def test_a_program_starts(program: str) -> None:
     environ = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    command = [sys.executable, str(SCRIPTS / program), *ARGUMENTS.get(program, ["--help"])]
+    command = [sys.executable, "-m", program, *ARGUMENTS.get(program, ["--help"])]
 
-    done = subprocess.run(command, cwd=tmp_path, env=environ, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=SCRIPTS.parent, env=environ, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stderr
     assert done.stdout

@@ -15,7 +15,7 @@ from tests.testkit.cluster import ROOT
 
 def bench(*arguments: str) -> str:
     """Run a benchmark and return what it prints."""
-    command = [sys.executable, "scripts/bench.py", *arguments]
+    command = [sys.executable, "-m", "scripts.benchmarks", *arguments]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout

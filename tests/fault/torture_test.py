@@ -23,7 +23,7 @@ def test_a_tortured_cluster_violates_no_invariant() -> None:
     options += [f"--multiplier={MULTIPLIER}", f"--pause={PAUSE}"]
 
     done = subprocess.run(
-        [sys.executable, "scripts/torture.py", *options],
+        [sys.executable, "-m", "scripts.trials.torture", *options],
         cwd=ROOT,
         capture_output=True,
         text=True,

@@ -168,7 +168,7 @@ def offered():
     from caserver.telemetry.metrics import METRICS, Reading, former
     from tests.contract.manual_test import names  # its tests keep these tables equal to the code
 
-    devcluster = re.findall(r'add_argument\(\s*"([^"]+)"', (ROOT / "scripts/devcluster.py").read_text())
+    devcluster = re.findall(r'add_argument\(\s*"([^"]+)"', (ROOT / "scripts/dev/devcluster.py").read_text())
     return {
         *routes(openapi.document(ROUTES)),
         *asyncio.run(_answers()),

@@ -86,7 +86,7 @@ def test_the_script_repeats_the_run_of_a_test(tmp_path: Path):
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     environment.pop("PYTHONHASHSEED", None)
     shown = subprocess.run(
-        [sys.executable, "scripts/sim.py", "--seed", "3", "--steps", "30", "--trace", str(trace)],
+        [sys.executable, "-m", "scripts.trials.sim", "--seed", "3", "--steps", "30", "--trace", str(trace)],
         cwd=ROOT,
         env=environment,
         check=True,

@@ -9,11 +9,11 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from scripts.bench_chart import draw, plot, short
-from scripts.bench_compare import one_round
-from scripts.bench_results import Curve, Measurement, Ratio, Report, summarize, table
-from scripts.bench_targets import WORKS
-from scripts.bench_wrk import Failed, Load, parse
+from scripts.benchmarks.chart import draw, plot, short
+from scripts.benchmarks.compare import one_round
+from scripts.benchmarks.results import Curve, Measurement, Ratio, Report, summarize, table
+from scripts.benchmarks.targets import WORKS
+from scripts.benchmarks.wrk import Failed, Load, parse
 
 FIGURES = {
     "requests": 300,
@@ -28,7 +28,7 @@ FIGURES = {
 
 
 def printed(**changes: int) -> str:
-    """Return the output of wrk with bench_load.lua."""
+    """Return the output of wrk with load.lua."""
     return f'Running 1s test\nANSWER {{"a": 1}}\nREFUSED 403 no token\nFIGURES {json.dumps({**FIGURES, **changes})}\n'
 
 
@@ -54,7 +54,7 @@ def test_a_single_fault_makes_a_measurement_invalid(fault: dict[str, int]) -> No
 
 def test_output_without_figures_is_invalid() -> None:
     with pytest.raises(Failed, match="no figures"):
-        parse("bench_load.lua:1: syntax error\nRequests/sec: 4000\n")
+        parse("load.lua:1: syntax error\nRequests/sec: 4000\n")
 
 
 def test_ratios_compare_measurements_of_the_same_round() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import log10
 from xml.sax.saxutils import escape
 
-from scripts.bench_results import Curve, Report, Row
+from scripts.benchmarks.results import Curve, Report, Row
 
 WIDTH, COLUMNS, MARGIN = 880, 3, 24
 PANEL = (WIDTH - MARGIN) // COLUMNS  # width including the gap to the next one

@@ -28,12 +28,12 @@ from caserver.node import archive
 from caserver.node.snapshots import SEAL_PURPOSE
 from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_state
-from scripts import bench_waiters
-from scripts.bench_chart import plot, short
-from scripts.bench_commit import processor_seconds
-from scripts.bench_ledger import MEGABYTE, issued, measure_entries, measure_ledger
-from scripts.bench_results import Curve
-from scripts.bench_waiters import memory
+from scripts.benchmarks import waiters
+from scripts.benchmarks.chart import plot, short
+from scripts.benchmarks.commit import processor_seconds
+from scripts.benchmarks.ledger import MEGABYTE, issued, measure_entries, measure_ledger
+from scripts.benchmarks.results import Curve
+from scripts.benchmarks.waiters import memory
 from tests.testkit.cluster import Cluster, Node, keygen, wait_for
 
 TO_A_MILLION = (1_000, 10_000, 100_000, 1_000_000)
@@ -162,7 +162,7 @@ def measure_services(count: int) -> Figures:
 
 def measure_waiting(count: int) -> Figures:
     """Let clients wait for a new root."""
-    found = bench_waiters.measure(count)
+    found = waiters.measure(count)
     return {"waiting_memory": found["each"] * count / 1e3, "waiting_last": found["last"]}
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
-SCRIPT = Path(__file__).with_name("bench_load.lua")
+SCRIPT = Path(__file__).with_name("load.lua")
 _START_UP = 30  # seconds that wrk may take beyond its measurement
 
 
@@ -25,7 +25,7 @@ class Load:
     url: str
     check: Callable[[Sequence[str]], None]  # raises Failed
     headers: Mapping[str, str] = field(default_factory=dict)
-    arguments: Sequence[str] = ("same",)  # of bench_load.lua
+    arguments: Sequence[str] = ("same",)  # of load.lua
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ def measure(load: Load, connections: int, seconds: int) -> Figures:
 
 
 def parse(output: str) -> tuple[Figures, list[str]]:
-    """Return the figures and the sample of answers that bench_load.lua printed."""
+    """Return the figures and the sample of answers that load.lua printed."""
     lines = [line.partition(" ") for line in output.splitlines()]
     found = next((json.loads(text) for name, _, text in lines if name == "FIGURES"), None)
     if found is None:

@@ -21,14 +21,13 @@ from pathlib import Path
 
 import structlog
 
-ROOT = Path(__file__).resolve().parents[1]
 HASH_SEED = "0"
 
 
 def fix_hashes() -> None:
     """Restart this program with a fixed PYTHONHASHSEED, so that equal seeds give equal runs."""
     if os.environ.get("PYTHONHASHSEED") != HASH_SEED:
-        os.execve(sys.executable, [sys.executable, *sys.argv], os.environ | {"PYTHONHASHSEED": HASH_SEED})  # noqa: S606 - itself
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": HASH_SEED})  # noqa: S606 - itself
 
 
 def seeds_of(text: str) -> range:
@@ -104,5 +103,4 @@ def main() -> int:
 
 if __name__ == "__main__":
     fix_hashes()
-    sys.path.insert(0, str(ROOT))
     sys.exit(main())

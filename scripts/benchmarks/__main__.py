@@ -6,22 +6,10 @@ The load generator shares the machine with the servers, so real servers are fast
 from __future__ import annotations
 
 import argparse
-import sys
 from pathlib import Path
 from types import ModuleType
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from scripts import (
-    bench_commit,
-    bench_compare,
-    bench_flood,
-    bench_growth,
-    bench_overload,
-    bench_start,
-    bench_vault,
-    bench_waiters,
-)
+from scripts.benchmarks import commit, compare, flood, growth, overload, start, vault, waiters
 
 
 def parse() -> argparse.Namespace:
@@ -40,19 +28,19 @@ def parse() -> argparse.Namespace:
         command.set_defaults(run=module.run)
         return command
 
-    bench_compare.add_options(add("compare", bench_compare, seconds=3))
-    waiters = add("waiters", bench_waiters)
-    waiters.add_argument("--clients", type=int, default=10_000, help="default 10000")
-    add("start", bench_start)
-    add("overload", bench_overload, seconds=30)
-    add("commit", bench_commit, seconds=5)
-    add("vault", bench_vault, seconds=5)
-    flood = add("flood", bench_flood, seconds=5)
-    flood.add_argument("--kind", choices=bench_flood.FLOODS, action="append", help="repeatable; default all")
-    growth = add("growth", bench_growth)
-    growth.add_argument("--most", type=int, default=1_000_000, help="skip larger sizes (default 1000000)")
-    growth.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")
-    growth.add_argument("--svg", type=Path, metavar="FILE", help="write the plots to FILE")
+    compare.add_options(add("compare", compare, seconds=3))
+    waiters_options = add("waiters", waiters)
+    waiters_options.add_argument("--clients", type=int, default=10_000, help="default 10000")
+    add("start", start)
+    add("overload", overload, seconds=30)
+    add("commit", commit, seconds=5)
+    add("vault", vault, seconds=5)
+    flood_options = add("flood", flood, seconds=5)
+    flood_options.add_argument("--kind", choices=flood.FLOODS, action="append", help="repeatable; default all")
+    growth_options = add("growth", growth)
+    growth_options.add_argument("--most", type=int, default=1_000_000, help="skip larger sizes (default 1000000)")
+    growth_options.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")
+    growth_options.add_argument("--svg", type=Path, metavar="FILE", help="write the plots to FILE")
     return parser.parse_args()
 
 

@@ -5,18 +5,14 @@ from __future__ import annotations
 import argparse
 import re
 import subprocess
-import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
+from playwright.sync_api import Page, expect
 
-from playwright.sync_api import Page, expect  # noqa: E402 - the path is set above
-
-from tests.testkit.browser import running_browser  # noqa: E402
-from tests.testkit.cluster import Cluster, free_ports  # noqa: E402
+from tests.testkit.browser import running_browser
+from tests.testkit.cluster import ROOT, Cluster, free_ports
 
 AREAS = "accounts billing cart catalog checkout delivery fraud gateway identity inventory invoices ledger orders payments pricing search"
 PARTS = "api batch cache events web"
@@ -49,7 +45,7 @@ def take(page: Page, directory: Path) -> None:
 
 def main() -> None:
     """Start a cluster, rotate its root, and take the pictures when half of the services have moved."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/screenshots", description=__doc__)
     parser.add_argument("directory", type=Path, nargs="?", default=ROOT / "caserver" / "docs")
     directory = parser.parse_args().directory
     with (

@@ -10,8 +10,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from caserver.api.routes.table import ROUTES
 from tests.testkit.cluster import Cluster
 from tests.testkit.fuzz import fuzz

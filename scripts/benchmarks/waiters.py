@@ -20,7 +20,7 @@ from contextlib import ExitStack, suppress
 from datetime import datetime
 from pathlib import Path
 
-from scripts.bench_flood import request_bytes
+from scripts.benchmarks.flood import request_bytes
 from tests.testkit.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, Node, wait_for
 
 ROOTS = "/v1/connect/ca/roots"

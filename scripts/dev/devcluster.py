@@ -14,9 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from scripts import devcluster_vault as vault
+from scripts.dev import devcluster_vault as vault
 from tests.testkit.cluster import Cluster, Node, NotInTime
 
 NODES_MAX = 9

@@ -20,7 +20,7 @@ from caserver.raft.thread import RaftSettings, RaftThread
 from caserver.state.commands import Command, ExpireLeaves, IssueLeaves, Result
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import HOUR, CAState, LeafBatch
-from scripts.bench_floor import KEYRING
+from scripts.benchmarks.floor import KEYRING
 from tests.testkit.states import initialized
 
 MEGABYTE = 1e6

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
-from scripts.bench_wrk import Failed, Load
+from scripts.benchmarks.wrk import Failed, Load
 from tests.testkit import openbao
 from tests.testkit.cluster import (
     ACL_SETTINGS,

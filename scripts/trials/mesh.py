@@ -7,8 +7,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from tests.testkit.cluster import Cluster
 from tests.testkit.service_mesh import rotate, service_mesh
 

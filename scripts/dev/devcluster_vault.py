@@ -13,7 +13,7 @@ from tests.testkit.cluster import Cluster, Node, run_cli, wait_for
 
 ROOT, NEXT_ROOT, INTERMEDIATE = "connect-root", "connect-root-2", "connect-intermediate"
 ROTATED = 'CA rotated to new root under provider "vault"'
-POLICY = Path(__file__).resolve().parent.parent / "deploy" / "vault" / "policy-managed.hcl"
+POLICY = Path(__file__).resolve().parents[2] / "deploy" / "vault" / "policy-managed.hcl"
 Say = Callable[[str], None]
 
 

@@ -1,7 +1,7 @@
 """Durable commits of the replicated log alone, one at a time and 64 at a time.
 
 Three processes use real disks and mutual TLS. For comparison: one fdatasync, one TLS round trip, and both together
-without Raft (``bench_floor``). They are measured before and after, because the load of the machine varies.
+without Raft (``floor.py``). They are measured before and after, because the load of the machine varies.
 """
 
 from __future__ import annotations
@@ -19,13 +19,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from caserver.environment import SystemClock, SystemEntropy
 from caserver.raft.links.streams import Address
 from caserver.raft.ports import Committed, Leadership
 from caserver.raft.thread import RaftSettings, RaftThread
-from scripts.bench_floor import COMMAND, KEYRING, NAMES, ROUNDS, floor
+from scripts.benchmarks.floor import COMMAND, KEYRING, NAMES, ROUNDS, floor
 from tests.testkit.cluster import LOOPBACK, agent_command, free_ports
 
 IN_FLIGHT = 64
@@ -186,11 +184,11 @@ def run(options: argparse.Namespace) -> None:
 
 def start_node(directory: str, name: str, seconds: float, ports: list[str]) -> subprocess.Popen[bytes]:
     """Start a server that ends with this program."""
-    command = agent_command("agent", module=["scripts.bench_commit"])[:-1]
+    command = agent_command("agent", module=["scripts.benchmarks.commit"])[:-1]
     return subprocess.Popen(
         [*command, directory, name, str(seconds), *ports],
         stdout=subprocess.DEVNULL,
-        cwd=Path(__file__).resolve().parent.parent,
+        cwd=Path(__file__).resolve().parents[2],
     )
 
 

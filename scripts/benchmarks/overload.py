@@ -22,9 +22,9 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from scripts.bench_targets import Mesh, start_caserver
-from scripts.bench_waiters import memory
-from scripts.bench_wrk import Load, command, measure
+from scripts.benchmarks.targets import Mesh, start_caserver
+from scripts.benchmarks.waiters import memory
+from scripts.benchmarks.wrk import Load, command, measure
 from tests.testkit.cluster import MANAGEMENT
 
 CLIENTS = 1000

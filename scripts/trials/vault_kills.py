@@ -7,8 +7,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from tests.testkit.cluster import Cluster
 from tests.testkit.openbao import in_memory
 from tests.testkit.vault_kills import kill_leaders

@@ -23,11 +23,11 @@ from pathlib import Path
 
 import msgspec
 
-from scripts.bench_chart import draw
-from scripts.bench_commit import processor_seconds
-from scripts.bench_results import PRODUCT, Measurement, Report, summarize, table
-from scripts.bench_targets import PEERS, WORKS, Target, start_caserver, version_of
-from scripts.bench_wrk import Failed, Load, measure
+from scripts.benchmarks.chart import draw
+from scripts.benchmarks.commit import processor_seconds
+from scripts.benchmarks.results import PRODUCT, Measurement, Report, summarize, table
+from scripts.benchmarks.targets import PEERS, WORKS, Target, start_caserver, version_of
+from scripts.benchmarks.wrk import Failed, Load, measure
 
 CONNECTIONS = [1, 16, 64]
 Cell = tuple[str, int]  # kind of work, connections

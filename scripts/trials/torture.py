@@ -24,8 +24,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from caserver.internode.keyring import Keyring, decode_secret
 from caserver.raft.storage.disk import PosixDisk
 from caserver.raft.storage.recovery import Export, choose, export

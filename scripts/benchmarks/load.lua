@@ -1,4 +1,4 @@
--- The requests that wrk sends for scripts/bench_wrk.py. Arguments:
+-- The requests that wrk sends for scripts/benchmarks/wrk.py. Arguments:
 --   same            one request again and again; wrk counts the answers without looking at them
 --   names [MS]      append another number to the path each time; wait MS milliseconds on average before each request
 --   bodies FILE     PUT or POST the lines of FILE in turn

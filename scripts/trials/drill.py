@@ -9,8 +9,6 @@ import traceback
 from functools import partial
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from tests.testkit.drill_site import drill_site
 from tests.testkit.drills import DRILLS, drill
 from tests.testkit.service_mesh import rotate

@@ -1,0 +1,1 @@
+"""Tools for developers: a local cluster, and pictures of the page."""

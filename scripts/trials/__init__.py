@@ -1,0 +1,1 @@
+"""Long runs that look for faults: simulator, torture, drills, soak tests and fuzzers."""
