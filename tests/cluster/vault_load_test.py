@@ -9,12 +9,12 @@ from caserver.environment import Clock, ThreadWorkers
 from caserver.providers.ports import ProviderFactory
 from caserver.providers.vault.factory import vault_factory
 from caserver.state.vault_configuration import VaultLocal
-from tests.contract.vault_rotation_test import matrix
+from tests.contract.authority.vault_rotation_test import matrix
 from tests.testkit.in_process import InProcessCluster, in_process_cluster
 from tests.testkit.proxies import Habit, Mesh, Sidecar, meshed
 from tests.testkit.vault import THREADS, VaultLab
 
-# Each kind of rotation in both directions. ``tests/contract/vault_rotation_test.py`` has every pair, without load.
+# Each kind of rotation in both directions. ``tests/contract/authority/vault_rotation_test.py`` has every pair, without load.
 WALK = (
     "generated",
     "vault A",

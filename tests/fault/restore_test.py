@@ -14,7 +14,7 @@ from caserver.environment import InlineWorkers
 from caserver.errors import CaserverError
 from caserver.node.snapshots import Backups
 from caserver.state.model import RESTORE_IDLE, CAState
-from tests.contract.snapshot_test import ANOTHER_ROOT, change
+from tests.contract.api.handlers.snapshot_test import ANOTHER_ROOT, change
 from tests.contract.world import KEYRING, World, running
 from tests.testkit.fakes import FakeLog, settle
 

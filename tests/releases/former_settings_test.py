@@ -9,7 +9,7 @@ from caserver.cli.flags import UsageError
 from caserver.config.agent_config import AgentConfig
 from caserver.config.document import parse_hcl, read
 from caserver.config.interfaces import expand
-from tests.unit.config_interfaces_test import MACHINE
+from tests.unit.config.interfaces_test import MACHINE
 
 FORMER, NEW = "limits { http_strangers_per_second = 7 }", "limits { http_unauthenticated_per_second = 8 }"
 

@@ -166,7 +166,7 @@ def offered():
     from caserver.cli import VERBS
     from caserver.config.sources import CLIENT_VARIABLES
     from caserver.telemetry.metrics import METRICS, Reading, former
-    from tests.contract.manual_test import names  # its tests keep these tables equal to the code
+    from tests.contract.project.manual_test import names  # its tests keep these tables equal to the code
 
     devcluster = re.findall(r'add_argument\(\s*"([^"]+)"', (ROOT / "scripts/dev/devcluster.py").read_text())
     return {

@@ -1,0 +1,165 @@
+"""Hosts over HTTP: a join token counts once, and so does every proof of a host."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+import pytest_asyncio
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from caserver.client import Client, ClientSettings
+from caserver.client.login import HostLogin, Login
+from caserver.pki.host_proof import make_proof
+from caserver.pki.jws import signed
+from caserver.state.codec import encode_command, encode_state
+from tests.contract.acl_world import MASTER, get, guarded, put
+from tests.contract.api.handlers.login_test import LEAF, REFUSED, post
+from tests.contract.world import Response, World
+from tests.testkit import jwts
+from tests.testkit.keys import private_key
+
+KEY, OTHER_KEY = (cast("ec.EllipticCurvePrivateKey", private_key(name)) for name in ("ec-256", "ec-256-b"))
+JOIN = "/v1/acl/join"
+
+
+@pytest_asyncio.fixture
+async def world() -> AsyncIterator[World]:
+    async with guarded() as found:
+        yield found
+
+
+async def made(world: World, *services: str, **members: Any) -> dict[str, Any]:
+    """Create a join token."""
+    answered = await put(world, "/v1/acl/join-token", {"Services": services, **members})
+    assert answered.status == 200, answered.text
+    found: dict[str, Any] = json.loads(answered.text)
+    return found
+
+
+def proof(world: World, key: ec.EllipticCurvePrivateKey = KEY, *, later: int = 0) -> str:
+    return make_proof(key, int(world.clock.now().timestamp()) + later)
+
+
+async def join(world: World, shown: str, join_token: str = "") -> Response:
+    return await post(world, JOIN, {"Proof": shown, "JoinToken": join_token})
+
+
+async def hosts(world: World) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = json.loads((await get(world, "/v1/acl/hosts")).text)
+    return found
+
+
+async def test_a_host_gets_leaves_of_its_services_until_it_is_deleted(world: World) -> None:
+    host = await made(world, "web", "db", Description="rack 7", TTL="2h")
+    (waiting,) = await hosts(world)
+    joined = json.loads((await join(world, proof(world), host["JoinToken"])).text)
+    await world.clock.advance(1800)
+    renewed = json.loads((await join(world, proof(world))).text)
+
+    for token in (joined, renewed):
+        statuses = [(await get(world, LEAF + name, token["SecretID"])).status for name in ("web", "db", "api")]
+        assert statuses == [200, 200, 403]
+    (known,) = await hosts(world)
+    assert {**host, "JoinToken": None} == {**waiting, "JoinToken": None}
+    assert [waiting["Joined"], known["Joined"], known["ID"]] == [False, True, host["ID"]]
+    assert (await world.fetch("DELETE", f"/v1/acl/host/{host['ID']}", {"X-Consul-Token": MASTER})).status == 200
+    for token in (joined, renewed):
+        assert (await get(world, LEAF + "web", token["SecretID"])).status == 403
+    assert (await join(world, proof(world, later=1), host["JoinToken"])).status == 403
+
+
+async def test_a_join_token_counts_once_also_for_another_leader() -> None:
+    async with guarded(dev=False, node="n2") as world:
+        host = await made(world, "web")
+        first = await join(world, proof(world), host["JoinToken"])
+        stolen = await join(world, proof(world, OTHER_KEY), host["JoinToken"])
+        world.log.views[0].step_down()
+        world.log.become_leader()
+        after = await join(world, proof(world, OTHER_KEY), host["JoinToken"])
+        again = await join(world, proof(world, later=1), host["JoinToken"])  # as after a lost answer
+
+    assert [each.status for each in (first, stolen, after, again)] == [200, 403, 403, 200]
+
+
+async def test_a_proof_is_refused_when_it_comes_again_or_does_not_fit(world: World) -> None:
+    host = await made(world, "web")
+    now = int(world.clock.now().timestamp())
+    shown = proof(world)
+    head, body, _ = shown.split(".")
+    forged = {
+        "no proof": "",
+        "another key": f"{head}.{body}.{proof(world, OTHER_KEY).split('.')[2]}",
+        "no key": jwts.sign({"aud": "caserver/join", "iat": now}),
+        "another audience": signed({"aud": "caserver", "iat": now}, KEY),
+        "a time that is over": proof(world, later=-61),
+        "a time to come": proof(world, later=61),
+    }
+    refused = {name: await join(world, each, host["JoinToken"]) for name, each in forged.items()}
+    unknown = await join(world, shown, "11111111-2222-3333-4444-555555555555")
+    answers = [await join(world, each, host["JoinToken"]) for each in (shown, shown, proof(world, later=-1))]
+
+    assert {name: (each.status, each.text) for name, each in refused.items()} == dict.fromkeys(forged, (403, REFUSED))
+    assert unknown.status == 403
+    assert [each.status for each in answers] == [200, 403, 403]
+
+
+async def test_a_join_token_expires(world: World) -> None:
+    host = await made(world, "web")
+    await world.clock.advance(3600)
+
+    assert (await join(world, proof(world), host["JoinToken"])).status == 403
+
+
+async def test_a_host_joins_again_for_other_services(world: World) -> None:
+    first, second = await made(world, "web"), await made(world, "db")
+    old = json.loads((await join(world, proof(world), first["JoinToken"])).text)
+    new = json.loads((await join(world, proof(world, later=1), second["JoinToken"])).text)
+
+    assert new["ServiceIdentities"] == [{"ServiceName": "db"}]
+    assert (await get(world, LEAF + "web", old["SecretID"])).status == 403
+    assert [each["ID"] for each in await hosts(world)] == [second["ID"]]
+
+
+async def test_neither_log_nor_snapshot_holds_a_secret_of_a_host(world: World) -> None:
+    host = await made(world, "web")
+    token = json.loads((await join(world, proof(world), host["JoinToken"])).text)
+
+    stored = b"".join((*encode_state(world.log.state), *(encode_command(command) for command, _ in world.log.entries)))
+    for secret in (host["JoinToken"], token["SecretID"]):
+        assert secret.encode() not in stored
+        assert secret not in repr(world.log.entries)
+
+
+async def test_the_client_joins_and_renews_its_token(world: World, tmp_path: Path) -> None:
+    (tmp_path / "join-token").write_text((await made(world, "web"))["JoinToken"])
+    client = Client(ClientSettings(address="{}:{}".format(*world.server.addresses[0])))
+    host = HostLogin(tmp_path / "join-token", tmp_path / "host.key", clock=world.clock)
+    login = Login(client.call, host, clock=world.clock)
+
+    first = await asyncio.to_thread(login.token)
+    await world.clock.advance(1800)
+    second = await asyncio.to_thread(login.token)
+
+    assert first != second is not None
+    assert (await get(world, LEAF + "web", second.reveal())).status == 200
+
+
+@pytest.mark.parametrize(
+    ("document", "text"),
+    [
+        ({}, "Services: name 1 to 100 services"),
+        ({"Services": ["Web"]}, 'Services: "Web" is not valid'),
+        ({"Services": ["web"], "TTL": "1s"}, "TTL: a join token is valid for 1m0s to 24h0m0s"),
+        ({"Services": ["web"], "TTL": "x"}, "Bad request: join token decoding failed: time: invalid duration"),
+    ],
+)
+async def test_an_invalid_join_token_is_refused(document: object, text: str) -> None:
+    async with guarded() as world:
+        answered = await put(world, "/v1/acl/join-token", document)
+
+    assert (answered.status, answered.text[: len(text)]) == (400, text)

@@ -1,0 +1,200 @@
+"""The files for containers and Kubernetes fit the program, the manual, and each other."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import kubernetes_validate  # type: ignore[import-untyped]
+import pytest
+import yaml  # type: ignore[import-untyped]
+
+from caserver.api.routes.table import ROUTES
+from caserver.cli import main
+from caserver.client import ClientSettings
+from caserver.config.listener_tls import dns_names
+from caserver.environment import release
+from caserver.workload.settings import read_settings
+
+ROOT = Path(__file__).resolve().parents[3]
+DEPLOY = ROOT / "deploy"
+KUBERNETES = DEPLOY / "kubernetes"
+HADOLINT = Path(sys.executable).with_name("hadolint")
+MANUAL = (ROOT / "caserver" / "docs" / "containers.md").read_text()
+OLDEST = re.findall(r"Kubernetes (1\.\d+) or later", MANUAL)[0]
+COMPOSE: Any = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
+KUSTOMIZATION: Any = yaml.safe_load((KUBERNETES / "kustomization.yaml").read_text())
+MANIFESTS: dict[str, Any] = {
+    f"{path.stem}-{document['kind']}-{document['metadata']['name']}": document
+    for path in sorted(KUBERNETES.glob("*.yaml"))
+    if path.name != "kustomization.yaml"
+    for document in yaml.safe_load_all(path.read_text())
+}
+SERVERS = MANIFESTS["servers-StatefulSet-caserver"]["spec"]
+
+
+class Container(NamedTuple):
+    """A container of the image, and what is mounted there."""
+
+    name: str
+    words: list[str]  # of the command of caserver; none if it runs something else
+    files: Mapping[str, Path]  # by their paths in the container
+    directories: tuple[str, ...]
+
+    def unpacked(self, root: Path) -> list[str]:
+        """Write the files below ``root``, and return the words; paths in both lead there."""
+        for path in self.directories:
+            (root / path[1:]).mkdir(parents=True, exist_ok=True)
+        for path, source in self.files.items():
+            target = root / path[1:]
+            target.parent.mkdir(parents=True, exist_ok=True)
+            target.touch(0o600)
+            target.write_text(source.read_text().replace('= "/', f'= "{root}/'))
+        return [word.replace("=/", f"={root}/") for word in self.words]
+
+
+@pytest.fixture(scope="module")
+def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Create the secrets with the command of the manual."""
+    hosts = re.findall(r"^\$ deploy/secrets\.sh secrets (.+)$", MANUAL, re.MULTILINE)[0].split()
+    directory = tmp_path_factory.mktemp("deploy") / "secrets"
+    subprocess.run([DEPLOY / "secrets.sh", directory, *hosts], check=True, capture_output=True)
+    return directory
+
+
+def volumes(secrets: Path) -> dict[str, dict[str, Path]]:
+    """Return the files of each Secret and ConfigMap that the manual, kustomize or a manifest creates."""
+    found = {}
+    for name, path in re.findall(r"create (?:secret generic|configmap) (\S+) --from-file=secrets/(\S+)", MANUAL):
+        source = secrets / path
+        found[name] = {each.name: each for each in (source.iterdir() if source.is_dir() else [source])}
+    for each in KUSTOMIZATION["configMapGenerator"]:
+        found[each["name"]] = {name: KUBERNETES / name for name in each["files"]}
+    for each in MANIFESTS.values():
+        if each["kind"] == "ConfigMap":
+            found[each["metadata"]["name"]] = {name: secrets.parent / name for name in each["data"]}
+            for name, text in each["data"].items():
+                (secrets.parent / name).write_text(text)
+    return found
+
+
+def in_pods(secrets: Path) -> Iterator[Container]:
+    known = volumes(secrets)
+    for manifest in MANIFESTS.values():
+        pod = manifest.get("spec", {}).get("template", {}).get("spec", {})
+        sources = {each["name"]: each for each in pod.get("volumes", ())}
+        for each in [*pod.get("initContainers", ()), *pod.get("containers", ())]:
+            files: dict[str, Path] = {}
+            directories = []
+            for mount in each["volumeMounts"]:
+                source, path = sources.get(mount["name"], {}), mount["mountPath"]
+                given = source.get("secret") or source.get("configMap")
+                if given is None:
+                    directories.append(path)
+                    continue
+                content = known[given.get("secretName") or given["name"]]
+                names = [item["key"] for item in given.get("items", ())] or content
+                files |= {f"{path}/{name}": content[name] for name in names}
+            words = [] if "command" in each else each["args"]
+            yield Container(each["name"], words, files, tuple(directories))
+
+
+def in_compose(secrets: Path) -> Iterator[Container]:
+    given = {name: DEPLOY / each["file"] for name, each in COMPOSE["configs"].items()}
+    given |= {name: secrets.parent / each["file"] for name, each in COMPOSE["secrets"].items()}
+    for name, each in COMPOSE["services"].items():
+        mounts = [*each.get("configs", ()), *each.get("secrets", ())]
+        directories = tuple(volume.split(":")[1] for volume in each.get("volumes", ()))
+        files = {mount["target"]: given[mount["source"]] for mount in mounts}
+        words = [] if "entrypoint" in each else each.get("command", [])
+        yield Container(name, words, files, directories)
+
+
+def test_the_image_has_no_known_mistake() -> None:
+    done = subprocess.run([HADOLINT, DEPLOY / "Dockerfile"], capture_output=True, text=True, check=False)
+
+    assert (done.returncode, done.stdout) == (0, "")
+
+
+@pytest.mark.parametrize("version", [OLDEST, kubernetes_validate.latest_version()])
+@pytest.mark.parametrize("name", MANIFESTS)
+def test_kubernetes_knows_every_field(name: str, version: str) -> None:
+    assert kubernetes_validate.validate(MANIFESTS[name], version, strict=True)
+
+
+def test_every_container_starts_with_its_configuration(
+    secrets: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    checked = []
+    for number, container in enumerate([*in_pods(secrets), *in_compose(secrets)]):
+        verb, *words = container.unpacked(tmp_path / str(number)) or [""]
+        if verb == "agent":
+            assert main(["validate", "-node=caserver-0", *words], {}) == 0
+        elif verb == "workload":
+            read_settings([words[0].partition("=")[2]], client=ClientSettings())
+        else:
+            continue
+        checked.append(container.name)
+        text = "".join(path.read_text() for path in container.files.values() if path.suffix == ".hcl")
+        for path in re.findall(r'= "(/[^"]+)"', text):
+            assert path in container.files or path.startswith(container.directories), path
+
+    assert checked == ["server", "workload", "workload", "caserver-0", "caserver-1", "caserver-2", "workload"]
+    assert capsys.readouterr().err == ""  # no warning
+
+
+def test_the_servers_know_each_other_by_names_that_stay() -> None:
+    peers = dict(re.findall(r'peer "(\S+)" {\s+address = "(\S+)"', (KUBERNETES / "servers.hcl").read_text()))
+    headless = SERVERS["serviceName"]
+    names = [f"caserver-{number}" for number in range(SERVERS["replicas"])]
+
+    assert peers == {name: f"{name}.{headless}" for name in names}
+    assert MANIFESTS[f"servers-Service-{headless}"]["spec"]["clusterIP"] == "None"
+    for name in names:
+        assert COMPOSE["services"][name]["hostname"] == name
+        assert peers[name] in COMPOSE["services"][name]["networks"]["default"]["aliases"]
+
+
+def test_the_certificate_has_every_name_that_clients_use(secrets: Path) -> None:
+    files = [*DEPLOY.glob("compose.*"), *KUBERNETES.iterdir()]
+    used = {host for file in files for host in re.findall(r"https://([a-z.-]+):8501", file.read_text())}
+
+    assert used == set(dns_names((secrets / "https" / "tls.crt").read_text()))
+
+
+def test_services_and_probes_reach_a_port() -> None:
+    pods = [each["spec"]["template"] for each in MANIFESTS.values() if "template" in each.get("spec", {})]
+    open_ports = {
+        (pod["metadata"]["labels"]["app"], port["containerPort"])
+        for pod in pods
+        for container in pod["spec"]["containers"]
+        for port in container.get("ports", ())
+    }
+    services = [each["spec"] for each in MANIFESTS.values() if each["kind"] == "Service"]
+    assert {(each["selector"]["app"], port["port"]) for each in services for port in each["ports"]} <= open_ports
+
+    (server,) = SERVERS["template"]["spec"]["containers"]
+    for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
+        assert server[kind]["httpGet"]["port"] in [port["name"] for port in server["ports"]]
+        assert server[kind]["httpGet"]["path"] in [route.path for route in ROUTES]
+
+
+def test_every_command_exists(secrets: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    text = (MANUAL + (DEPLOY / "compose.yaml").read_text()).replace("\\\n", "")
+    found = re.findall(r"(?:\$ |-- |\|\| |`|  )caserver ([^|`\n]+)|--rm admin ([^:\n]+)", text)
+    commands = [shlex.split(each or other) for each, other in found]
+    commands += [each.words for each in [*in_pods(secrets), *in_compose(secrets)] if each.words]
+
+    assert len(commands) > 10
+    assert [each for each in commands if main([*each, "-h"], {}) != 0] == []
+
+
+def test_images_have_the_version_of_the_package() -> None:
+    text = MANUAL + "".join(file.read_text() for file in KUBERNETES.glob("*.yaml"))
+
+    assert set(re.findall(r"(?:caserver:|newTag: )(\d+\.\S+)", text)) == {release()}

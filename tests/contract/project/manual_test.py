@@ -1,0 +1,194 @@
+"""The manual is equal to the code: its tables are complete, its links lead somewhere, its examples load."""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+from caserver.acl.permissions import parse_rules
+from caserver.api.routes.table import ROUTES
+from caserver.cli import VERBS
+from caserver.client import ClientSettings
+from caserver.config.agent_config import KEYS, AgentConfig
+from caserver.errors import InvalidConfig
+from caserver.state import configuration
+from caserver.state.vault_configuration import AUTH_KINDS, VaultLocal
+from caserver.telemetry.metrics import METRICS
+from caserver.workload.settings import read_settings
+
+ROOT = Path(__file__).resolve().parents[3]
+PACKAGE = ROOT / "caserver"
+README = ROOT / "README.md"
+PAGES = {page.stem: page.read_text() for page in sorted((PACKAGE / "docs").glob("*.md"))}
+LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
+LINKS: list[tuple[Path, str, str | None]] = [
+    (file, match[1], match[2])
+    for file in (README, *sorted((PACKAGE / "docs").glob("*.md")))
+    for match in LINK.finditer(file.read_text())
+]
+HCL = [
+    pytest.param(block, id=f"{name}-{number}")
+    for name, text in {"readme": README.read_text(), **PAGES}.items()
+    for number, block in enumerate(re.findall(r"^```hcl\n(.+?)^```", text, re.MULTILINE | re.DOTALL))
+    if not block.startswith('path "')  # a policy of Vault: see providers/vault/policies_test.py
+]
+BASE = 'data_dir = "/var/lib/caserver"\ncluster_secret = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="\n'
+# A problem that `ready` shows is written in the code as ("Code", reason).
+CODE = re.compile(r"(?!\w+ID$)[A-Z][a-zA-Z]*[a-z][A-Z][a-zA-Z]*|CA[A-Z][a-zA-Z]+")
+ROOMS_WITH_CODES = ("agent", "audit", "authority", "providers")
+
+
+def rows(page: str, heading: str = "") -> list[list[str]]:
+    """Return the cells of the tables below a heading, or of the whole page, without the heads of the tables."""
+    text = PAGES[page]
+    if heading:
+        text = re.split(r"^#+ ", text.partition(f"# {heading}\n")[2], maxsplit=1, flags=re.MULTILINE)[0]
+    tables = re.findall(r"^\|.*\n\|[-|]+\|\n((?:\|.*\n)+)", text, re.MULTILINE)
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for table in tables for line in table.splitlines()]
+
+
+def names(page: str, heading: str = "") -> list[str]:
+    """Return the first column, whose cells are one name each."""
+    return sorted(row[0].strip("`") for row in rows(page, heading))
+
+
+def test_every_setting_is_described() -> None:
+    assert names("configuration") == sorted({*KEYS.scalars, *KEYS.open_tables})
+
+
+def test_every_setting_of_the_workload_agent_is_described() -> None:
+    with pytest.raises(InvalidConfig) as caught:
+        read_settings([], flags={"1": 1}, workloads={"web": {"1": 1}}, client=ClientSettings())
+    known = re.findall("known keys are (.*)", caught.value.detail)  # those of a block come first
+
+    assert names("workload", "Configuration") == sorted(", ".join(known).split(", "))
+
+
+@pytest.mark.parametrize(("provider", "heading"), [("consul", "Your own root"), ("vault", "Vault and OpenBao")])
+def test_every_key_of_the_ca_configuration_is_described(provider: str, heading: str) -> None:
+    described = [*names("providers", "Settings for both providers"), *names("providers", heading)]
+
+    assert sorted(described) == sorted(configuration._KEYS[provider])
+
+
+def test_every_login_to_vault_is_described() -> None:
+    assert names("providers", "Login") == sorted(AUTH_KINDS)
+
+
+def test_every_metric_is_described() -> None:
+    described = [*names("operations", "Monitoring"), *names("workload", "Renewal and failures")]
+
+    assert sorted(described) == sorted(metric.name for metric in METRICS)
+
+
+def test_every_command_is_described() -> None:
+    described = [re.sub(r" (\[|-|[A-Z]).*| bash$", "", command) for command in names("api", "Commands")]
+
+    assert described == sorted(f"caserver {verb}" for verb in VERBS)
+
+
+def test_every_endpoint_is_described_with_its_permissions() -> None:
+    served: dict[str, dict[str, object]] = {}
+    for route in ROUTES:
+        served.setdefault(route.path, {})[route.method] = route.permission
+    described = {
+        path.strip("`").partition(":")[0]: [methods, needs] for path, methods, needs, _ in rows("api", "Endpoints")
+    }
+
+    assert described == {
+        path: [
+            ", ".join(methods),
+            "; PUT: ".join(dict.fromkeys(f"`{each}`" if each else "none" for each in methods.values())),
+        ]
+        for path, methods in served.items()
+    }
+
+
+def test_every_code_of_ready_is_described() -> None:
+    written = {
+        node.elts[0].value
+        for room in ROOMS_WITH_CODES
+        for path in (PACKAGE / room).rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Tuple) and len(node.elts) == 2 and isinstance(node.elts[0], ast.Constant)
+        if isinstance(node.elts[0].value, str) and CODE.fullmatch(node.elts[0].value)
+    }
+
+    assert names("operations", "Codes") == sorted(written)
+
+
+def test_every_room_of_the_code_is_described() -> None:
+    rooms = [f"{path.parent.name}/" for path in PACKAGE.glob("*/__init__.py")]
+    files = [path.name for path in PACKAGE.glob("*.py") if not path.name.startswith("__")]
+
+    assert names("architecture", "Rooms") == sorted([*rooms, *files])
+
+
+@pytest.mark.parametrize("page", ["architecture", "development"])
+def test_every_module_that_a_page_names_exists(page: str) -> None:
+    named = re.findall(r"`([a-z_/]+(?:/|\.py))`", PAGES[page])
+
+    assert named
+    assert [path for path in named if not (PACKAGE / path).exists() and not (ROOT / path).exists()] == []
+
+
+@pytest.mark.parametrize("story", ["leaf", "rotation"])
+def test_every_module_of_a_story_names_its_step(story: str) -> None:
+    text = PAGES["architecture"].partition(f"## The life of a {story}\n")[2].partition("\n## ")[0]
+    missing = []
+    for number, title, step in re.findall(
+        r"^(\d+)\. \*\*(.+?)\.\*\* (.+?)(?=\n\n|\n\d+\. )", text, re.MULTILINE | re.DOTALL
+    ):
+        sentence = f"Step {number} of a {story}: {title[0].lower()}{title[1:]}."
+        for module in re.findall(r"`([a-z_/]+\.py)`", step):
+            docstring = ast.get_docstring(ast.parse((PACKAGE / module).read_text())) or ""
+            if sentence not in " ".join(docstring.split()):
+                missing.append((module, sentence))
+
+    assert missing == []
+
+
+@pytest.mark.parametrize(("file", "target", "anchor"), LINKS, ids=lambda value: str(getattr(value, "stem", value)))
+def test_every_link_leads_to_a_page_and_a_heading(file: Path, target: str, anchor: str | None) -> None:
+    page = file.parent / target if target else file
+    assert page.exists()
+    if anchor:
+        headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
+        assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings]
+
+
+@pytest.mark.parametrize("directory", [README, PACKAGE / "docs" / "README.md"], ids=["readme", "index"])
+def test_every_page_is_listed(directory: Path) -> None:
+    assert {
+        Path(target).stem for file, target, _ in LINKS if file == directory and target.endswith(".md")
+    } == PAGES.keys() - {"README"}
+
+
+@pytest.mark.parametrize("block", HCL)
+def test_every_example_loads(block: str, tmp_path: Path) -> None:
+    if block.startswith("service "):
+        assert parse_rules(block)
+        return
+    (tmp_path / "2.hcl").write_text(block)
+    if "workload " in block:
+        assert read_settings([str(tmp_path)], client=ClientSettings()).workloads
+        return
+    (tmp_path / "1.hcl").write_text(BASE)
+    config = AgentConfig.load([str(tmp_path)], flags={}, environ={}, hostname="ca1")
+    local = VaultLocal.from_environ({}, file_dir=None)
+    assert configuration.parse_initial(config.connect.ca_provider, config.connect.ca_config, local=local)
+
+
+def test_every_python_example_is_a_tested_file() -> None:
+    files = "".join(file.read_text() for file in (ROOT / "deploy" / "examples").glob("python-*/*.py"))
+    blocks = [
+        block
+        for text in PAGES.values()
+        for block in re.findall(r"^```python\n(.+?)^```", text, re.MULTILINE | re.DOTALL)
+    ]
+
+    assert blocks
+    assert [block for block in blocks if block not in files] == []

@@ -1,0 +1,40 @@
+"""The package installs and runs outside the repository, with its manual."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+BUILD = "import sys; from setuptools import build_meta; getattr(build_meta, sys.argv[1])(sys.argv[2])"
+
+
+def run(*arguments: str, directory: Path, **environ: str) -> str:
+    command = [sys.executable, *arguments]
+    env = {**{name: value for name, value in os.environ.items() if name != "PYTHONPATH"}, **environ}
+    done = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_a_wheel_from_the_source_archive_runs_elsewhere(tmp_path: Path) -> None:
+    source, built, installed = (tmp_path / name for name in ("source", "built", "installed"))
+    source.mkdir()  # the build writes into its directory
+    shutil.copytree(ROOT / "caserver", source / "caserver", ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "README.md"):
+        shutil.copy(ROOT / name, source)
+    run("-c", BUILD, "build_sdist", str(built), directory=source)
+    (archive,) = built.glob("caserver-*.tar.gz")
+    run("-m", "tarfile", "-e", str(archive), str(tmp_path), directory=tmp_path)
+    run("-c", BUILD, "build_wheel", str(built), directory=tmp_path / archive.name.removesuffix(".tar.gz"))
+    (wheel,) = built.glob("caserver-*.whl")
+    run("-m", "pip", "install", "--quiet", "--no-deps", "--target", str(installed), str(wheel), directory=tmp_path)
+
+    assert "caserver help PAGE" in run("-m", "caserver", "help", directory=tmp_path, PYTHONPATH=str(installed))
+    where = run("-c", "import caserver; print(caserver.__file__)", directory=tmp_path, PYTHONPATH=str(installed))
+    assert Path(where.strip()).is_relative_to(installed)
+    pages = (ROOT / "caserver" / "docs").iterdir()
+    assert {page.name for page in pages} == {page.name for page in (installed / "caserver" / "docs").iterdir()}

@@ -1,0 +1,80 @@
+"""The memory of removals: its limits, and how long a distrusted root stays listed."""
+
+import pytest
+from immutables import Map
+from msgspec.structs import replace
+
+from caserver.state.acl import INITIAL_DESCRIPTION
+from caserver.state.apply import apply
+from caserver.state.commands import DeleteToken, DistrustRoot, PruneRoots, RaiseLevel, SetToken
+from caserver.state.lifecycle import Prune, due, next_due
+from caserver.state.login import Host
+from caserver.state.model import CAState, Removals
+from caserver.state.removals import HOSTS_MAX, ROOTS_MAX, bar_host, bar_roots, barred_roots, with_removals
+from caserver.state.restore_apply import restored_state
+from tests.testkit.acl_states import token
+from tests.testkit.states import DAY, NOW, ROOT_IDS, applied, initialized, new_root, rotated
+from tests.unit.state.acl_apply_test import INITIALIZE
+
+A, B, C = ROOT_IDS[:3]
+
+
+def at_level_2(**options):
+    return applied(initialized(**options), RaiseLevel(NOW, 2))
+
+
+def test_a_forgotten_root_does_not_return_and_an_operators_key_is_not_forgotten():
+    snapshot = at_level_2()
+    state = rotated(snapshot, B)
+    state = applied(state, PruneRoots(NOW, state.ca_epoch, (A,), "withdraw"))
+    state = bar_roots(state, [replace(new_root("own"), own=True, backend=())])
+    state = bar_roots(state, [replace(new_root(f"root {number}"), backend=()) for number in range(ROOTS_MAX)])
+
+    barred = barred_roots(state)
+    assert (len(barred), "own" in barred, A in barred) == (ROOTS_MAX, True, False)
+    assert [root.id for root in restored_state(state, snapshot, NOW).roots] == [B]
+
+
+def test_a_host_whose_deletion_is_forgotten_does_not_return():
+    deleted, living = (Host(name, "", ("web",), name.encode(), NOW - DAY, None) for name in ("deleted", "living"))
+    empty = at_level_2()
+    snapshot, state = (
+        replace(empty, acl=replace(empty.acl, hosts=Map({each.credential: each for each in hosts})))
+        for hosts in ([deleted, living], [living])
+    )
+    state = with_removals(state, Removals(hosts=Map({str(number): NOW for number in range(HOSTS_MAX)})))
+
+    state = bar_host(state, deleted)
+
+    assert (len(state.removals.hosts), "deleted" in state.removals.hosts) == (HOSTS_MAX, False)
+    assert list(restored_state(state, snapshot, NOW).acl.hosts.values()) == [living]
+
+
+def test_a_distrusted_root_stays_listed_as_long_as_its_cross_signer_and_is_remembered_afterwards():
+    state = applied(rotated(rotated(at_level_2(leaf_ttl=30 * DAY), B), C), DistrustRoot("distrust", NOW, B))
+    state = replace(state, cleanups=())
+
+    assert due(state, NOW + 10 * DAY) is None
+    assert next_due(state, NOW + 10 * DAY) > 0
+    assert due(state, NOW + 61 * DAY) == Prune((A, B))
+    assert set(barred_roots(applied(state, PruneRoots(NOW + 61 * DAY, state.ca_epoch, (A, B))))) == {B}
+
+
+@pytest.mark.parametrize("deleted_at_level", [1, 2])
+def test_a_leader_without_the_setting_does_not_make_a_deleted_initial_token_new(deleted_at_level):
+    initial = replace(token("a1"), description=INITIAL_DESCRIPTION)
+    state = applied(initialized(), replace(INITIALIZE, initial=initial), SetToken("other", NOW, token("a2"), 0))
+    steps = [RaiseLevel(NOW, 2)]
+    steps.insert(deleted_at_level - 1, DeleteToken("delete", NOW, "a1"))
+
+    for command in (*steps, INITIALIZE, replace(INITIALIZE, initial=initial)):
+        state, _ = apply(state, command)
+
+    assert "a1" not in state.acl.tokens
+    assert "a3" in applied(state, replace(INITIALIZE, initial=token("a3"))).acl.tokens
+
+
+def test_a_new_cluster_keeps_the_used_join_tokens_of_its_snapshot():
+    snapshot = with_removals(at_level_2(), Removals(used_join_tokens=Map({"used": NOW})))
+
+    assert "used" in restored_state(CAState(raised_to=2), snapshot, NOW).removals.used_join_tokens

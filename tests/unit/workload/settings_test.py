@@ -1,0 +1,168 @@
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from caserver.client import ClientSettings
+from caserver.errors import InvalidConfig
+from caserver.fields import Secret
+from caserver.net.unix_socket import UnixSocket
+from caserver.workload.access import Access, HostKey, PlatformLogin
+from caserver.workload.settings import Settings, Workload, read_settings
+
+ROOT = Path(__file__).resolve().parents[3]
+CLIENT = ClientSettings(address="ca0:8500", token=Secret("of the environment"), ca_file=Path("/etc/system-ca.pem"))
+
+
+def settings(tmp_path: Path, text: str, **options: Any) -> Settings:
+    file = tmp_path / "workload.hcl"
+    file.write_text(text)
+    return read_settings([str(file)], client=CLIENT, **options)
+
+
+def faults(tmp_path: Path, text: str) -> list[str]:
+    with pytest.raises(InvalidConfig) as caught:
+        settings(tmp_path, text)
+    return [line.replace(f"{tmp_path}/", "") for line in caught.value.detail.splitlines()]
+
+
+def test_a_file_describes_every_service(tmp_path: Path) -> None:
+    found = settings(
+        tmp_path,
+        """
+        servers      = ["https://10.0.0.1:8501", "https://10.0.0.2:8501"]
+        ca_file      = "/etc/caserver/https-ca.pem"
+        token_file   = "/etc/caserver/token"
+        socket       = "/run/caserver-workload/api.sock"
+        metrics_addr = "[::1]:8510"
+        log_level    = "debug"
+        workload "web" {
+          user      = "1001"
+          group     = "1002"
+          socket    = "/run/web/api.sock"
+          directory = "/run/web"
+          key_mode  = "0640"
+          exec      = ["true", "a b"]
+          pkcs12_password_file = "/etc/password"
+        }
+        workload "api.v1" { user = "root" }
+        """,
+    )
+
+    assert found.access.servers == ("https://10.0.0.1:8501", "https://10.0.0.2:8501")
+    assert found.access.client.ca_file == Path("/etc/caserver/https-ca.pem")
+    assert found.access.credentials == Path("/etc/caserver/token")
+    assert (found.metrics, found.log_level, found.log_json) == (("::1", 8510), "debug", False)
+    assert found.owners == {"web": 1001, "api.v1": 0}
+    web, api = found.workloads
+    assert web == Workload(
+        "web", 1001, 1002, Path("/run/web/api.sock"), Path("/run/web"), 0o640, ("true", "a b"), Path("/etc/password")
+    )
+    assert api == Workload("api.v1", 0)
+
+
+def test_the_example_loads() -> None:
+    found = read_settings([str(ROOT / "configs" / "workload.hcl")], client=CLIENT)
+
+    assert [each.service for each in found.workloads] == ["web", "payments"]
+
+
+def test_only_its_user_and_group_can_open_the_socket_of_a_service() -> None:
+    path = Path("/run/web.sock")
+
+    assert Workload("web", socket=path).own_socket == UnixSocket(path, 0o600)
+    assert Workload("web", 1001, socket=path).own_socket == UnixSocket(path, 0o600, 1001)
+    assert Workload("web", 1001, 1002, path).own_socket == UnixSocket(path, 0o660, 1001, 1002)
+
+
+def test_flags_override_files_and_files_the_environment(tmp_path: Path) -> None:
+    text = 'servers = ["ca1:8500"]\ntoken_file = "/a"\nworkload "web" { directory = "/run/web" }'
+    web = {"web": {"directory": "/run/other", "exec": "true 'a b'"}}
+
+    plain = settings(tmp_path, text, token_file="/b")
+    flagged = settings(tmp_path, text, flags={"servers": ["ca2:8500"], "token_file": "/c"}, workloads=web)
+    bare = read_settings([], client=CLIENT, workloads=web, token_file="/b")
+
+    assert plain.access == Access(("ca1:8500",), CLIENT, Path("/a"))
+    assert flagged.access == Access(("ca2:8500",), CLIENT, Path("/c"))
+    assert flagged.workloads == (Workload("web", directory=Path("/run/other"), command=("true", "a b")),)
+    assert bare.access == Access(("ca0:8500",), CLIENT, Path("/b"))
+
+
+@pytest.mark.parametrize(
+    ("block", "credentials"),
+    [
+        ('login { auth_method = "k8s" bearer_token_file = "/t" }', PlatformLogin("k8s", Path("/t"))),
+        ('join { token_file = "/t" key_file = "/k" }', HostKey(Path("/t"), Path("/k"))),
+    ],
+)
+def test_the_agent_can_log_in(tmp_path: Path, block: str, credentials: object) -> None:
+    web = '\nworkload "web" { directory = "/run/web" }'
+
+    assert settings(tmp_path, block + web, token_file="/of/the/environment").access.credentials == credentials
+    assert faults(tmp_path, f'token_file = "/t"\n{block}{web}') == [
+        f"workload.hcl:2: {block.split(maxsplit=1)[0]}: cannot be used together with token_file; keep one of them"
+    ]
+
+
+def test_a_login_needs_all_its_settings(tmp_path: Path) -> None:
+    web = 'workload "web" { directory = "/run/web" }\n'
+
+    assert faults(tmp_path, web + 'login { bearer_token_file = "token" }') == [
+        'workload.hcl:2: login.auth_method: missing; add auth_method = "..."',
+        'workload.hcl:2: login.bearer_token_file: "token" is not absolute; write the whole path',
+    ]
+    assert faults(tmp_path, web + 'join { token_file = "/t" key = "/k" }') == [
+        'workload.hcl:2: join.key_file: missing; add key_file = "..."',
+        'workload.hcl:2: join.key: unknown key; did you mean "key_file"?',
+    ]
+
+
+def test_all_faults_are_reported_at_once(tmp_path: Path) -> None:
+    found = faults(
+        tmp_path,
+        """servers = ["ca1:nothing"]
+metrics_addr = "8510"
+log_level = "loud"
+sokcet = "/run/x"
+workload "web" {
+  user = "nobody-with-this-name"
+  key_mode = "0644"
+  directory = "run"
+  exec = "no-such-program -x"
+}
+workload "db" { socket = "/run/db" exec = "true" }
+workload "a/b" { socket = "/run/db" }
+workload "api" { user = "65534" }
+""",
+    )
+
+    assert [each.partition("; ")[0] for each in found] == [
+        'workload.hcl:1: servers: invalid address "ca1:nothing"',
+        'workload.hcl:2: metrics_addr: "8510" is not an address with a port',
+        'workload.hcl:3: log_level: "loud" is not a log level',
+        'workload.hcl:6: workload.web.user: "nobody-with-this-name" is not a user of this machine',
+        'workload.hcl:8: workload.web.directory: "run" is not absolute',
+        "workload.hcl:9: workload.web.exec: there is no program no-such-program",
+        "workload.hcl:7: workload.web.key_mode: everybody could read the private key",
+        "workload.hcl:11: workload.db.exec: has no meaning without files",
+        "workload.hcl:12: workload.a/b: SPIFFE ID is not in the expected format: spiffe://<trust domain>/ns/default/dc/<dc>/svc/a/b",
+        "workload.hcl:13: workload.api.user: 65534 (nobody) stands for many users",
+        "workload.hcl:4: sokcet: unknown key",
+        "workload.hcl:12: workload.a/b.socket: /run/db is also workload.db.socket",
+        "workload.hcl:13: workload.api: nobody gets this identity",
+    ]
+
+
+def test_a_file_without_services_is_refused(tmp_path: Path) -> None:
+    assert faults(tmp_path, 'servers = ["ca1:8500"]') == [
+        'workload: missing; use -service and -out, or describe each service in a file: workload "web" { directory = "..." }'
+    ]
+
+
+def test_a_socket_path_must_fit_the_kernel(tmp_path: Path) -> None:
+    (fault,) = faults(tmp_path, f'socket = "/{"x" * 107}"\nworkload "web" {{ directory = "/run/web" }}')
+
+    assert fault.endswith("is too long; use up to 107 bytes")
