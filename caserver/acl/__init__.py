@@ -1,0 +1,1 @@
+"""Access control without side effects: permissions, rules, auth methods and decisions."""

@@ -217,6 +217,18 @@ def test_no_import_cycle() -> None:
         pytest.fail(f"import cycle: {' -> '.join(reversed(cycle.args[1]))}")
 
 
+def test_no_import_cycle_between_the_folders_of_a_room() -> None:
+    """Files beside the folders may use them and be used by them; the folders themselves have an order."""
+    folders = {module.name: ".".join(module.path.relative_to(PACKAGE).parent.parts) for module in MODULES}
+    graph: dict[str, set[str]] = {}
+    for module in (each for each in MODULES if "." in folders[each.name]):
+        used = {folders[name] for name in imported_modules(module)} - {folders[module.name]}
+        graph.setdefault(folders[module.name], set()).update(used)
+
+    assert "api.handlers" in graph["api.routes"]
+    TopologicalSorter(graph).prepare()
+
+
 def test_exceptions_are_used() -> None:
     edges = {(module.name, imported) for module in MODULES for imported in imported_modules(module)}
     idle = [
