@@ -13,7 +13,7 @@ from caserver.acl.gate import TokenHasher
 from caserver.acl.permissions import Caller
 from caserver.agent.health import Problem
 from caserver.audit.trail import Trail
-from caserver.authority.upkeep.backoff import Backoff
+from caserver.backoff import RetryTimer
 from caserver.config.snapshot_settings import SnapshotSettings
 from caserver.environment import Clock, Workers, first
 from caserver.errors import CaserverError
@@ -57,7 +57,7 @@ class BackupSchedule:
         self._hasher = TokenHasher(keyring)
         self._settings = SnapshotSettings()
         self._moved = asyncio.Event()
-        self._retry = Backoff(clock, CHECK, RETRY_MAX)
+        self._retry = RetryTimer(clock, CHECK, RETRY_MAX)
         self._files: BackupFiles | None = None
         self._last: Backup | None = None
         self._last_at = 0.0  # monotonic
@@ -69,7 +69,7 @@ class BackupSchedule:
         if settings.dir != self._settings.dir:
             self._moved.set()
         self._settings = settings
-        self._retry = Backoff(self._clock, CHECK, min(RETRY_MAX, settings.interval))
+        self._retry = RetryTimer(self._clock, CHECK, min(RETRY_MAX, settings.interval))
 
     def age(self) -> float | None:
         """Return the seconds since the last good backup; None if none is known."""

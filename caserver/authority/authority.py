@@ -38,6 +38,7 @@ from caserver.authority.upkeep.forecast import forecast
 from caserver.authority.upkeep.maintenance import Maintenance
 from caserver.authority.upkeep.provider_health import ProviderHealth
 from caserver.authority.upkeep.resealing import Resealing
+from caserver.backoff import Backoff
 from caserver.environment import Clock, Entropy, Workers, first
 from caserver.errors import (
     CaserverError,
@@ -261,13 +262,14 @@ class Authority:
             await self._tasks.close()
 
     async def _run_term(self) -> None:
-        pause = RETRY_MIN
+        backoff = Backoff(RETRY_MIN, RETRY_MAX, self._entropy, jitter=(0.75, 1.25))
         while True:
             self._retry_now.clear()
             if await self._try_to_start():
                 break
-            await first(self._clock.sleep(pause * self._entropy.uniform(0.75, 1.25)), self._retry_now.wait())
-            pause = RETRY_MIN if self._retry_now.is_set() else min(RETRY_MAX, 2 * pause)
+            await first(self._clock.sleep(backoff.next()), self._retry_now.wait())
+            if self._retry_now.is_set():
+                backoff.reset()
         await self._maintenance.run()
 
     async def _try_to_start(self) -> bool:

@@ -43,6 +43,7 @@ ROOMS = (
     "net",
     "untrusted_json",
     "errors",
+    "backoff",
     "environment",
     "fields",
     "quoting",

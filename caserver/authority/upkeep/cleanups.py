@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from caserver.acl.permissions import Caller
 from caserver.authority.ca_keys import CAKeys
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.authority.upkeep.backoff import Backoff
+from caserver.backoff import RetryTimer
 from caserver.environment import Clock
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
 from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
@@ -41,7 +41,7 @@ class Cleanups:
         self._tasks = tasks
         self._keys = keys
         self._clock = clock
-        self._backoffs: dict[str, Backoff] = {}  # of failed cleanups, by ID
+        self._backoffs: dict[str, RetryTimer] = {}  # of failed cleanups, by ID
 
     @property
     def problems(self) -> tuple[tuple[str, str], ...]:
@@ -86,7 +86,7 @@ class Cleanups:
         try:
             await self._tasks.at_provider(self._remove(state, cleanup))
         except (CaserverError, Corrupt) as exc:
-            backoff = self._backoffs.setdefault(cleanup.id, Backoff(self._clock, RETRY_MIN, RETRY_MAX))
+            backoff = self._backoffs.setdefault(cleanup.id, RetryTimer(self._clock, RETRY_MIN, RETRY_MAX))
             backoff.failed(str(exc))
             _log.warning("cleanup failed, it will be retried", id=cleanup.id, error=str(exc))
             return False

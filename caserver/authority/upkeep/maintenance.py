@@ -18,10 +18,10 @@ from caserver.authority.ca_keys import CAKeys, issuer_of
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.rotation import Rotation
-from caserver.authority.upkeep.backoff import Backoff
 from caserver.authority.upkeep.cleanups import Cleanups
 from caserver.authority.upkeep.provider_health import ProviderHealth
 from caserver.authority.upkeep.resealing import Resealing
+from caserver.backoff import Backoff, RetryTimer
 from caserver.environment import Clock, first, within
 from caserver.errors import CaserverError, Corrupt
 from caserver.pki.certificates import describe, format_time
@@ -36,7 +36,7 @@ PAUSE_MIN = 1.0  # seconds
 RENEW_RETRY_MIN, RENEW_RETRY_MAX = 30.0, 600.0  # seconds after a failed renewal
 ROTATE_RETRY_MIN, ROTATE_RETRY_MAX = 60.0, 3600.0  # seconds after a failed rotation, which leaves entries in the log
 RESEAL_RETRY = 60.0  # seconds after a failed resealing
-BACKOFF_MAX = 60.0  # seconds after any other failure
+BACKOFF_MIN, BACKOFF_MAX = 2.0, 60.0  # seconds after any other failure
 _ENDS_WITH_ROOT = 3600  # seconds; Vault may shorten an intermediate so that it ends a little before its root
 
 _log = structlog.get_logger("caserver.authority.maintenance")
@@ -103,9 +103,9 @@ class Maintenance:
         self._issuer_missing = health.issuer_missing
         self._guard = guard
         self._clock = clock
-        self._renewing = Backoff(clock, RENEW_RETRY_MIN, RENEW_RETRY_MAX)
-        self._rotating = Backoff(clock, ROTATE_RETRY_MIN, ROTATE_RETRY_MAX)
-        self._reseal_again = Backoff(clock, RESEAL_RETRY, RESEAL_RETRY)
+        self._renewing = RetryTimer(clock, RENEW_RETRY_MIN, RENEW_RETRY_MAX)
+        self._rotating = RetryTimer(clock, ROTATE_RETRY_MIN, ROTATE_RETRY_MAX)
+        self._reseal_again = RetryTimer(clock, RESEAL_RETRY, RESEAL_RETRY)
 
     @property
     def failures(self) -> Failures:
@@ -128,12 +128,13 @@ class Maintenance:
             self._rotating.reset()
 
     async def _run_steps(self) -> None:
-        failures = 0
+        failures, backoff = 0, Backoff(BACKOFF_MIN, BACKOFF_MAX)
         while True:
             try:
                 if not await self.step():
                     await self._wait()
                 failures = 0
+                backoff.reset()
             except (CaserverError, Corrupt) as exc:
                 failures += 1
                 _log.warning("maintenance failed, it will be retried", error=str(exc), failures=failures)
@@ -141,7 +142,7 @@ class Maintenance:
                 failures += 1
                 _log.exception("maintenance failed, it will be retried", failures=failures)
             if failures:
-                await self._clock.sleep(min(BACKOFF_MAX, 2.0 ** min(failures, 6)))
+                await self._clock.sleep(backoff.next())
 
     async def step(self) -> bool:
         """Do the next step that is due; return False if there is none."""
@@ -214,7 +215,7 @@ class Maintenance:
         return await self._attempt(self._rotation.rotate, rotation_at(state), self._rotating, fate)
 
     async def _attempt(
-        self, replace: Callable[[], Awaitable[bool]], at: int | None, backoff: Backoff, fate: Callable[[], str]
+        self, replace: Callable[[], Awaitable[bool]], at: int | None, backoff: RetryTimer, fate: Callable[[], str]
     ) -> bool:
         """Replace a certificate if ``at`` has come. A failure is shown as a problem until an attempt succeeds."""
         if at is None or self._now() < at:
