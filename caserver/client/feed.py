@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.handover import STEP, with_lost_roots
 from caserver.client.leaf import Identities, Leaf, TrustBundle, is_accepted, read_leaf
@@ -158,17 +159,18 @@ class Feed:
     # -- roots
 
     def _follow_roots(self) -> None:
-        index, pause = 0, _RETRY[0]
+        index, backoff = 0, Backoff(*_RETRY, self._entropy)
         while not self._closed:
             try:
                 newest = self._learn(self._servers.newer_roots(index) if index else self._servers.roots())
             except ClientError as exc:
                 self._note({_BUNDLE: str(exc)})
-                self._pause(self._entropy.uniform(pause / 2, pause))
-                index, pause = 0, min(2 * pause, _RETRY[1])
+                self._pause(backoff.next())
+                index = 0
             else:
                 self._pause(_RETRY[0] if newest == index else _PAUSE)
-                index, pause = newest, _RETRY[0]
+                index = newest
+                backoff.reset()
 
     def _read(self, answer: Answer) -> _Known:
         """Return the roots in an answer; ClientError if they must not be used."""

@@ -15,6 +15,7 @@ from typing import Protocol
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import replacing
 from caserver.client.servers import is_outage
@@ -117,11 +118,11 @@ class Login:
     ) -> None:
         """``call`` must not use these credentials."""
         self._call, self._request = call, request
-        self._clock, self._entropy = clock or SystemClock(), entropy or SystemEntropy()
+        self._clock = clock or SystemClock()
         self._lock = threading.Lock()  # held during a login
         self._secret: Secret | None = None
         self._renew_at = self._ends_at = self._retry_at = float("-inf")  # monotonic
-        self._pause = _RETRY[0]
+        self._backoff = Backoff(*_RETRY, entropy or SystemEntropy())
         self._is_stale = False  # the next call logs in
         self._problem = ClientError("not logged in yet")
 
@@ -154,8 +155,7 @@ class Login:
             self._is_stale, self._renew_at = False, float("-inf")
         if now < max(self._renew_at, self._retry_at):
             return
-        self._retry_at = now + self._entropy.uniform(self._pause / 2, self._pause)
-        self._pause = min(2 * self._pause, _RETRY[1])
+        self._retry_at = now + self._backoff.next(at_most=_OUTAGE_RETRY if is_outage(self._problem) else _RETRY[1])
         try:
             body = json.dumps(self._request.members()).encode()
             token = self._call("POST", self._request.path, body=body).json()
@@ -163,13 +163,12 @@ class Login:
             secret, life = Secret(str(token["SecretID"])), (ends - begins).total_seconds()
         except ClientError as exc:
             self._problem = exc
-            if is_outage(exc):
-                self._pause = min(self._pause, _OUTAGE_RETRY)
             if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.UNAUTHORIZED:  # ACLs are off
                 self._secret, self._renew_at = None, now + _WITHOUT_ACLS
                 self._ends_at = self._renew_at
         except (TypeError, KeyError, ValueError):
             self._problem = ClientError("the answer to the login is not a token that expires; is this a caserver?")
         else:
-            self._secret, self._pause = secret, _RETRY[0]
+            self._backoff.reset()
+            self._secret = secret
             self._renew_at, self._ends_at = now + life / 2, now + life

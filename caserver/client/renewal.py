@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
+from caserver.backoff import Backoff
 from caserver.client.leaf import Leaf, is_accepted
 from caserver.environment import Entropy
 from caserver.pki.certificates import extension
@@ -30,7 +31,7 @@ class Renewals:
         """Every service needs a leaf now."""
         self._entropy = entropy
         self._due = dict.fromkeys(services, 0.0)
-        self._failures = dict.fromkeys(self._due, 0)
+        self._backoffs = {service: Backoff(*_RETRY) for service in self._due}
 
     @property
     def services(self) -> frozenset[str]:
@@ -50,13 +51,11 @@ class Renewals:
         """Plan the renewal of a leaf."""
         half = leaf.not_before + (leaf.not_after - leaf.not_before) * self._entropy.uniform(*_HALF_LIFE)
         self._due[leaf.service] = max(half, now + _PAUSE_MIN)
-        self._failures[leaf.service] = 0
+        self._backoffs[leaf.service].reset()
 
     def failed(self, service: str, now: float, retry_after: float | None = None, *, is_outage: bool = False) -> None:
         """Plan another attempt, not earlier than the server allows."""
-        first, last = _RETRY
-        pause = min(first * 2 ** self._failures[service], _OUTAGE_RETRY if is_outage else last)
-        self._failures[service] = min(self._failures[service] + 1, 10)
+        pause = min(self._backoffs[service].next(), _OUTAGE_RETRY if is_outage else _RETRY[1])
         jitter = self._entropy.uniform(0.0, _JITTER)
         self._due[service] = now + max(pause * (1 - jitter), (retry_after or 0.0) * (1 + jitter))
 

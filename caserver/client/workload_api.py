@@ -12,6 +12,7 @@ from typing import Any
 from grpclib.client import Channel, UnaryStreamMethod
 from grpclib.exceptions import GRPCError
 
+from caserver.backoff import Backoff
 from caserver.client.client import ClientError
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
 from caserver.client.spiffe_messages import (
@@ -86,7 +87,7 @@ class WorkloadAPI:
 
     async def _follow(self) -> None:
         """Publish each message of the agent; call again after a failure."""
-        pause = _RETRY[0]
+        backoff = Backoff(*_RETRY, SystemEntropy())
         while True:
             channel = Channel(path=self._path)
             try:
@@ -95,7 +96,7 @@ class WorkloadAPI:
                     await stream.send_message(X509SVIDRequest(), end=True)
                     async for message in stream:
                         self._receive(message)
-                        pause = _RETRY[0]
+                        backoff.reset()
                 problem = "the workload agent has ended the call"
             except GRPCError as exc:
                 problem = f"the workload agent refused: {exc.message}"
@@ -109,8 +110,7 @@ class WorkloadAPI:
                 if problem != self._problem:
                     _log.warning("%s", problem)
                 self._problem = problem
-            await asyncio.sleep(SystemEntropy().uniform(pause / 2, pause))
-            pause = min(2 * pause, _RETRY[1])
+            await asyncio.sleep(backoff.next())
 
     async def _fetch_roots(self, channel: Channel) -> None:
         """Take the roots alone. An agent that gets no leaf after its restart still learns of a withdrawal."""

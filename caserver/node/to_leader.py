@@ -17,6 +17,7 @@ from typing import Any, Protocol
 import msgspec
 
 from caserver.acl.permissions import Caller
+from caserver.backoff import Backoff
 from caserver.environment import Clock, Entropy, first, within
 from caserver.errors import (
     CaserverError,
@@ -44,8 +45,7 @@ HELD_BYTES_MAX = 32 << 20  # size of their frames together
 UNREADABLE_FOR = 30.0  # seconds that an unreadable frame counts; a server that is not ready may get no further request
 _REQUEST_ID_BYTES = 16
 _REROUTE_AFTER = 0.25  # seconds without an answer after which a change of leader ends the attempt
-_BACKOFF = 0.05  # seconds before the first retry while the leader stays the same; doubles up to
-_BACKOFF_MAX = 0.5
+_BACKOFF = (0.05, 0.5)  # first and longest pause while the leader stays the same, in seconds
 
 _SIGNING = (SignForClients, SignLeaves)  # to be repeated without a trace, so they have no request ID
 
@@ -252,10 +252,9 @@ class LeaderClient:
         keep_unknown = operation_of(request).keep_unknown
         unknown = first if keep_unknown and isinstance(first, CommitUnknown) else None
         last = first
-        backoff = _BACKOFF
+        backoff = Backoff(*_BACKOFF, self._entropy)
         while (left := until - self._clock.monotonic()) > 0:
-            await self._pause(min(left, backoff), left)
-            backoff = min(2 * backoff, _BACKOFF_MAX)
+            await self._pause(backoff, left)
             try:
                 return await self._attempt(caller, request)
             except (NotLeader, CommitFailed, CommitUnknown, NotInitialized) as exc:
@@ -270,11 +269,11 @@ class LeaderClient:
             raise unknown
         raise last if isinstance(last, NotInitialized | CommitFailed) else NoLeader()
 
-    async def _pause(self, backoff: float, left: float) -> None:
+    async def _pause(self, backoff: Backoff, left: float) -> None:
         """Wait for a change of leadership if there is no leader, otherwise for the backoff."""
         leadership = self._log.leadership
         if leadership.is_leader or leadership.leader not in {None, leadership.node}:
-            await self._clock.sleep(backoff * self._entropy.uniform(0.5, 1.0))
+            await self._clock.sleep(backoff.next(at_most=left))
             return
         with contextlib.suppress(TimeoutError):
             await within(self._clock, left, self._log.changed(route, route(self._log.state, leadership)))

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 
 import structlog
 
+from caserver.backoff import Backoff
 from caserver.environment import Clock, SystemClock, within
 
 Command = tuple[str, ...]
@@ -33,7 +34,7 @@ _log = structlog.get_logger("caserver.workload")
 class _Waiting:
     at: float = 0.0  # monotonic
     delays: dict[str, float] = field(default_factory=dict)  # service -> monotonic end of its delay
-    pause: float = _RETRY[0]  # after the next failure
+    backoff: Backoff = field(default_factory=lambda: Backoff(*_RETRY))
     done: list[Callable[[], None]] = field(default_factory=list)
 
 
@@ -91,12 +92,12 @@ class Commands:
             _log.info("command succeeded", command=shlex.join(command))
             for each in done:
                 each()
-            waiting.pause = _RETRY[0]
+            waiting.backoff.reset()
             if command in self._waiting and not self._waiting[command].done:
                 del self._waiting[command]
             return True
-        pause = waiting.pause
-        waiting.done[:0], waiting.pause = done, min(2 * pause, _RETRY[1])
+        pause = waiting.backoff.next()
+        waiting.done[:0] = done
         waiting.at = self._clock.monotonic() + pause
         _log.warning("command failed", command=shlex.join(command), problem=problem, retry_after=pause)
         return False

@@ -11,6 +11,7 @@ peer that does not read what is sent to it is disconnected, so memory stays boun
 from __future__ import annotations
 
 import asyncio
+import itertools
 import socket
 import ssl
 from collections import Counter
@@ -21,6 +22,7 @@ from zlib import crc32
 import structlog
 from msgspec import Struct
 
+from caserver.backoff import Backoff
 from caserver.internode.identity import NodeIdentity, certified_name
 from caserver.internode.membership import HELLO_BYTES_MAX, Hello, Membership
 from caserver.raft.links.frames import Frames, Malformed, frame
@@ -182,8 +184,8 @@ class Streams:
     # -- dialling
 
     async def _keep_dialling(self, peer: str) -> None:
-        attempt = 0
-        while True:
+        backoff = Backoff(PAUSE_MIN_SECONDS, PAUSE_MAX_SECONDS)
+        for attempt in itertools.count():
             try:
                 async with asyncio.timeout(self._limits.dial_seconds):
                     link = await self._dial(peer)
@@ -194,11 +196,12 @@ class Streams:
             except (OSError, EOFError, ValueError) as exc:
                 self._notice("peer_unreachable", peer, address=self._shown(peer), error=_sentence(exc))
                 self._membership.lose(peer)
-                attempt += 1
             else:
-                attempt = 0
+                backoff.reset()
                 await self._hold(link)
-            await asyncio.sleep(self._pause(peer, attempt))
+            # Spread the attempts of servers that start together; a hash instead of chance keeps runs repeatable.
+            spread = crc32(f"{self._node} {peer} {attempt}".encode()) / (1 << 32)
+            await asyncio.sleep(backoff.next() * (1 + spread) / 2)
 
     async def _dial(self, peer: str) -> _Link:
         host, port = self._addresses[peer]
@@ -234,11 +237,6 @@ class Streams:
             del self._outbound[link.peer]
             _log.info("disconnected from a peer", peer=link.peer)
             self._on_link(link.peer, False)
-
-    def _pause(self, peer: str, attempt: int) -> float:
-        # Spread the attempts of servers that start together; a hash instead of chance keeps runs repeatable.
-        spread = crc32(f"{self._node} {peer} {attempt}".encode()) / (1 << 32)
-        return min(PAUSE_MIN_SECONDS * 2.0 ** min(attempt, 8), PAUSE_MAX_SECONDS) * (1 + spread) / 2
 
     def _shown(self, peer: str) -> str:
         host, port = self._addresses[peer]
