@@ -23,12 +23,12 @@ from msgspec import Struct
 
 from caserver.net import unix_socket
 from caserver.net.open_connections import OpenConnections, client_address
+from caserver.net.throttle import Throttle
 from caserver.net.unix_socket import UnixSocket
 
 OPENING_SECONDS = 10.0
 GRACE_SECONDS = 1.0
 EXHAUSTED_SECONDS = 0.1  # pause after accept() failed, usually without free file descriptors
-NOTICE_SECONDS = 60.0  # between two equal log lines
 _BACKLOG = 1024
 _AT_ONCE = 16  # connections accepted before other tasks run
 _READ_BYTES = 64 << 10
@@ -100,7 +100,7 @@ class Listening:
         self._arriving: dict[asyncio.BaseProtocol, _Arrival] = {}  # in the handshake
         self._accepted: dict[asyncio.BaseProtocol, _Accepted] = {}
         self._open: OpenConnections[asyncio.BaseProtocol] = OpenConnections()
-        self._noticed: dict[str, float] = {}
+        self._throttle = Throttle()
 
     async def start(self) -> None:
         """Bind all addresses of the host and accept connections; OSError if one cannot be bound, and then none is."""
@@ -276,9 +276,7 @@ class Listening:
                 connection.recv(_READ_BYTES)  # unread data would reset the connection and lose the refusal
 
     def _warn(self, event: str, **details: object) -> None:
-        now = asyncio.get_running_loop().time()
-        if now - self._noticed.get(event, -NOTICE_SECONDS) >= NOTICE_SECONDS:
-            self._noticed[event] = now
+        if self._throttle.allows(event, asyncio.get_running_loop().time()):
             _log.warning(event, listener=self._shown, **details)
 
     @property

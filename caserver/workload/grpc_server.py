@@ -7,7 +7,6 @@ stop the agent for all others.
 from __future__ import annotations
 
 import asyncio
-import math
 import struct
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import aclosing
@@ -25,7 +24,8 @@ from h2.exceptions import ProtocolError
 
 from caserver.client.spiffe_messages import BUNDLES_PATH, SVID_PATH
 from caserver.errors import CaserverError, InvalidRequest, PermissionDenied, Unavailable
-from caserver.net.listening import NOTICE_SECONDS, Limits, Listening
+from caserver.net.listening import Limits, Listening
+from caserver.net.throttle import Throttle
 from caserver.net.unix_socket import user_of
 from caserver.workload.attestation import Caller, ServedSocket, Source
 from caserver.workload.sds import fetch_secrets, stream_secrets
@@ -72,7 +72,7 @@ class Server:
         self.source, self.services, self.where = source, served.services, served.where
         self.listening = Listening(served.where, connection=partial(_Connection, self), limits=_LIMITS, tls=None)
         self.connections = set[_Connection]()
-        self._noticed = -math.inf  # loop time of the last line about a refused call
+        self._throttle = Throttle()
 
     def count_calls(self, user: int) -> int:
         """Return how many calls of a user are open."""
@@ -80,9 +80,7 @@ class Server:
 
     def note_refusal(self, user: int, reason: str) -> None:
         """Log a refused call, but not more than one in a minute: clients try again without a word to their users."""
-        now = asyncio.get_running_loop().time()
-        if now - self._noticed >= NOTICE_SECONDS:
-            self._noticed = now
+        if self._throttle.allows("refusal", asyncio.get_running_loop().time()):
             _log.warning("refused a call", socket=str(self.where), user=user, reason=reason)
 
     async def close(self) -> None:

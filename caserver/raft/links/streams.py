@@ -25,6 +25,7 @@ from msgspec import Struct
 from caserver.backoff import Backoff
 from caserver.internode.identity import NodeIdentity, certified_name
 from caserver.internode.membership import HELLO_BYTES_MAX, Hello, Membership
+from caserver.net.throttle import Throttle
 from caserver.raft.links.frames import Frames, Malformed, frame
 from caserver.raft.mailbox import settle
 from caserver.raft.messages import Heartbeat, Message, decode, encode
@@ -36,8 +37,6 @@ REFUSED_SECONDS = 2.0  # after a refusal, which a quick retry does not change
 UNAUTHENTICATED_CALM = 16  # with more of them, the listener accepts one connection per ACCEPT_PAUSE_SECONDS
 ACCEPT_PAUSE_SECONDS = 0.01
 EXHAUSTED_SECONDS = 0.1  # pause after accept() failed, mostly because no file descriptor is left
-NOTICE_SECONDS = 60.0  # between two equal log lines
-_NOTICES_MAX = 256
 _DISTRUST = "it holds another cluster_secret: write the same one on every server"
 _DEAD_MILLISECONDS = 3000  # without a TCP acknowledgement; then the link is dead and is dialled again
 
@@ -124,7 +123,7 @@ class Streams:
         self._outbound: dict[str, _Link] = {}
         self._inbound: dict[str, _Link] = {}
         self._framed: tuple[Message, bytes] = (Heartbeat(0), b"")  # the last message sent
-        self._logged: dict[tuple[str, ...], float] = {}  # loop time of the last line of each kind
+        self._throttle = Throttle()
         self.counts: Counter[str] = Counter()  # refusals and failures by kind
 
     async def start(self) -> None:
@@ -385,12 +384,8 @@ class Streams:
         self.counts[event] += 1
         # A peer with another reason is news; unauthenticated clients could invent reasons without end.
         line = (event, peer, str(details.get("reason", details.get("error", "")) if peer else kind))
-        now = asyncio.get_running_loop().time()
-        if now - self._logged.get(line, -NOTICE_SECONDS) < NOTICE_SECONDS:
+        if not self._throttle.allows(line, asyncio.get_running_loop().time()):
             return
-        if len(self._logged) >= _NOTICES_MAX:
-            self._logged.clear()
-        self._logged[line] = now
         if peer:
             details["peer"] = peer
         _log.warning(_EVENTS[event], **details)
