@@ -1,8 +1,7 @@
 """A listener that unauthenticated clients cannot exhaust.
 
 If the limit of connections is reached, a new one replaces an unauthenticated one (see ``open_connections``), or is refused before
-its TLS handshake. A new connection has a short time for the handshake and the headers of its first request. Without free file
-descriptors, the listener waits.
+its TLS handshake. A new connection has a short time for the handshake and the headers of its first request.
 """
 
 from __future__ import annotations
@@ -22,15 +21,14 @@ import structlog
 from msgspec import Struct
 
 from caserver.net import unix_socket
+from caserver.net.acceptor import Acceptor
 from caserver.net.open_connections import OpenConnections, client_address
 from caserver.net.throttle import Throttle
 from caserver.net.unix_socket import UnixSocket
 
 OPENING_SECONDS = 10.0
 GRACE_SECONDS = 1.0
-EXHAUSTED_SECONDS = 0.1  # pause after accept() failed, usually without free file descriptors
 _BACKLOG = 1024
-_AT_ONCE = 16  # connections accepted before other tasks run
 _READ_BYTES = 64 << 10
 _TLS_BYTES = 16 << 10  # one TLS record
 
@@ -96,7 +94,7 @@ class Listening:
         self._address = address
         self._inode: unix_socket.Inode | None = None  # of a bound Unix socket
         self._connection, self._limits, self._tls = connection, limits, tls
-        self._sockets: list[socket.socket] = []
+        self._acceptors: list[Acceptor] = []
         self._arriving: dict[asyncio.BaseProtocol, _Arrival] = {}  # in the handshake
         self._accepted: dict[asyncio.BaseProtocol, _Accepted] = {}
         self._open: OpenConnections[asyncio.BaseProtocol] = OpenConnections()
@@ -107,21 +105,19 @@ class Listening:
         try:
             if isinstance(self._address, UnixSocket):
                 listening, self._inode = unix_socket.bound(self._address)
-                self._sockets.append(listening)
+                self._accept(listening)
             else:
                 await self._bind(*self._address)
         except OSError as exc:
             self.close()
             raise OSError(exc.errno, f"cannot listen on {self._shown}: {_reason(exc)}") from exc
-        for each in self._sockets:
-            self._watch(each)
 
     async def _bind(self, host: str, port: int) -> None:
         loop = asyncio.get_running_loop()
         found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, _, _, _, address in dict.fromkeys(found):
             try:
-                self._sockets.append(_bound(family, address))
+                self._accept(socket.create_server(address, family=family, backlog=_BACKLOG))
             except OSError as exc:
                 if exc.errno != errno.EAFNOSUPPORT or len(found) == 1:  # "localhost" on a machine without IPv6
                     raise
@@ -135,13 +131,13 @@ class Listening:
     @property
     def addresses(self) -> list[tuple[str, int]]:
         """Host and port of every bound TCP socket."""
-        return [each.getsockname()[:2] for each in self._sockets if each.family != socket.AF_UNIX]
+        return [each.socket.getsockname()[:2] for each in self._acceptors if each.socket.family != socket.AF_UNIX]
 
     @property
     def shown(self) -> list[str]:
         """Every bound socket as ``host:port`` or ``unix://path``."""
         if isinstance(self._address, UnixSocket):
-            return [str(self._address)] if self._sockets else []
+            return [str(self._address)] if self._acceptors else []
         return [f"{host}:{port}" for host, port in self.addresses]
 
     @property
@@ -175,13 +171,11 @@ class Listening:
 
     def close(self) -> None:
         """Stop accepting connections and cancel handshakes; open connections stay."""
-        sockets, self._sockets = self._sockets, []
         if isinstance(self._address, UnixSocket) and self._inode is not None:
             unix_socket.remove(self._address.path, self._inode)
             self._inode = None
-        for each in sockets:
-            asyncio.get_running_loop().remove_reader(each)
-            each.close()
+        while self._acceptors:
+            self._acceptors.pop().close()
         for task in self._arriving.values():
             task.cancel()
 
@@ -189,31 +183,13 @@ class Listening:
         """Wait until the handshakes that ``close`` cancelled have ended."""
         await asyncio.gather(*self._arriving.values(), return_exceptions=True)
 
-    def _watch(self, listening: socket.socket) -> None:
-        """Accept connections, unless the socket was closed in the meantime."""
-        if listening in self._sockets:
-            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
-
     def _accept(self, listening: socket.socket) -> None:
-        """Accept some of the waiting connections; the event loop calls this again for the rest.
+        self._acceptors.append(
+            Acceptor(listening, self._admit, lambda exc: self._warn("cannot accept connections", error=str(exc)))
+        )
 
-        ``loop.sock_accept`` could lose a connection when it is cancelled.
-        """
-        for _ in range(_AT_ONCE):
-            try:
-                connection, address = listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
-                return
-            except OSError as exc:  # no free descriptors
-                self._warn("cannot accept connections", error=str(exc))
-                loop = asyncio.get_running_loop()
-                loop.remove_reader(listening)
-                loop.call_later(EXHAUSTED_SECONDS, self._watch, listening)
-                return
-            connection.setblocking(False)
-            self._admit(connection, client_of(connection, address))
-
-    def _admit(self, connection: socket.socket, client: str) -> None:
+    def _admit(self, connection: socket.socket, address: Any) -> None:
+        client = client_of(connection, address)
         if not self._make_room(client):
             self._warn("refused a connection: the limit is reached", open=len(self._open), client=client)
             self._refuse(connection)
@@ -296,12 +272,6 @@ def _reason(exc: OSError) -> str:
     if isinstance(exc, FileExistsError | socket.gaierror) or not exc.errno:
         return exc.strerror or str(exc)
     return os.strerror(exc.errno).lower()
-
-
-def _bound(family: int, address: Any) -> socket.socket:
-    listening = socket.create_server(address, family=family, backlog=_BACKLOG)
-    listening.setblocking(False)
-    return listening
 
 
 async def _connected(

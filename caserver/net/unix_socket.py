@@ -51,7 +51,6 @@ def bound(where: UnixSocket) -> tuple[socket.socket, Inode]:
         if made:
             where.path.unlink(missing_ok=True)
         raise
-    listening.setblocking(False)
     return listening, inode
 
 

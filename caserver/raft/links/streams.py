@@ -25,9 +25,9 @@ from msgspec import Struct
 from caserver.backoff import Backoff
 from caserver.internode.identity import NodeIdentity, certified_name
 from caserver.internode.membership import HELLO_BYTES_MAX, Hello, Membership
+from caserver.net.acceptor import Acceptor
 from caserver.net.throttle import Throttle
 from caserver.raft.links.frames import Frames, Malformed, frame
-from caserver.raft.mailbox import settle
 from caserver.raft.messages import Heartbeat, Message, decode, encode
 
 Address = tuple[str, int]  # host (name or IP literal) and port
@@ -36,7 +36,7 @@ PAUSE_MIN_SECONDS, PAUSE_MAX_SECONDS = 0.05, 0.5  # between two attempts to dial
 REFUSED_SECONDS = 2.0  # after a refusal, which a quick retry does not change
 UNAUTHENTICATED_CALM = 16  # with more of them, the listener accepts one connection per ACCEPT_PAUSE_SECONDS
 ACCEPT_PAUSE_SECONDS = 0.01
-EXHAUSTED_SECONDS = 0.1  # pause after accept() failed, mostly because no file descriptor is left
+_BACKLOG = 128  # small, so that a peer passes a full backlog at that rate before its attempt times out
 _DISTRUST = "it holds another cluster_secret: write the same one on every server"
 _DEAD_MILLISECONDS = 3000  # without a TCP acknowledgement; then the link is dead and is dialled again
 
@@ -117,7 +117,7 @@ class Streams:
         self._on_link, self._on_read, self._on_defect = on_link, on_read, on_defect
         self._server_context = identity.server_context()
         self._client_context = identity.client_context()
-        self._listening: socket.socket | None = None
+        self._acceptor: Acceptor | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._unauthenticated: dict[asyncio.Task[None], None] = {}  # in the order of their arrival
         self._outbound: dict[str, _Link] = {}
@@ -128,19 +128,17 @@ class Streams:
 
     async def start(self) -> None:
         """Listen and begin to dial; OSError if the address cannot be bound."""
-        self._listening = await _listen(self._bind)
-        listening = self._listening
-        # The end of the task closes it: its descriptor must not be reused while the loop watches it.
-        self._spawn(self._accept(listening)).add_done_callback(lambda _: listening.close())
+        listening = await _listen(self._bind)
+        self._acceptor = Acceptor(listening, self._admit, lambda exc: self._notice("accept_failed", error=str(exc)))
         for peer in self._peers:
             self._spawn(self._keep_dialling(peer))
 
     @property
     def address(self) -> Address:
         """The address of this server; RuntimeError before ``start`` and after ``close``."""
-        if self._listening is None:
+        if self._acceptor is None:
             raise RuntimeError("the streams are not started")
-        host, port = self._listening.getsockname()[:2]
+        host, port = self._acceptor.socket.getsockname()[:2]
         return str(host), int(port)
 
     def send(self, peer: str, message: Message) -> bool:
@@ -169,7 +167,9 @@ class Streams:
 
     def close(self) -> None:
         """Drop all links and stop listening; ``on_link`` is called for the links that were up."""
-        self._listening = None
+        if self._acceptor is not None:
+            self._acceptor.close()
+            self._acceptor = None
         for task in self._tasks:
             task.cancel()
         for link in [*self._outbound.values(), *self._inbound.values()]:
@@ -243,30 +243,16 @@ class Streams:
 
     # -- listening
 
-    async def _accept(self, listening: socket.socket) -> None:
-        while True:
-            try:
-                connection, address = listening.accept()
-            except BlockingIOError:
-                await _readable(listening)
-                continue
-            except OSError as exc:  # no descriptor left, or the connection is gone already; go on listening
-                self._notice("accept_failed", error=_sentence(exc))
-                await asyncio.sleep(EXHAUSTED_SECONDS)
-                continue
-            connection.setblocking(False)
-            self._admit(connection, str(address[0]))
-            if len(self._unauthenticated) > UNAUTHENTICATED_CALM:
-                await asyncio.sleep(ACCEPT_PAUSE_SECONDS)
-
-    def _admit(self, connection: socket.socket, address: str) -> None:
+    def _admit(self, connection: socket.socket, address: Address) -> None:
         if len(self._unauthenticated) >= self._limits.unauthenticated:
             self.counts["connection_evicted"] += 1
             next(iter(self._unauthenticated)).cancel()
-        task = self._spawn(self._serve(connection, address))
+        task = self._spawn(self._serve(connection, str(address[0])))
         self._unauthenticated[task] = None
         task.add_done_callback(self._authenticated)
         task.add_done_callback(lambda _: connection.close())  # also if it is cancelled before it ran a step
+        if self._acceptor is not None and len(self._unauthenticated) > UNAUTHENTICATED_CALM:
+            self._acceptor.pause(ACCEPT_PAUSE_SECONDS)
 
     def _authenticated(self, task: asyncio.Task[None]) -> None:
         self._unauthenticated.pop(task, None)
@@ -411,20 +397,7 @@ async def _listen(bind: Address) -> socket.socket:
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     family, _, _, _, address = found[0]
     both = family == socket.AF_INET6 and address[0] == "::" and socket.has_dualstack_ipv6()
-    listening = socket.create_server(address[:2], family=family, backlog=128, dualstack_ipv6=both)
-    listening.setblocking(False)
-    return listening
-
-
-async def _readable(listening: socket.socket) -> None:
-    """Wait for a connection without accepting it: a cancelled wait must not lose one."""
-    loop = asyncio.get_running_loop()
-    arrived = loop.create_future()
-    loop.add_reader(listening, settle, arrived, None)
-    try:
-        await arrived
-    finally:
-        loop.remove_reader(listening)
+    return socket.create_server(address[:2], family=family, backlog=_BACKLOG, dualstack_ipv6=both)
 
 
 def _tune(transport: asyncio.Transport) -> None:
