@@ -5,6 +5,7 @@ Closing the cluster ends every process. If this program dies first, the kernel e
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import http.client
 import json
@@ -34,6 +35,7 @@ HELD_FOR = 30  # seconds that a request waits for a leader
 ANSWERS_WITHIN = 60.0  # seconds for one request; more than HELD_FOR
 RAFT_MULTIPLIER = 2  # no needless elections on a busy machine
 POLL = 0.05  # seconds between two probes
+SECRET_BYTES = 32
 LOG_TAIL = 60  # lines shown of each node when something fails
 
 Value = TypeVar("Value")
@@ -239,10 +241,8 @@ def run_cli(*arguments: str, environ: Mapping[str, str] | None = None) -> subpro
 
 
 def keygen() -> str:
-    """Make a cluster secret."""
-    done = run_cli("keygen")
-    assert done.returncode == 0, f"caserver keygen: {done.stderr}"
-    return done.stdout.strip()
+    """Make a cluster secret as ``caserver keygen`` does, without the cost of a process."""
+    return base64.b64encode(os.urandom(SECRET_BYTES)).decode()
 
 
 class Cluster:
