@@ -27,7 +27,8 @@ from aiohttp import hdrs, web
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, InvalidRequest, NotLeader, Unavailable
 from caserver.internode.identity import NodeIdentity, certified_name
-from caserver.net.listening import Limits, Listening
+from caserver.net.listening import Limits
+from caserver.net.web_server import WebServer
 from caserver.node.frames import decode_request, encode_answer
 from caserver.operations.request import Answer, Request
 
@@ -119,18 +120,6 @@ class _Link:
             answer.set_result(data[_NUMBER_BYTES:])
 
 
-class _HopServer(web.Server):
-    """HTTP server of the listener."""
-
-    listening: Listening | None = None
-
-    def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
-        """Tell the listener that a connection ended (aiohttp calls this)."""
-        super().connection_lost(handler, exc)
-        if self.listening is not None:
-            self.listening.left(handler)
-
-
 class Channel:
     """The listener of this server for its peers, and the connections to them."""
 
@@ -154,41 +143,31 @@ class Channel:
         self._bind = bind
         self._sessions: dict[str, aiohttp.ClientSession] = {}
         self._links: dict[str, asyncio.Task[_Link]] = {}  # to each peer; open, being opened, or failed
-        self._http: _HopServer | None = None
+        self._http: WebServer | None = None
         self._sockets: set[web.WebSocketResponse] = set()  # from peers
         self._answering: set[asyncio.Task[None]] = set()
 
     async def start(self, serve: Serve) -> None:
         """Bind the listener and answer requests with ``serve``; OSError if the address cannot be bound."""
-        http = _HopServer(
-            partial(self._handle, serve),
-            auto_decompress=False,
-            access_log=None,
-            logger=_aiohttp_log,
-        )
         connections = self._per_peer * len(self._peers) + _NEWCOMERS
-        http.listening = Listening(
-            self._bind,
-            connection=http,
-            limits=Limits(connections, per_client=0, newcomers=_NEWCOMERS, opening_seconds=_CONNECT_TIMEOUT),
-            tls=self._identity.server_context(),
-        )
+        limits = Limits(connections, per_client=0, newcomers=_NEWCOMERS, opening_seconds=_CONNECT_TIMEOUT)
+        tls = self._identity.server_context()
+        http = WebServer(partial(self._handle, serve), self._bind, limits=limits, tls=tls, logger=_aiohttp_log)
         await http.listening.start()
         self._http = http
 
     @property
     def address(self) -> tuple[str, int]:
         """Host and port that the listener is bound to."""
-        if self._http is None or self._http.listening is None:
+        if self._http is None:
             raise RuntimeError("the channel is not started")
         return self._http.listening.addresses[0]
 
     async def close(self, *, grace: float = _SHUTDOWN_TIMEOUT) -> None:
         """Stop listening, let running requests finish within ``grace`` seconds, close all connections."""
         http, self._http = self._http, None
-        listening = None if http is None else http.listening
-        if listening is not None:
-            listening.close()
+        if http is not None:
+            http.listening.close()
         if self._answering:
             await asyncio.wait(self._answering, timeout=grace)
         opened = await asyncio.gather(*self._links.values(), return_exceptions=True)
@@ -200,8 +179,7 @@ class Channel:
         self._sessions.clear()
         if http is not None:
             await http.shutdown(_CLOSING_TIMEOUT)
-        if listening is not None:
-            await listening.wait_closed()
+            await http.listening.wait_closed()
 
     async def send(self, node: str, frame: bytes, deadline: float) -> bytes:
         """Send one frame to ``node`` and return the answer frame (port ``Hop``)."""

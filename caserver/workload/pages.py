@@ -2,57 +2,45 @@
 
 from __future__ import annotations
 
-import asyncio
+import logging
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 
-from caserver.net.listening import Limits, Listening
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
-_REQUEST_MAX = 8 << 10  # bytes
-_LIMITS = Limits(connections=50, per_client=0)
-_HEAD = "HTTP/1.1 {}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\nContent-Length: {}\r\nConnection: close\r\n\r\n"
+from caserver.net.listening import Limits, Listening
+from caserver.net.web_server import WebServer
+
+_LIMITS = Limits(connections=50, per_client=0)  # no request stops the opening timer, so it limits the whole connection
+_HEADERS_MAX = 32  # of one request, with up to 8 KiB each
+_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 Pages = Mapping[str, Callable[[], str | None]]  # path -> its text now; None: status 503
+
+_log = logging.getLogger("caserver.workload.http")
+# aiohttp logs each malformed request, so any client could fill the log.
+_log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 
 
 async def serve_pages(address: tuple[str, int], pages: Pages) -> Listening:
     """Serve pages until the listener is closed; OSError if the address cannot be used."""
-    listening = Listening(address, connection=lambda: _Connection(listening, pages), limits=_LIMITS, tls=None)
-    await listening.start()
-    return listening
+
+    async def answer(request: web.BaseRequest) -> web.Response:
+        status, text = _page(pages, request.path)
+        response = web.Response(status=status, body=text.encode(), headers={"Content-Type": _CONTENT_TYPE})
+        response.force_close()
+        return response
+
+    server = WebServer(
+        answer, address, limits=_LIMITS, tls=None, logger=_log, max_headers=_HEADERS_MAX, lingering_time=0
+    )
+    await server.listening.start()
+    return server.listening
 
 
-class _Connection(asyncio.Protocol):
-    """One request."""
-
-    transport: asyncio.Transport
-
-    def __init__(self, listening: Listening, pages: Pages) -> None:
-        self._listening, self._pages = listening, pages
-        self._received = b""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin."""
-        self.transport = transport  # type: ignore[assignment]  # asyncio gives a whole Transport
-
-    def data_received(self, data: bytes) -> None:
-        """Answer when the head of the request is complete."""
-        self._received += data
-        if len(self._received) > _REQUEST_MAX:
-            self.transport.abort()
-        elif b"\r\n\r\n" in self._received:
-            target = [*self._received.split(b" ", 2), b""][1]
-            status, text = self._answer(target.partition(b"?")[0].decode("latin-1"))
-            body = text.encode()
-            self.transport.write(_HEAD.format(f"{status.value} {status.phrase}", len(body)).encode() + body)
-            self.transport.close()
-
-    def _answer(self, path: str) -> tuple[HTTPStatus, str]:
-        if path not in self._pages:
-            return HTTPStatus.NOT_FOUND, f"there are: {', '.join(self._pages)}\n"
-        text = self._pages[path]()
-        return (HTTPStatus.SERVICE_UNAVAILABLE, "not ready\n") if text is None else (HTTPStatus.OK, text)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """End."""
-        self._listening.left(self)
+def _page(pages: Pages, path: str) -> tuple[HTTPStatus, str]:
+    if path not in pages:
+        return HTTPStatus.NOT_FOUND, f"there are: {', '.join(pages)}\n"
+    text = pages[path]()
+    return (HTTPStatus.SERVICE_UNAVAILABLE, "not ready\n") if text is None else (HTTPStatus.OK, text)

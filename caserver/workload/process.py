@@ -30,7 +30,6 @@ from caserver.workload.access import Access, check_tls, credentials_of, servers_
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
-from caserver.workload.pages import Pages, serve_pages
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings
 
@@ -243,6 +242,8 @@ class _Agent:
             self._metrics[1].close()
             self._metrics = None
         if self._metrics is None and address is not None:
+            from caserver.workload.pages import Pages, serve_pages  # noqa: PLC0415 - aiohttp is large, and loads slowly
+
             pages: Pages = {
                 "/metrics": lambda: prometheus(self._readings()),
                 "/ready": lambda: "ready\n" if all(map(self._delivery.is_ready, self._delivery.workloads)) else None,

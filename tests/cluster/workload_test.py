@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import socket
 import subprocess
 import time
 import urllib.error
@@ -17,6 +18,7 @@ from cryptography import x509
 from spiffe import WorkloadApiClient
 from spiffe.workloadapi.errors import FetchX509SvidError
 
+from caserver.net.listening import OPENING_SECONDS
 from tests.testkit import jwts
 from tests.testkit.cluster import (
     ACL_SETTINGS,
@@ -211,6 +213,29 @@ def test_a_reload_with_a_useless_ca_file_is_refused(host: Host) -> None:
     host.reload("reload failed")
     host.withdraw()
     wait_for("another leaf", lambda: host.written() != first or None)
+
+
+def test_an_idle_client_of_the_metrics_delays_neither_a_reload_nor_the_end(host: Host) -> None:
+    file = host.directory / "workload.hcl"
+    with socket.create_connection(("127.0.0.1", host.port)) as idle:
+        idle.sendall(b"GET /metr")
+        assert host.is_ready()
+        began = time.monotonic()
+        file.write_text(file.read_text().replace("metrics_addr", "# metrics_addr"))
+        host.reload("reloaded: services=1")
+        with pytest.raises(urllib.error.URLError):
+            host.page("/ready")
+        assert host.agent.stop() == 0
+        assert time.monotonic() - began < OPENING_SECONDS / 2
+    assert "Traceback" not in host.agent.log
+
+
+def test_an_agent_without_metrics_does_not_load_aiohttp(tmp_path: Path) -> None:
+    with serving(FakeCA()) as address:
+        arguments = (f"-http-addr={address}", "-service=web", f"-out={tmp_path}/web")
+        with WorkloadAgent(tmp_path, *arguments, environ={"PYTHONPROFILEIMPORTTIME": "1"}) as agent:
+            assert "caserver.workload.delivery" in agent.log
+            assert "aiohttp" not in agent.log
 
 
 def test_one_certificate_is_written_once(tmp_path: Path) -> None:
