@@ -6,8 +6,10 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
 
+from caserver.fields import go_duration
 from caserver.pki.diagnosis import Check
 
+_HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _READ_MANUAL = "follow the reason; `caserver help operations` explains the codes"
 
 
@@ -20,12 +22,14 @@ def check_servers(health: Any) -> list[Check]:
         margin = "the CA has no leader and signs nothing"
     found = []
     for each in health["Servers"]:
-        name = each["Name"]
+        name, contact = each["Name"], each["LastContact"]
         if each["SerfStatus"] != "alive":
             found.append(Check("servers", f"{name} is down or cut off; {margin}", "start it, or read its log"))
         elif leader is not None and not each["Healthy"]:
-            problem = f"{name} falls behind (last contact: {each['LastContact']}); {margin}"
-            found.append(Check("servers", problem, "check its disk, its load and the network"))
+            fault, remedy = "falls behind", "check its disk, its load and the network"
+            if contact != "never" and go_duration(contact) > _HANGS_AFTER:
+                fault, remedy = "does not answer and may hang", "restart it, or look for the reason in its log"
+            found.append(Check("servers", f"{name} {fault} (last contact: {contact}); {margin}", remedy))
         elif not each["Voter"]:
             problem = f"{name} is catching up and has no vote; {margin}"
             found.append(Check("servers", problem, "wait, and stop no other server until then"))

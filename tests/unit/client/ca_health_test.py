@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from caserver.agent.health import STALLED_AFTER
 from caserver.client.ca_health import check_expiry, check_problems, check_servers
 
 OURS = "Set a new Token: caserver connect ca set-config"
@@ -22,9 +23,14 @@ def server(name: str, **changes: object) -> dict[str, object]:
         ({}, 1, "3 connected, leader ca1; 1 more may fail"),
         ({"SerfStatus": "failed", "Healthy": False}, 0, "ca3 is down or cut off; the next failure stops the CA"),
         (
-            {"Healthy": False, "LastContact": "9s"},
+            {"Healthy": False, "LastContact": "2s"},
             0,
-            "ca3 falls behind (last contact: 9s); the next failure stops the CA",
+            "ca3 falls behind (last contact: 2s); the next failure stops the CA",
+        ),
+        (
+            {"Healthy": False, "LastContact": "never"},
+            0,
+            "ca3 falls behind (last contact: never); the next failure stops the CA",
         ),
         ({"Voter": False}, 0, "ca3 is catching up and has no vote; the next failure stops the CA"),
     ],
@@ -35,6 +41,15 @@ def test_the_servers(third: dict[str, object], spare: int, sentence: str) -> Non
     (found,) = check_servers({"FailureTolerance": spare, "Servers": servers})
 
     assert (found.result, bool(found.remedy)) == (sentence, bool(third))
+
+
+@pytest.mark.parametrize(("silent", "hangs"), [(0.05, False), (STALLED_AFTER, False), (STALLED_AFTER + 0.1, True)])
+def test_a_restart_is_advised_when_the_leader_advises_it(silent: float, hangs: bool) -> None:
+    servers = [server("ca1"), server("ca2"), server("ca3", Healthy=False, LastContact=f"{silent}s")]
+
+    (found,) = check_servers({"FailureTolerance": 0, "Servers": servers})
+
+    assert ("may hang" in found.result, "restart it" in found.remedy) == (hangs, hangs)
 
 
 def test_each_code_gets_its_remedy() -> None:
