@@ -21,7 +21,6 @@ _PAGES = Path(__file__).parents[1] / "docs"
 _CODE = re.compile(r"^( *```.*?^ *```)$", re.MULTILINE | re.DOTALL)
 _ITEM = re.compile(r"^(?=\* |\d+\. )", re.MULTILINE)
 _LINK = re.compile(r"\[([^]]+)\]\(([^)]+)\)")
-_CODE_ROW = re.compile(r"^\| `([A-Z]\w+)` \|[^|]+\| (.+) \|$", re.MULTILINE)
 _CELL_END = re.compile(r"(?<!\\)\|")
 
 
@@ -29,12 +28,6 @@ def pages() -> list[str]:
     """Return the names of the pages, sorted."""
     names = (page.name.removesuffix(".md") for page in _PAGES.iterdir() if page.name.endswith(".md"))
     return sorted(name for name in names if name != _INDEX)
-
-
-def remedies() -> dict[str, str]:
-    """Return what to do for each code of ``/v1/status/ready``, from the table of the manual."""
-    page = (_PAGES / "operations.md").read_text(encoding="utf-8")
-    return {match[1]: _plain(match[2]) for match in _CODE_ROW.finditer(page)}
 
 
 def render(markdown: str, width: int) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
@@ -11,6 +11,43 @@ from caserver.pki.diagnosis import Check
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _READ_MANUAL = "follow the reason; `caserver help operations` explains the codes"
+
+# For each code of /v1/status/ready.
+REMEDIES = {
+    "NoLeader": "check that a majority of the servers runs and reaches each other",
+    "NotFounded": "start the servers that the reason names; remove -rejoin in a new cluster",
+    "NotAVoter": "wait; stop no other server until then",
+    "ServerUnreachable": "start or restart it, or read its log",
+    "IncompatibleRelease": "install the right release on the server that differs; keep its data_dir",
+    "LogStalled": "repair the disk; the other servers go on",
+    "KeyNotHeld": "add the former secret to the list and restart",
+    "RootDistrusted": "run the command with -dry-run to see which services break, then without",
+    "ClockSkew": "set the clock right; signing resumes after a steady minute",
+    "CANotInitialized": "wait a moment; then look for CATrouble",
+    "CATrouble": "follow the reason: correct ca_config or write a configuration",
+    "CARootExpired": "rotate the root (caserver help operations)",
+    "IntermediateExpiring": "follow the reason; the leader tries again",
+    "RotationFailed": "follow the reason; the leader tries again",
+    "CleanupOwed": "caserver connect ca cleanup list shows it; see cleanups (caserver help operations)",
+    "ACLModeDiffers": "correct the file, then caserver reload",
+    "AuditFailed": "make room, or correct the permissions",
+    "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",
+    "BackupNearLimit": "delete unused hosts and tokens",
+    "CertificateInvalid": "replace the file, then caserver reload",
+    "CertificateExpires": "replace the file, then caserver reload",
+    "ProviderUnavailable": "check the provider; cached leaves are still served",
+    "ProviderUnknown": "look into the log of the leader",
+    "VaultUnavailable": "repair Vault; nothing else is needed",
+    "VaultMisconfigured": "correct the setting or file that the reason names",
+    "VaultRefused": "add the permission that the reason names",
+    "VaultTokenExpiring": "caserver connect ca update Token=@FILE, or use AuthMethod",
+    "VaultTokenRejected": "caserver connect ca update Token=@FILE",
+    "VaultFilesRejected": "correct the files",
+    "VaultRootChanged": "caserver connect ca rotate uses the new default; or undo the change in Vault",
+    "VaultIssuerMissing": "wait; the leader makes another one",
+    "VaultMountChanged": "move the other engine away, or set another path",
+    "VaultIntermediateExpiring": "find out why its renewal fails: see IntermediateExpiring",
+}
 
 
 def check_servers(health: Any) -> list[Check]:
@@ -45,10 +82,10 @@ def check_releases(upgrade: Any) -> Check:
     return Check("releases", "; ".join(filter(None, [*facts, f"cluster level {upgrade['Level']}", upgrade["Hint"]])))
 
 
-def check_problems(name: str, degraded: Iterable[Any], remedies: Mapping[str, str]) -> list[Check]:
-    """Check the ``Degraded`` of an answer; ``remedies`` says for each code what to do."""
+def check_problems(name: str, degraded: Iterable[Any]) -> list[Check]:
+    """Check the ``Degraded`` of an answer."""
     found = [
-        Check(name, f"{each['Code']}: {each['Reason']}", remedies.get(each["Code"], _READ_MANUAL)) for each in degraded
+        Check(name, f"{each['Code']}: {each['Reason']}", REMEDIES.get(each["Code"], _READ_MANUAL)) for each in degraded
     ]
     return found or [Check(name, "healthy")]
 

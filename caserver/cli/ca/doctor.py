@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
-from caserver.cli.help import remedies
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.client import UnexpectedResponse
@@ -92,14 +91,14 @@ def _check_cluster(api: API) -> list[Check]:
         remedy = "try again, with a token that has operator:read: -token-file=FILE"
         if is_unknown_token(exc.__cause__):
             remedy += "; if the token is right, the servers may have started empty: caserver help recovery"
-        return [Check("CA", str(exc), remedy), *check_problems("this server", problems, remedies())]
+        return [Check("CA", str(exc), remedy), *check_problems("this server", problems)]
     known = health.get("Degraded", [])  # by the leader; it alone watches the provider
     problems = [each for each in problems if each not in known and each["Code"] != "ServerUnreachable"]
     return [
         *check_servers(health),
         *releases,
-        *(check_problems("CA", known, remedies()) if is_led else ()),
-        *check_problems("this server", problems, remedies()),
+        *(check_problems("CA", known) if is_led else ()),
+        *check_problems("this server", problems),
         *check_expiry(forecast),
     ]
 

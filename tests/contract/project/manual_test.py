@@ -12,6 +12,7 @@ from caserver.acl.permissions import parse_rules
 from caserver.api.routes.table import ROUTES
 from caserver.cli import VERBS
 from caserver.client import ClientSettings
+from caserver.client.ca_health import REMEDIES
 from caserver.config.agent_config import KEYS, AgentConfig
 from caserver.errors import InvalidConfig
 from caserver.state import configuration
@@ -107,7 +108,7 @@ def test_every_endpoint_is_described_with_its_permissions() -> None:
     }
 
 
-def test_every_code_of_ready_is_described() -> None:
+def test_every_code_of_ready_is_described_and_has_a_remedy() -> None:
     written = {
         node.elts[0].value
         for room in ROOMS_WITH_CODES
@@ -117,7 +118,7 @@ def test_every_code_of_ready_is_described() -> None:
         if isinstance(node.elts[0].value, str) and CODE.fullmatch(node.elts[0].value)
     }
 
-    assert names("operations", "Codes") == sorted(written)
+    assert names("operations", "Codes") == sorted(written) == sorted(REMEDIES)
 
 
 def test_every_room_of_the_code_is_described() -> None:

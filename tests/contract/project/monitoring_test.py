@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import yaml
 
-from caserver.cli.help import remedies
+from caserver.client.ca_health import REMEDIES
 from caserver.telemetry.metrics import METRICS
 from tests.testkit.manual import section
 from tests.testkit.prometheus import ALERTS, MONITORING, PANELS, RULES
@@ -113,7 +113,7 @@ def test_each_situation_raises_its_alerts_and_no_other(tmp_path):
 
 @needs_promtool
 def test_every_code_of_ready_raises_exactly_one_alert(tmp_path):
-    run_cases(tmp_path, [case(name, {code(name): 1}, f"count({FIRED})", ["{}"]) for name in remedies()])
+    run_cases(tmp_path, [case(name, {code(name): 1}, f"count({FIRED})", ["{}"]) for name in REMEDIES])
 
 
 def test_the_manual_lists_every_alert_with_its_remedy():
@@ -131,4 +131,4 @@ def test_queries_name_only_metrics_and_codes_that_exist():
     codes = "|".join(re.findall(r'code[=!~]+"(.+?)"', text)).split("|")
 
     assert set(metrics) <= {each.prometheus_name for each in METRICS}
-    assert set(codes) <= set(remedies())
+    assert set(codes) <= set(REMEDIES)

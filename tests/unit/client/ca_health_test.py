@@ -55,11 +55,11 @@ def test_a_restart_is_advised_when_the_leader_advises_it(silent: float, hangs: b
 def test_each_code_gets_its_remedy() -> None:
     degraded = [{"Code": "VaultRefused", "Reason": "no policy"}, {"Code": "NewCode", "Reason": "of a later release"}]
 
-    known, unknown = check_problems("provider", degraded, {"VaultRefused": "add the permission"})
+    known, unknown = check_problems("provider", degraded)
 
-    assert (known.result, known.remedy) == ("VaultRefused: no policy", "add the permission")
+    assert (known.result, known.remedy) == ("VaultRefused: no policy", "add the permission that the reason names")
     assert unknown.remedy
-    assert [each.remedy for each in check_problems("provider", [], {})] == [""]
+    assert [each.remedy for each in check_problems("provider", [])] == [""]
 
 
 def event(day: int, *, automatic: bool = False, problem: str = "", urgent: bool = False) -> dict[str, Any]:
