@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.consul.differences import NO_ROUTE
 from tests.testkit import jwts
 from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 from tests.testkit.consul import find_program
@@ -79,6 +80,22 @@ def test_reading_commands_print_the_same(tmp_path: Path, node: Node, words: tupl
 
     assert (found.returncode, found.stdout) == (expected.returncode, expected.stdout), found.stderr
     assert found.stderr.startswith(expected.stderr.rstrip("\n"))
+
+
+@pytest.mark.parametrize(
+    ("command", "printed"),
+    [
+        ("intention check web db", f"404 ({NO_ROUTE})"),
+        ("catalog services", f"404 ({NO_ROUTE})"),
+        ("kv put a b", f"404 ({NO_ROUTE})"),
+        ("kv get a", "No key exists"),  # consul.md warns of it
+    ],
+)
+def test_other_commands_of_consul_fail(tmp_path: Path, node: Node, command: str, printed: str) -> None:
+    done = theirs(tmp_path, *command.split(), CONSUL_HTTP_ADDR=node.url)
+
+    assert done.returncode != 0
+    assert printed in done.stderr
 
 
 def test_info_prints_the_same_keys(tmp_path: Path, node: Node) -> None:

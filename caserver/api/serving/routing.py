@@ -15,7 +15,9 @@ from caserver.api.http.incoming import Request
 from caserver.api.options import BROKEN_ESCAPE
 from caserver.api.route import Route
 from caserver.api.routes.table import ROUTES
+from caserver.api.serving.responses import text_reply
 
+_NO_ROUTE = "caserver serves only the CA endpoints of Consul's API; `caserver help api` lists them"
 _HTML = "text/html; charset=utf-8"
 _PATH_SAFE = "/$&+,:;=@~!*'()"
 
@@ -63,7 +65,7 @@ def find(request: Request) -> tuple[Endpoint, str] | Reply:
             return each, decoded[len(each.path) :]
         if decoded + "/" == each.path:
             return _redirect(request.method, each.path, query)
-    return Reply(status=HTTPStatus.NOT_FOUND if _prints(path) else HTTPStatus.BAD_REQUEST)
+    return text_reply(_NO_ROUTE, HTTPStatus.NOT_FOUND) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
 
 
 def _path_of_url(target: str) -> str:

@@ -21,6 +21,7 @@ class Difference:
 MISTAKE = "a caller's mistake is a 4xx, with Consul's text on the first line"
 BREAKS = "settings that would break signing or verification are refused"
 PATCH = "PATCH changes single settings"
+NO_ROUTE = "caserver serves only the CA endpoints of Consul's API; `caserver help api` lists them"
 
 DIFFERENCES: tuple[Difference, ...] = (
     Difference(("c01-*-q-dc_nope", "c01-path-leaf-ab", "c01-path-leaf-pct-slash"), 400, MISTAKE),
@@ -230,6 +231,13 @@ DIFFERENCES: tuple[Difference, ...] = (
         500,
         "with Connect disabled, no body is parsed",
         "Connect must be enabled in order to use this endpoint",
+    ),
+    Difference(
+        ("c01-ae-gzip-404", "c01-path-trail-roots", "c01-path-unknown-*", "c06-follower1-unknown"),
+        404,
+        "an unknown path gets 404 with one line of explanation",
+        NO_ROUTE,
+        headers=False,
     ),
 )
 

@@ -16,6 +16,7 @@ from caserver.api.routes.table import ROUTES
 from caserver.api.serving.routing import EXACT, SUBTREES, Endpoint
 from caserver.api.serving.server import ApiServer, Listener
 from caserver.node.archive import read_meta
+from tests.contract.consul.differences import NO_ROUTE
 from tests.contract.world import Response, World, closed, parsed, running
 
 CONFIGURATION = "/v1/connect/ca/configuration"
@@ -73,8 +74,9 @@ async def test_only_the_exact_path_has_a_route(server: World, path: str) -> None
         if other in EXACT or any(f"{other}/".startswith(each.path) for each in SUBTREES):
             continue
         answered = await server.fetch("GET", other)
-        assert (answered.status, answered.body) == (404, b""), other
-        assert not {"Content-Type", "Vary", "X-Consul-Index", "Allow"} & set(answered.headers)
+        assert (answered.status, answered.text) == (404, NO_ROUTE), other
+        assert answered.headers["Content-Type"] == "text/plain; charset=utf-8"
+        assert not {"Vary", "X-Consul-Index", "Allow"} & set(answered.headers)
     for other in ("/" + path, path.replace("/v1/", "/v1//"), "/x/.." + path, "/." + path):
         moved = await server.fetch("GET", other + "?stale&pretty")
         if other != path:  # not every path has a "/v1/" to double
