@@ -79,7 +79,7 @@ GROUPS: Mapping[str, tuple[str, str]] = {
     ),
     "audit": (
         "Check the audit trail.",
-        "caserver audit verify -config-file=/etc/caserver/ca1.hcl /var/log/caserver/audit.log*",
+        "caserver audit verify -config-dir=/etc/caserver/conf.d /var/log/caserver/audit.log*",
     ),
     "connect": ("Work with the certificate authority (CA) of the mesh.", "caserver connect ca roots"),
     "connect ca": ("Configure the certificate authority (CA), and get certificates.", "caserver connect ca roots"),
@@ -90,11 +90,15 @@ GROUPS: Mapping[str, tuple[str, str]] = {
     "operator raft": ("Show the servers, and move leadership.", "caserver operator raft list-peers"),
     "operator recover": (
         "Change or recover the list of servers while all of them are stopped.",
-        "caserver operator recover export -config-file=/etc/caserver/ca1.hcl",
+        "caserver operator recover export -config-dir=/etc/caserver/conf.d",
     ),
     "operator upgrade": ("Show and finish an upgrade of the cluster.", "caserver operator upgrade status"),
     "snapshot": ("Save, inspect and restore the state of the cluster.", "caserver snapshot save backup.snap"),
 }
+_EVERYDAY = (
+    *("agent", "workload", "members", "snapshot save"),
+    *(f"connect ca {each}" for each in ("roots", "leaf", "status", "doctor", "rotate")),
+)
 
 
 def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> int:
@@ -115,6 +119,9 @@ def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
 def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
     group, rest = _group(words)
     verb = f"{group} {rest[0]}".strip() if rest else group
+    if list(words) == ["help", "commands"]:
+        say("\n".join(_listed(_summaries(""))))
+        return 0
     if verb in VERBS:
         return _run_command(VERBS[verb], rest[1:], environ)
     if rest[:1] in (["-v"], ["-version"], ["--version"]) and not group:
@@ -172,14 +179,22 @@ def _group_help(group: str) -> str:
     name = f"caserver {group}".strip()
     summary, example = GROUPS[group]
     lines = [summary, "", f"Usage: {name} <subcommand> [options] [args]", "", "Example:", "", f"      $ {example}", ""]
-    inside = {
-        verb.removeprefix(group).strip(): command.summary
-        for verb, command in sorted(VERBS.items())
-        if _within(verb, group)
-    }
-    width = max(map(len, inside))
-    lines += ["Subcommands:", *(f"    {verb.ljust(width)}    {text}" for verb, text in inside.items())]
-    return "\n".join(lines) + "\n"
+    inside = _summaries(group)
+    if group:
+        return "\n".join([*lines, "Subcommands:", *_listed(inside)]) + "\n"
+    groups = {each: GROUPS[each][0].removesuffix(".") for each in GROUPS if len(each.split()) == 1}
+    lines += ["Everyday commands:", *_listed({verb: inside[verb] for verb in _EVERYDAY}), ""]
+    lines += ["Groups of commands:", *_listed(groups), ""]
+    return "\n".join([*lines, "`caserver help commands` lists all commands; `caserver help` shows the manual."]) + "\n"
+
+
+def _summaries(group: str) -> dict[str, str]:
+    return {verb.removeprefix(group).strip(): VERBS[verb].summary for verb in sorted(VERBS) if _within(verb, group)}
+
+
+def _listed(summaries: Mapping[str, str]) -> list[str]:
+    width = max(map(len, summaries))
+    return [f"    {words.ljust(width)}    {text}" for words, text in summaries.items()]
 
 
 def _within(verb: str, group: str) -> bool:

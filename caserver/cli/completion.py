@@ -53,7 +53,7 @@ def candidates(words: Sequence[str], verbs: Mapping[str, Command]) -> list[str]:
     elif last.startswith("-"):
         found = _flags(command, before[-1], dashes="--" if last.startswith("--") else "-")
     else:
-        found = {"completion": list(_SCRIPTS), "help": pages()}.get(command.words, [])
+        found = {"completion": list(_SCRIPTS), "help": ["commands", *pages()]}.get(command.words, [])
     return sorted({each for each in found if each.startswith(last)})
 
 

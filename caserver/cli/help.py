@@ -125,7 +125,7 @@ COMMANDS = {
     "help": Command(
         words="help",
         usage="[PAGE]",
-        description="Show a page of the manual, or the list of pages.",
+        description="Show a page of the manual, or the list of pages. The page `commands` lists all commands.",
         example="caserver help operations",
         flags=(),
         run=_help,

@@ -27,7 +27,7 @@ def test_every_command_has_help_with_an_example(verb: str, capsys: pytest.Captur
     assert err == ""
 
 
-@pytest.mark.parametrize("group", GROUPS)
+@pytest.mark.parametrize("group", [group for group in GROUPS if group])
 def test_every_group_lists_its_commands(group: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*group.split(), "-h"], {}) == 0
 
@@ -35,6 +35,19 @@ def test_every_group_lists_its_commands(group: str, capsys: pytest.CaptureFixtur
     inside = [verb.removeprefix(group).strip() for verb in VERBS if verb.startswith(group)]
     assert inside
     assert all(f"    {verb} " in out for verb in inside)
+
+
+def test_the_overview_fits_on_a_screen_and_leads_to_every_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["-h"], {}) == 0
+    overview = capsys.readouterr().out
+    assert main([], {}) == 127
+    assert capsys.readouterr() == ("", overview)
+    assert len(overview.splitlines()) <= 30
+    assert all(f"    {words} " in overview for words in ("agent", "connect ca leaf", "acl", "operator"))
+    assert "`caserver help commands`" in overview
+
+    assert main(["help", "commands"], {}) == 0
+    assert [line.strip().partition("  ")[0] for line in capsys.readouterr().out.splitlines()] == sorted(VERBS)
 
 
 @pytest.mark.parametrize(
