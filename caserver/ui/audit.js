@@ -4,6 +4,25 @@ import { answer, column, fill, h, table } from './dom.js';
 import { seen } from './live.js';
 import { stamp } from './words.js';
 
+// The API derives an action from the name of a command. These are the words of the manual for it.
+const WORDS = new Map(Object.entries({
+  Aclbootstrap: 'Bootstrap ACLs',
+  'Bootstrap acl': 'Bootstrap ACLs',
+  Aclinitialize: 'Initialize ACLs',
+  'Set aclmode': 'Set ACL mode',
+  'Change aclmode': 'Set ACL mode',
+  Initialize: 'Initialize CA',
+  'Set host': 'Create join token',
+  'Prune roots': 'Remove old roots',
+  'Raise level': 'Raise cluster level',
+  Reseal: 'Seal with the new cluster secret',
+  'Restore commit': 'Restore snapshot',
+}));
+// Their details are the names of stored fields, which tell a reader nothing.
+const FIELDS = /^(Acl\w+|Set aclmode|(?:Set|Delete) (?:token|policy|host|auth method|binding rule)): (?!outcome unknown).*/;
+
+const inWords = (action) => action.replace(FIELDS, '$1').replace(/^[^:,]+/, (name) => WORDS.get(name) ?? name);
+
 export function drawAudit() {
   const { Server: server, Entries: entries } = seen.audit.data;
   const refused = entries.filter(({ Allowed }) => !Allowed).length;
@@ -17,7 +36,7 @@ export function drawAudit() {
 
 function row(entry) {
   return h('tr', null,
-    h('th', { scope: 'row' }, entry.Action),
+    h('th', { scope: 'row' }, inWords(entry.Action)),
     h('td', null, entry.Token || 'automatic', ' ', h('span', { class: 'soft' }, entry.Source)),
     h('td', { class: !entry.Allowed && 'warn' }, entry.Allowed ? 'done' : `refused, needs ${entry.Permission}`),
     h('td', { class: 'n' }, stamp(Date.parse(entry.At))));

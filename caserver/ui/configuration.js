@@ -30,9 +30,11 @@ export function startConfiguration() {
 
 export function drawConfiguration() {
   const { Provider: provider, Config: config } = seen.configuration.data;
+  const rotates = String(config.AutoRotate).toLowerCase() === 'true';
+  const inForce = Object.entries(config).filter(([name]) => rotates || name !== 'RotationPeriod');
   $('change').hidden = base !== null;
   fill('configuration', answer(PROVIDERS[provider] ?? provider, 'provider of the CA keys'),
-    base === null && h('dl', null, Object.entries(config).map(([name, value]) => h('div', null,
+    base === null && h('dl', null, inForce.map(([name, value]) => h('div', null,
       h('dt', null, name), h('dd', { class: value === REDACTED && 'soft' }, value === REDACTED ? 'redacted' : String(value))))));
 }
 

@@ -1,5 +1,6 @@
 // Section "Services": live leaves by service, with search.
 
+import { serverTime } from './api.js';
 import { lifetime } from './charts.js';
 import { $, answer, column, fill, h, patch, settled, table } from './dom.js';
 import { load, seen, setPath } from './live.js';
@@ -69,7 +70,9 @@ function list({ Total: total, Matched: matched, Leaves: leaves, Unknown: unknown
 
 function row(leaf, roots, several) {
   const root = roots.find(({ ID }) => ID === leaf.RootID);
-  const [issued, renewed, expires] = [leaf.IssuedAt, leaf.RenewsAt, leaf.ExpiresAt].map(Date.parse);
+  const [issued, usual, expires] = [leaf.IssuedAt, leaf.RenewsAt, leaf.ExpiresAt].map(Date.parse);
+  const moved = Date.parse(seen.status?.data?.Rotation?.MovedAt); // a rotation replaces old leaves early
+  const renewed = root && !root.Active && moved > serverTime() ? Math.min(usual, moved) : usual;
   return h('tr', null,
     h('th', { scope: 'row' }, leaf.Service,
       leaf.HoldersBehind > 0 && h('small', null, `behind: ${some(leaf.Behind.map(({ Holder }) => Holder), leaf.HoldersBehind)}`),

@@ -19,7 +19,7 @@ export function drawUpcoming() {
   const { Events: events, UncheckedServers: unchecked } = seen.forecast.data;
   const manual = events.filter(({ Automatic }) => !Automatic), automatic = events.filter(({ Automatic }) => Automatic);
   const axis = h('th', { scope: 'col', class: 'axis' }, timeAxis(), h('span', { class: 'unseen' }, 'Timeline'));
-  const heads = [column(manual.length ? 'Needs action' : 'Automatic'), axis, column('Due', 'n')];
+  const heads = [column(manual.length ? 'By hand' : 'Automatic'), axis, column('Due', 'n')];
   const second = manual.length > 0 && automatic.length > 0
     && h('tr', { class: 'group' }, h('th', { colspan: 2, scope: 'colgroup' }, 'Automatic'));
   const missing = unchecked.length > 0

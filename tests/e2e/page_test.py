@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,7 +13,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 
 from caserver.internode.releases import HIGHEST_LEVEL
 from tests.testkit.browser import CHROMIUM, running_browser
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, wait_for
+from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
 
@@ -38,7 +39,7 @@ def browser() -> Iterator[Browser]:
 
 
 @contextmanager
-def opened(browser: Browser, node: Node, *, log_in: bool = True) -> Iterator[Page]:
+def opened(browser: Browser, node: Node, *, log_in: bool = True, token: str = MANAGEMENT) -> Iterator[Page]:
     """Open the page; no script may fail, and the policy may block nothing."""
     faults: list[str] = []
     page = browser.new_page(viewport={"width": 1280, "height": 900})
@@ -47,7 +48,7 @@ def opened(browser: Browser, node: Node, *, log_in: bool = True) -> Iterator[Pag
     page.goto(f"{node.url}/ui/")
     if log_in:
         page.get_by_role("button", name="Log in").click()
-        page.get_by_label("ACL token").fill(MANAGEMENT)
+        page.get_by_label("ACL token").fill(token)
         page.keyboard.press("Enter")
         expect(page.get_by_role("button", name="Log out")).to_be_visible()
     yield page
@@ -137,6 +138,54 @@ def test_a_change_is_planned_before_it_is_applied(cluster: Cluster, browser: Bro
         expect(configuration.get_by_role("definition").filter(has_text="24h")).to_be_visible()
         expect(page.locator("#draft")).to_have_value("")  # it may hold secrets
         expect(page.get_by_role("region", name="Audit")).to_contain_text("Set configuration: LeafCertTTL")
+
+
+def test_an_expiry_in_ten_years_needs_no_action(cluster: Cluster, browser: Browser) -> None:
+    with opened(browser, cluster.nodes[0]) as page:
+        upcoming = page.get_by_role("region", name="Upcoming")
+        expect(upcoming).to_contain_text("Rotate the root")
+        expect(upcoming.get_by_role("columnheader").first).to_have_text("By hand")
+
+
+def test_changes_of_access_control_have_the_words_of_the_manual(tmp_path: Path, browser: Browser) -> None:
+    with Cluster(tmp_path, ["n1"], dev=True, settings={"acl": {"enabled": True}}).start_ready() as cluster:
+        node = cluster.nodes[0]
+        token = node.put("/v1/acl/bootstrap").json()["SecretID"]
+        node.put("/v1/acl/join-token", {"Services": ["web"]}, token=token).json()
+        node.put("/v1/acl/token", {"Description": "web"}, token=token).json()
+        with opened(browser, node, token=token) as page:
+            actions = page.get_by_role("region", name="Audit").get_by_role("rowheader")
+            expect(actions.first).to_be_visible()
+            shown = set(actions.all_inner_texts())
+
+    assert {"Bootstrap ACLs", "Create join token", "Set token", "Initialize ACLs"} <= shown
+    assert [each for each in shown if "acl" in each.replace("ACL", "").lower()] == []
+
+
+def test_the_rotation_period_is_shown_only_while_it_has_an_effect(tmp_path: Path, browser: Browser) -> None:
+    with (
+        Cluster(tmp_path, ["n1"], dev=True, settings={"acl": ACL_SETTINGS}).start_ready() as cluster,
+        opened(browser, cluster.nodes[0]) as page,
+    ):
+        configuration = page.get_by_role("region", name="Configuration")
+        expect(configuration).to_contain_text("LeafCertTTL")
+        expect(configuration).not_to_contain_text("RotationPeriod")
+        address = f"-http-addr={cluster.nodes[0].url}"
+        assert run_cli("connect", "ca", "update", address, f"-token={MANAGEMENT}", "AutoRotate=true").returncode == 0
+        expect(configuration).to_contain_text("RotationPeriod")
+
+
+def test_a_rotation_brings_the_renewal_of_old_leaves_forward(tmp_path: Path, browser: Browser) -> None:
+    with Cluster(tmp_path, ["n1"], dev=True, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
+        node, leaf = cluster.nodes[0], "/v1/agent/connect/ca/leaf/web"
+        node.get(leaf, token=MANAGEMENT).json()
+        with opened(browser, node) as page:
+            services = page.get_by_role("region", name="Services")
+            expect(services).to_contain_text("in 2 days")
+            node.put(ROTATE, token=MANAGEMENT).json()
+            expect(services).to_contain_text(re.compile(r"in \d+ seconds"))
+            node.get(leaf, token=MANAGEMENT, headers=NEWEST).json()
+            expect(services).to_contain_text("in 2 days")
 
 
 def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, browser: Browser) -> None:
