@@ -5,19 +5,21 @@ from __future__ import annotations
 import os
 import random
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import ENDS_WITHIN, ROOT, Cluster, wait_for
+from tests.testkit.cluster import ENDS_WITHIN, ROOT, Cluster, run_cli, wait_for
+from tests.testkit.manual import DOCS, blocks, section
 
 README = (ROOT / "README.md").read_text()
-ACCESS_CONTROL = (ROOT / "caserver" / "docs" / "access-control.md").read_text()
 CONSOLE = re.compile(r"^```console\n(.+?)^```", re.MULTILINE | re.DOTALL)
 FILE = re.compile(r"Save this as `(\S+?)`.*?^```\w+\n(.+?)^```", re.MULTILINE | re.DOTALL)
-NEW, RUNNING = CONSOLE.findall(ACCESS_CONTROL.partition("\n## Write rules\n")[0])
+_, RUN, TEST = CONSOLE.findall(README)  # contract/project/package_test.py installs the package
+BOOTSTRAP, TOKEN, ENABLE = CONSOLE.findall(section("access-control.md#turn-acls-on"))
 LEAF = "/v1/agent/connect/ca/leaf/web"
 # A script is faster than a reader: it must wait for processes that it started or stopped.
 AFTER = {
@@ -53,7 +55,11 @@ def run(script: str, directory: Path, **environ: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize(("block", "acl"), [(NEW, {"enabled": True, "default_policy": "deny"}), (RUNNING, {})])
+@pytest.mark.parametrize(
+    ("block", "acl"),
+    [(BOOTSTRAP + TOKEN, {"enabled": True, "default_policy": "deny"}), (BOOTSTRAP + ENABLE + TOKEN, {})],
+    ids=["new", "running"],
+)
 def test_the_manual_turns_acls_on(tmp_path: Path, block: str, acl: dict[str, object]) -> None:
     with Cluster(tmp_path / "cluster", ("n1",), settings={"acl": acl}).start_ready() as cluster:
         (node,) = cluster
@@ -66,20 +72,44 @@ def test_the_manual_turns_acls_on(tmp_path: Path, block: str, acl: dict[str, obj
         assert (own["DebugConfig"]["ACLsEnabled"], own["DebugConfig"]["ACLDefaultPolicy"]) == (True, "deny")
 
 
-def test_the_readme_leads_from_one_server_to_a_rotation(tmp_path: Path) -> None:
-    walk = README.partition("\n## One server\n")[2].partition("\n## Read next\n")[0]
-    network = (
-        f"127.{random.randrange(1, 255)}.{random.randrange(255)}."  # of this test alone, so the usual ports are free
-    )
+def follow(text: str, typed: list[str], directory: Path) -> str:
+    """Save the files of ``text`` and type console blocks. Return the output."""
+    # A network of this test alone, so the usual ports are free.
+    network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}."
 
-    def moved(text: str) -> str:
-        return text.replace("127.0.0.", network).replace("localhost", f"{network}1")
+    def moved(part: str) -> str:
+        return part.replace("127.0.0.", network).replace("localhost", f"{network}1")
 
-    for name, content in FILE.findall(walk):
-        (tmp_path / name).write_text(moved(content))
-    script = "trap 'kill $(jobs -p)' EXIT\n" + "".join(map(commands, CONSOLE.findall(walk)))
+    for name, content in FILE.findall(text):
+        (directory / name).write_text(moved(content))
+    script = "trap 'jobs -p | xargs -r kill' EXIT\n" + "".join(map(commands, typed))
     address = f"{network}1"
-    printed = run(moved(script), tmp_path, CASERVER_CLIENT_ADDR=address, CONSUL_HTTP_ADDR=f"{address}:8500")
+    return run(moved(script), directory, CASERVER_CLIENT_ADDR=address, CONSUL_HTTP_ADDR=f"{address}:8500")
+
+
+def test_the_readme_leads_to_a_leaf(tmp_path: Path) -> None:
+    assert "/svc/web" in follow(README, [RUN], tmp_path)
+    assert "PRIVATE KEY" in (tmp_path / "web.key").read_text()
+
+
+def test_the_readme_names_scripts_that_exist() -> None:
+    assert all(os.access(ROOT / line.split()[0], os.X_OK) for line in commands(TEST).splitlines())
+
+
+@pytest.mark.skipif(shutil.which("jq") is None, reason="needs Debian's package jq")
+def test_the_query_of_the_audit_trail_finds_the_leaves_of_a_workload_agent(tmp_path: Path) -> None:
+    ((query, _),), trail = blocks("security.md#audit-trail"), tmp_path / "audit.log"
+    settings = {"audit": {"file": str(trail), "required": True}}
+    with Cluster(tmp_path / "cluster", ("n1",), settings=settings).start_ready() as cluster:
+        address = f"-http-addr={cluster.nodes[0].url}"
+        assert run_cli("workload", address, "-once", "-service=web", f"-out={tmp_path / 'web'}").returncode == 0
+
+    assert "leaf issued" in run(query.replace("/var/log/caserver", str(tmp_path)), tmp_path)
+
+
+def test_getting_started_leads_from_one_server_to_a_rotation(tmp_path: Path) -> None:
+    walk = (DOCS / "getting-started.md").read_text().partition("\n## Install on a server\n")[0]
+    printed = follow(walk, CONSOLE.findall(walk), tmp_path)
 
     assert "connected to spiffe://" in printed
     assert re.findall(r"(true|false) +ec (\d+) .+ (\d)$", printed, re.MULTILINE) == [

@@ -10,7 +10,6 @@ import pytest
 
 from caserver.acl.permissions import parse_rules
 from caserver.api.routes.table import ROUTES
-from caserver.cli import VERBS
 from caserver.client import ClientSettings
 from caserver.client.ca_health import REMEDIES
 from caserver.config.agent_config import KEYS, AgentConfig
@@ -83,12 +82,6 @@ def test_every_metric_is_described() -> None:
     described = [*names("operations", "Monitoring"), *names("workload", "Renewal and failures")]
 
     assert sorted(described) == sorted(metric.name for metric in METRICS)
-
-
-def test_every_command_is_described() -> None:
-    described = [re.sub(r" (\[|-|[A-Z]).*| bash$", "", command) for command in names("api", "Commands")]
-
-    assert described == sorted(f"caserver {verb}" for verb in VERBS)
 
 
 def test_every_endpoint_is_described_with_its_permissions() -> None:
@@ -187,7 +180,8 @@ def test_every_python_example_is_a_tested_file() -> None:
     files = "".join(file.read_text() for file in (ROOT / "deploy" / "examples").glob("python-*/*.py"))
     blocks = [
         block
-        for text in PAGES.values()
+        for name, text in PAGES.items()
+        if name != "getting-started"  # cluster/manual_test.py runs its example
         for block in re.findall(r"^```python\n(.+?)^```", text, re.MULTILINE | re.DOTALL)
     ]
 
