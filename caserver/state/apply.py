@@ -11,8 +11,9 @@ Servers of different releases must compute the same bytes. So any change of beha
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from sys import intern
-from typing import assert_never
+from typing import Any, get_args
 
 from immutables import Map
 from msgspec.structs import replace
@@ -25,7 +26,6 @@ from caserver.state.commands import (
     Applied,
     BeginChange,
     Command,
-    DistrustRoot,
     EndCleanup,
     ExpireLeaves,
     Initialize,
@@ -36,12 +36,9 @@ from caserver.state.commands import (
     RecordSerials,
     Refused,
     Reseal,
-    RestoreAbort,
-    RestoreChunk,
-    RestoreCommit,
+    RestoreCommand,
     Result,
     SetConfiguration,
-    SetDenied,
     SetIntermediate,
     TrustCommand,
 )
@@ -69,59 +66,9 @@ from caserver.state.trust_apply import apply_trust, distrusted
 Step = tuple[CAState, Result]
 
 
-def apply(state: CAState, command: Command) -> Step:  # noqa: PLR0911 - one for each kind of command
+def apply(state: CAState, command: Command) -> Step:
     """Return the state after ``command``, and the result."""
-    match command:
-        case IssueLeaves():
-            return issue_leaves(state, command)
-        case RecordSerials():
-            return record_serials(state, command)
-        case ExpireLeaves():
-            return expire_leaves(state, command)
-        case PruneRoots():
-            return prune_roots(state, command)
-        case EndCleanup():
-            return end_cleanup(state, command)
-        case RaiseLevel():
-            return raise_level(state, command)
-        case RestoreChunk() | RestoreCommit() | RestoreAbort():
-            return apply_restore(state, command)
-        case _ if isinstance(command, ACLCommand):
-            return apply_acl(state, command)
-        case _:
-            return _apply_change(state, command)
-
-
-def _apply_change(
-    state: CAState,
-    command: Initialize
-    | BeginChange
-    | ActivateRoot
-    | SetConfiguration
-    | SetIntermediate
-    | AbortChange
-    | Reseal
-    | TrustCommand,
-) -> Step:
-    match command:
-        case Initialize():
-            return initialize(state, command)
-        case BeginChange():
-            return begin_change(state, command)
-        case ActivateRoot():
-            return activate_root(state, command)
-        case SetConfiguration():
-            return set_configuration(state, command)
-        case SetIntermediate():
-            return set_intermediate(state, command)
-        case AbortChange():
-            return abort_change(state, command)
-        case Reseal():
-            return reseal(state, command)
-        case SetDenied() | DistrustRoot():
-            return apply_trust(state, command)
-        case _:
-            assert_never(command)
+    return _STEPS[type(command)](state, command)
 
 
 def raise_level(state: CAState, command: RaiseLevel) -> Step:
@@ -532,3 +479,23 @@ def _with_cleanup(state: CAState, command: ActivateRoot, change: Change) -> tupl
 def _without_hours(root: CARoot, now: int) -> CARoot:
     over = [hour for hour in root.live_by_hour if hour_is_over(hour, now)]
     return replace(root, live_by_hour=without(root.live_by_hour, over)) if over else root
+
+
+_STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
+    RaiseLevel: raise_level,
+    Initialize: initialize,
+    BeginChange: begin_change,
+    ActivateRoot: activate_root,
+    SetConfiguration: set_configuration,
+    SetIntermediate: set_intermediate,
+    AbortChange: abort_change,
+    EndCleanup: end_cleanup,
+    PruneRoots: prune_roots,
+    IssueLeaves: issue_leaves,
+    RecordSerials: record_serials,
+    ExpireLeaves: expire_leaves,
+    Reseal: reseal,
+    **dict.fromkeys(get_args(ACLCommand), apply_acl),
+    **dict.fromkeys(get_args(TrustCommand), apply_trust),
+    **dict.fromkeys(get_args(RestoreCommand), apply_restore),
+}
