@@ -10,6 +10,7 @@ from msgspec import Struct, field
 from caserver.acl.permissions import Permission
 from caserver.api.call import Call, NodeView, Reply
 from caserver.api.documents.ca import Duration, Index
+from caserver.operations.request import Request
 from caserver.raft.ports import Leadership
 from caserver.state.model import CAState
 
@@ -41,6 +42,11 @@ BLOCKING = (
     Parameter("wait", "Maximum wait: 5m by default, 10m at most.", Duration),
 )
 READ = (*FRESHNESS, *BLOCKING)
+
+
+def needs(request: type[Request[Any]]) -> Permission | None:
+    """Return the permission of a route that sends ``request`` to the leader."""
+    return request.operation.permission
 
 
 class Route(Struct, frozen=True):

@@ -22,7 +22,7 @@ from caserver.errors import CaserverError
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import IssuedLeaf
 from caserver.operations.receipts import ExchangeReceipts, ReceiptPage
-from caserver.operations.table import OPERATIONS, Handlers
+from caserver.operations.table import Handlers
 from caserver.raft.ports import Leadership
 from caserver.state.holders import Census, Receipt
 from caserver.state.lifecycle import links
@@ -33,7 +33,7 @@ RECEIPTS_MAX = 100_000  # then the quarter with the oldest leaves is evicted
 PAGE = 1000  # receipts in a message
 _PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
 _TICK = 1e-6  # seconds
-_EXCHANGE = OPERATIONS[ExchangeReceipts]
+_EXCHANGE = ExchangeReceipts.operation
 
 
 @dataclass(slots=True)

@@ -32,10 +32,10 @@ from caserver.errors import (
 )
 from caserver.internode.releases import Release, both_releases
 from caserver.node.frames import decode_answer, decode_request, encode_request, is_unreadable
-from caserver.operations.ca import ChangeConfiguration, SignForClients, SignLeaves
+from caserver.operations.ca import DROP_AFTER, ChangeConfiguration, SignForClients, SignLeaves
 from caserver.operations.cluster import ReadIndex
 from caserver.operations.request import Answer, AnswerT, Request
-from caserver.operations.table import DROP_AFTER, operation_of, require_level_of
+from caserver.operations.table import operation_of, require_level_of
 from caserver.raft.ports import Leadership
 from caserver.state.log import Log
 from caserver.state.model import CAState

@@ -1,1 +1,1 @@
-"""Every operation between the servers: requests, answers, and one table."""
+"""Every operation between the servers, declared once: request, answer, permission, timeout and cluster level."""

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import msgspec
 
+from caserver.acl.permissions import ACL_MODE, MANAGEMENT
 from caserver.fields import Secret
 from caserver.operations.ca import Removed
-from caserver.operations.request import Answer, Request
+from caserver.operations.request import ACL_TIMEOUT, Answer, Request, operation
 from caserver.state.acl import ACLMode, Policy, ServiceIdentity, Token
 
 
@@ -57,6 +58,7 @@ class PolicyWritten(Answer, frozen=True):
     policy: Policy
 
 
+@operation(None, ACL_TIMEOUT, keep_unknown=True)
 class OfferACLMode(Request[ModeStored], frozen=True):
     """Turn ACLs on as the settings of a server say, unless a mode is stored; only servers send this."""
 
@@ -64,6 +66,7 @@ class OfferACLMode(Request[ModeStored], frozen=True):
     initial_management: Secret | None  # of a management token to create
 
 
+@operation(ACL_MODE, ACL_TIMEOUT, keep_unknown=True)
 class ChangeACLMode(Request[ModeStored], frozen=True):
     """Turn ACLs on or off."""
 
@@ -71,6 +74,7 @@ class ChangeACLMode(Request[ModeStored], frozen=True):
     default_policy: str  # "allow" or "deny"; empty: keep the stored one, "deny" if there is none
 
 
+@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the bootstrap secret
 class BootstrapACL(Request[TokenWritten], frozen=True):
     """Create the first management token, or another one after a reset."""
 
@@ -78,6 +82,7 @@ class BootstrapACL(Request[TokenWritten], frozen=True):
     secret: Secret
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class CreateToken(Request[TokenWritten], frozen=True):
     """Create a token."""
 
@@ -86,6 +91,7 @@ class CreateToken(Request[TokenWritten], frozen=True):
     fields: TokenFields
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class UpdateToken(Request[TokenWritten], frozen=True):
     """Change the description, policies and service identities of a token."""
 
@@ -93,6 +99,7 @@ class UpdateToken(Request[TokenWritten], frozen=True):
     fields: TokenFields
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class CloneToken(Request[TokenWritten], frozen=True):
     """Create a token with the permissions of another one."""
 
@@ -102,12 +109,14 @@ class CloneToken(Request[TokenWritten], frozen=True):
     description: str  # empty: as in the source
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class RemoveToken(Request[Removed], frozen=True):
     """Delete a token, if it exists."""
 
     accessor_id: str
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class CreatePolicy(Request[PolicyWritten], frozen=True):
     """Create a policy."""
 
@@ -115,6 +124,7 @@ class CreatePolicy(Request[PolicyWritten], frozen=True):
     fields: PolicyFields
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class UpdatePolicy(Request[PolicyWritten], frozen=True):
     """Replace a policy."""
 
@@ -122,6 +132,7 @@ class UpdatePolicy(Request[PolicyWritten], frozen=True):
     fields: PolicyFields
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class RemovePolicy(Request[Removed], frozen=True):
     """Delete a policy, if it exists."""
 

@@ -6,15 +6,23 @@ from enum import StrEnum
 
 import msgspec
 
-from caserver.acl.permissions import (
-    Caller,
-)
+from caserver.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
 from caserver.errors import CaserverError
 from caserver.fields import Secret
-from caserver.operations.request import Answer, Failure, Request
+from caserver.operations.request import (
+    CHANGE_TIMEOUT,
+    PEER_TIMEOUT,
+    READ_TIMEOUT,
+    STEP_TIMEOUT,
+    Answer,
+    Failure,
+    Request,
+    operation,
+)
 from caserver.state.settings import SettingChange
 
 LEAVES_MAX = 128  # in one message between servers, and in one batch of the log
+DROP_AFTER = 5.0  # seconds from the proposal of a leaf to its signature; later leaves are dropped
 
 
 class IssuedLeaf(Answer, frozen=True):
@@ -37,6 +45,7 @@ class LeavesSigned(Answer, frozen=True):
     results: tuple[IssuedLeaf | Failure, ...]
 
 
+@operation(SERVICE_WRITE, DROP_AFTER)  # checked again for the service of each CSR
 class SignLeaves(Request[LeavesSigned], frozen=True):
     """Sign the CSRs (PEM) of one client; each can fail on its own."""
 
@@ -65,6 +74,7 @@ class ClientCSR(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=Tru
     address: str  # of the client
 
 
+@operation(None, DROP_AFTER)  # the handler checks each client
 class SignForClients(Request[LeavesSigned], frozen=True):
     """Issue leaves for several clients of a server; each can fail on its own.
 
@@ -132,13 +142,14 @@ class Plan(Answer, frozen=True):
 
 
 class PlannedRequest(Request[Plan], frozen=True, kw_only=True):
-    """Base of the changes that are planned first. To add one, extend ``authority.intent``, too."""
+    """Base of the changes that are planned first. To add one, extend ``authority.rotation.intent``, too."""
 
     cas: int | None = None  # ModifyIndex that the configuration must have
     force: bool = False  # activate the root even if handshake proofs fail
     dry_run: bool = False  # only plan
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class ChangeConfiguration(PlannedRequest, frozen=True):
     """Replace the CA configuration, or with ``patch`` only the settings in the body.
 
@@ -150,26 +161,31 @@ class ChangeConfiguration(PlannedRequest, frozen=True):
     patch: bool = False
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class RotateRoot(PlannedRequest, frozen=True):
     """Replace the active root by a new one with the same settings."""
 
     without_cross_signing: bool = False
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class RenewIntermediate(PlannedRequest, frozen=True):
     """Replace the intermediate below the same root."""
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class UndoRotation(PlannedRequest, frozen=True):
     """Activate the former root again."""
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class DistrustRoot(PlannedRequest, frozen=True):
     """Erase the compromised key of a root. If the root is active, a new one replaces it."""
 
     root_id: str = ""  # empty: the active root
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class WithdrawRoot(Request[Plan], frozen=True):
     """Remove a rotated-out root from the trust bundle, although leaves may need it."""
 
@@ -185,6 +201,7 @@ class DenialChanged(Answer, frozen=True):
     last_expires_at: int | None  # epoch seconds; None if there is no leaf
 
 
+@operation(OPERATOR_WRITE, STEP_TIMEOUT, keep_unknown=True)
 class ChangeDenial(Request[DenialChanged], frozen=True):
     """Deny a service new leaves, or allow them again."""
 
@@ -212,6 +229,7 @@ class CleanupsRead(Answer, frozen=True):
     cleanups: tuple[CleanupDetails, ...]
 
 
+@operation(OPERATOR_READ, READ_TIMEOUT)
 class ReadCleanups(Request[CleanupsRead], frozen=True):
     """List the pending cleanups."""
 
@@ -234,12 +252,14 @@ class ForecastRead(Answer, frozen=True):
     expiries: tuple[Expiry, ...]
 
 
+@operation(OPERATOR_READ, READ_TIMEOUT)
 class ReadForecast(Request[ForecastRead], frozen=True):
     """Read the forecast for the CA; ``consistent`` as in ``ReadIndex``."""
 
     consistent: bool = False
 
 
+@operation(None, PEER_TIMEOUT, anywhere=True)
 class ReadCertificates(Request[ForecastRead], frozen=True):
     """Read when the certificate of a server's HTTPS listeners expires."""
 
@@ -250,6 +270,7 @@ class Removed(Answer, frozen=True):
     index: int
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class AbandonCleanup(Request[Removed], frozen=True):
     """Abandon a pending cleanup; its leftovers stay at the provider."""
 

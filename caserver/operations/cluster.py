@@ -4,8 +4,17 @@ from __future__ import annotations
 
 import msgspec
 
+from caserver.acl.permissions import MANAGEMENT, OPERATOR_READ, OPERATOR_WRITE
 from caserver.fields import Secret
-from caserver.operations.request import Answer, Request
+from caserver.operations.request import (
+    CHANGE_TIMEOUT,
+    PEER_TIMEOUT,
+    READ_TIMEOUT,
+    STEP_TIMEOUT,
+    Answer,
+    Request,
+    operation,
+)
 
 
 class ReadAt(Answer, frozen=True):
@@ -14,6 +23,7 @@ class ReadAt(Answer, frozen=True):
     index: int
 
 
+@operation(None, READ_TIMEOUT)
 class ReadIndex(Request[ReadAt], frozen=True):
     """Ask which index a read needs; ``consistent`` makes the leader prove its leadership to a quorum first."""
 
@@ -42,6 +52,7 @@ class ServersRead(Answer, frozen=True):
     problems: tuple[tuple[str, str], ...] = ()  # code and reason of everything that degrades the CA on the leader
 
 
+@operation(OPERATOR_READ, READ_TIMEOUT)
 class ReadServers(Request[ServersRead], frozen=True):
     """Read the health of all servers; ``consistent`` as in ``ReadIndex``."""
 
@@ -54,6 +65,7 @@ class BackupsRead(Answer, frozen=True):
     problems: tuple[tuple[str, str], ...]
 
 
+@operation(None, PEER_TIMEOUT, anywhere=True, level=2)
 class ReadBackups(Request[BackupsRead], frozen=True):
     """Read the health of a server's automatic backups."""
 
@@ -64,6 +76,7 @@ class LeadershipMoved(Answer, frozen=True):
     leader: str
 
 
+@operation(OPERATOR_WRITE, STEP_TIMEOUT)
 class TransferLeadership(Request[LeadershipMoved], frozen=True):
     """Transfer leadership to the server ``to``, or to any other server."""
 
@@ -78,6 +91,7 @@ class UpgradeFinished(Answer, frozen=True):
     index: int
 
 
+@operation(OPERATOR_WRITE, STEP_TIMEOUT, keep_unknown=True, level=2)
 class FinishUpgrade(Request[UpgradeFinished], frozen=True):
     """Raise the cluster level to that of the newest release."""
 
@@ -99,13 +113,11 @@ class AuditRead(Answer, frozen=True):
     events: tuple[RecentEvent, ...]
 
 
+@operation(OPERATOR_READ, READ_TIMEOUT)
 class ReadAudit(Request[AuditRead], frozen=True):
     """Read recent changes and refusals on the leader."""
 
     limit: int
-
-
-# Restoring a snapshot. The caller's request ID names the restore in all four requests.
 
 
 # Restoring a snapshot. The caller's request ID names the restore in all four requests.
@@ -118,10 +130,12 @@ class RestoreProgress(Answer, frozen=True):
     done: bool = False
 
 
+@operation(MANAGEMENT, READ_TIMEOUT)
 class AdmitRestore(Request[RestoreProgress], frozen=True):
     """Check that a restore may begin, before the snapshot is uploaded."""
 
 
+@operation(MANAGEMENT, STEP_TIMEOUT)
 class StageRestore(Request[RestoreProgress], frozen=True):
     """Store one piece of a verified snapshot in the log."""
 
@@ -130,6 +144,7 @@ class StageRestore(Request[RestoreProgress], frozen=True):
     key_ids: tuple[str, ...]  # cluster secrets that the snapshot needs
 
 
+@operation(MANAGEMENT, CHANGE_TIMEOUT, keep_unknown=True)
 class CommitRestore(Request[RestoreProgress], frozen=True):
     """Replace the state by the stored pieces."""
 
@@ -137,6 +152,7 @@ class CommitRestore(Request[RestoreProgress], frozen=True):
     digest: str  # of all pieces, by ``state.restore_apply.next_digest``
 
 
+@operation(MANAGEMENT, STEP_TIMEOUT)
 class AbortRestore(Request[RestoreProgress], frozen=True):
     """Drop the stored pieces; the answer is ``done`` if they already replaced the state."""
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from caserver.acl.permissions import MANAGEMENT
 from caserver.fields import Secret
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
-from caserver.operations.request import Answer, Request
+from caserver.operations.request import ACL_TIMEOUT, Answer, Request, operation
 from caserver.state.login import AuthMethod, BindingRule, Host
 
 
@@ -27,6 +28,7 @@ class HostWritten(Answer, frozen=True):
     host: Host
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class PutAuthMethod(Request[AuthMethodWritten], frozen=True):
     """Create or replace an auth method; the leader sets its indexes."""
 
@@ -34,30 +36,35 @@ class PutAuthMethod(Request[AuthMethodWritten], frozen=True):
     kind: str  # as the client wrote it; may be empty if the method exists
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class RemoveAuthMethod(Request[Removed], frozen=True):
     """Delete an auth method, if it exists, with its binding rules and tokens."""
 
     name: str
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class CreateBindingRule(Request[BindingRuleWritten], frozen=True):
     """Create a binding rule."""
 
     rule: BindingRule
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class UpdateBindingRule(Request[BindingRuleWritten], frozen=True):
     """Replace a binding rule. An empty auth method means the present one."""
 
     rule: BindingRule
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class RemoveBindingRule(Request[Removed], frozen=True):
     """Delete a binding rule, if it exists."""
 
     rule_id: str
 
 
+@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the JWT
 class LogIn(Request[TokenWritten], frozen=True):
     """Create a token for the holder of a JWT."""
 
@@ -68,10 +75,12 @@ class LogIn(Request[TokenWritten], frozen=True):
     secret: Secret
 
 
+@operation(None, ACL_TIMEOUT, keep_unknown=True)  # of the caller's own token
 class LogOut(Request[Removed], frozen=True):
     """Delete the token of the caller, which came from a login."""
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class CreateJoinToken(Request[HostWritten], frozen=True):
     """Let a host join once, for some services."""
 
@@ -82,6 +91,7 @@ class CreateJoinToken(Request[HostWritten], frozen=True):
     lifetime: int  # seconds
 
 
+@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the proof of the host
 class Join(Request[TokenWritten], frozen=True):
     """Create a token for a host that proves that it has its key."""
 
@@ -91,6 +101,7 @@ class Join(Request[TokenWritten], frozen=True):
     secret: Secret
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class RemoveHost(Request[Removed], frozen=True):
     """Delete a host, if it exists, with its tokens."""
 

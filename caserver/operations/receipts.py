@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.operations.request import Answer, Request
+from caserver.operations.request import PEER_TIMEOUT, Answer, Request, operation
 from caserver.state.holders import Receipt
 
 
@@ -19,6 +19,7 @@ class ReceiptPage(Answer, frozen=True):
     restore: tuple[int, int]  # index of the latest restore, and when a server first saw it
 
 
+@operation(None, PEER_TIMEOUT, anywhere=True, level=2)
 class ExchangeReceipts(Request[ReceiptPage], frozen=True):
     """Give a page to a server, and get one."""
 

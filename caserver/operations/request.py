@@ -1,12 +1,22 @@
-"""Base of all requests and answers, and errors as they travel between servers."""
+"""The declaration of an operation: its request, its answer, and errors as they travel between servers."""
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+from collections.abc import Callable
+from typing import Any, ClassVar, Generic, TypeVar, get_args
 
 import msgspec
 
+from caserver.acl.permissions import Permission
 from caserver.errors import CaserverError, RateLimited, from_kind
+from caserver.internode.releases import FIRST_LEVEL
+
+# Seconds for one attempt.
+PEER_TIMEOUT = 1.0  # a read at another server, which must not delay the caller
+READ_TIMEOUT = 5.0
+STEP_TIMEOUT = 10.0  # one command through the log
+ACL_TIMEOUT = 15.0  # a write that is decided again when others change the same thing
+CHANGE_TIMEOUT = 120.0  # covers an RSA-4096 key and a slow provider
 
 
 class Answer(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True):
@@ -16,8 +26,42 @@ class Answer(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True):
 AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
+class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
+    """How the servers treat one type of request."""
+
+    answer: type[AnswerT]
+    permission: Permission | None  # of the caller; None: everybody may
+    timeout: float  # seconds for one attempt
+    keep_unknown: bool  # report an unknown outcome even if a retry is refused: the first attempt may be the cause
+    anywhere: bool  # every server executes it, not only the leader
+    level: int  # of the cluster; below it the request is refused
+
+
 class Request(msgspec.Struct, Generic[AnswerT], frozen=True, tag=True, forbid_unknown_fields=True):
     """Base of all requests; the type parameter is the type of the answer."""
+
+    operation: ClassVar[Operation[Any]]
+
+
+RequestT = TypeVar("RequestT", bound=Request[Any])
+
+
+def operation(
+    permission: Permission | None,
+    timeout: float,
+    *,
+    keep_unknown: bool = False,
+    anywhere: bool = False,
+    level: int = FIRST_LEVEL,
+) -> Callable[[type[RequestT]], type[RequestT]]:
+    """Declare a request class as an operation; the arguments are the members of ``Operation``."""
+
+    def declare(request: type[RequestT]) -> type[RequestT]:
+        (answer,) = get_args(request.__orig_bases__[0])  # type: ignore[attr-defined]  # Request[answer]
+        request.operation = Operation(answer, permission, timeout, keep_unknown, anywhere, level)
+        return request
+
+    return declare
 
 
 class Failure(Answer, frozen=True):

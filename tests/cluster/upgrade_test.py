@@ -307,9 +307,9 @@ def test_this_release_stays_away_from_a_cluster_at_a_later_level(tmp_path):
         check_excluded(n3, f"runs caserver 9.0.0, this server runs {release()}; the cluster is at level 9")
 
 
-def test_one_word_in_the_table_gives_an_operation_its_level(tmp_path):
-    row = "AuditRead, OPERATOR_READ, _READ_TIMEOUT"
-    gated = altered(tmp_path / "gated", "9.0.0", "operations/table.py", row, f"{row}, level=9")
+def test_one_word_in_its_declaration_gives_an_operation_its_level(tmp_path):
+    end = ")\nclass ReadAudit("
+    gated = altered(tmp_path / "gated", "9.0.0", "operations/cluster.py", end, f", level=9{end}")
     with Cluster(tmp_path, ["n1"], dev=True) as cluster:
         (node,) = cluster
         node.prefix = prefix(gated)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.acl.permissions import ACL_MODE, ACL_READ, MANAGEMENT
+from caserver.acl.permissions import ACL_READ, MANAGEMENT
 from caserver.api.documents.acl import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
 from caserver.api.documents.login import (
     AuthMethodAnswer,
@@ -15,7 +15,25 @@ from caserver.api.documents.login import (
     LoginRequest,
 )
 from caserver.api.handlers import acl, login
-from caserver.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Parameter, Route
+from caserver.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Parameter, Route, needs
+from caserver.operations.acl import (
+    ChangeACLMode,
+    CreatePolicy,
+    CreateToken,
+    RemovePolicy,
+    RemoveToken,
+    UpdatePolicy,
+    UpdateToken,
+)
+from caserver.operations.login import (
+    CreateBindingRule,
+    CreateJoinToken,
+    PutAuthMethod,
+    RemoveAuthMethod,
+    RemoveBindingRule,
+    RemoveHost,
+    UpdateBindingRule,
+)
 
 ACL_ROUTES: tuple[Route, ...] = (
     Route(
@@ -26,7 +44,7 @@ ACL_ROUTES: tuple[Route, ...] = (
         body_max=KIB,  # the body is ignored
         protected=True,
     ),
-    Route("PUT", "/v1/acl/mode", acl.put_mode, ACL_MODE, answer=Mode, takes=ModeChange, protected=True),
+    Route("PUT", "/v1/acl/mode", acl.put_mode, needs(ChangeACLMode), answer=Mode, takes=ModeChange, protected=True),
     Route(
         "GET",
         "/v1/acl/tokens",
@@ -41,7 +59,15 @@ ACL_ROUTES: tuple[Route, ...] = (
         ),
         protected=True,
     ),
-    Route("PUT", "/v1/acl/token", acl.create_token, MANAGEMENT, answer=TokenAnswer, takes=TokenChange, protected=True),
+    Route(
+        "PUT",
+        "/v1/acl/token",
+        acl.create_token,
+        needs(CreateToken),
+        answer=TokenAnswer,
+        takes=TokenChange,
+        protected=True,
+    ),
     Route("GET", "/v1/acl/token/self", acl.get_own_token, answer=TokenAnswer, parameters=FRESHNESS, protected=True),
     Route(
         "GET",
@@ -57,14 +83,20 @@ ACL_ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/acl/token/",
         acl.put_token,
-        MANAGEMENT,
+        needs(UpdateToken),
         answer=TokenAnswer,
         takes=TokenChange,
         variable="accessor_id",
         protected=True,
     ),
     Route(
-        "DELETE", "/v1/acl/token/", acl.delete_token, MANAGEMENT, answer=bool, variable="accessor_id", protected=True
+        "DELETE",
+        "/v1/acl/token/",
+        acl.delete_token,
+        needs(RemoveToken),
+        answer=bool,
+        variable="accessor_id",
+        protected=True,
     ),
     Route(
         "GET",
@@ -79,7 +111,7 @@ ACL_ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/acl/policy",
         acl.create_policy,
-        MANAGEMENT,
+        needs(CreatePolicy),
         answer=PolicyAnswer,
         takes=PolicyChange,
         body_max=LARGE_BODY_MAX,
@@ -109,14 +141,16 @@ ACL_ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/acl/policy/",
         acl.put_policy,
-        MANAGEMENT,
+        needs(UpdatePolicy),
         answer=PolicyAnswer,
         takes=PolicyChange,
         variable="id",
         body_max=LARGE_BODY_MAX,
         protected=True,
     ),
-    Route("DELETE", "/v1/acl/policy/", acl.delete_policy, MANAGEMENT, answer=bool, variable="id", protected=True),
+    Route(
+        "DELETE", "/v1/acl/policy/", acl.delete_policy, needs(RemovePolicy), answer=bool, variable="id", protected=True
+    ),
     # Logins
     Route("POST", "/v1/acl/login", login.log_in, answer=TokenAnswer, takes=LoginRequest, protected=True),
     Route("POST", "/v1/acl/logout", login.log_out, answer=bool, body_max=KIB, protected=True),
@@ -144,7 +178,7 @@ ACL_ROUTES: tuple[Route, ...] = (
             "PUT",
             path,
             login.put_auth_method,
-            MANAGEMENT,
+            needs(PutAuthMethod),
             answer=AuthMethodAnswer,
             takes=AuthMethodChange,
             variable=variable,
@@ -156,7 +190,7 @@ ACL_ROUTES: tuple[Route, ...] = (
         "DELETE",
         "/v1/acl/auth-method/",
         login.delete_auth_method,
-        MANAGEMENT,
+        needs(RemoveAuthMethod),
         answer=bool,
         variable="name",
         protected=True,
@@ -174,7 +208,7 @@ ACL_ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/acl/binding-rule",
         login.create_binding_rule,
-        MANAGEMENT,
+        needs(CreateBindingRule),
         answer=BindingRuleAnswer,
         takes=BindingRuleChange,
         protected=True,
@@ -193,7 +227,7 @@ ACL_ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/acl/binding-rule/",
         login.put_binding_rule,
-        MANAGEMENT,
+        needs(UpdateBindingRule),
         answer=BindingRuleAnswer,
         takes=BindingRuleChange,
         variable="id",
@@ -203,7 +237,7 @@ ACL_ROUTES: tuple[Route, ...] = (
         "DELETE",
         "/v1/acl/binding-rule/",
         login.delete_binding_rule,
-        MANAGEMENT,
+        needs(RemoveBindingRule),
         answer=bool,
         variable="id",
         protected=True,
@@ -213,7 +247,7 @@ ACL_ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/acl/join-token",
         login.create_join_token,
-        MANAGEMENT,
+        needs(CreateJoinToken),
         answer=HostAnswer,
         takes=JoinTokenRequest,
         protected=True,
@@ -227,5 +261,5 @@ ACL_ROUTES: tuple[Route, ...] = (
         parameters=READ,
         protected=True,
     ),
-    Route("DELETE", "/v1/acl/host/", login.delete_host, MANAGEMENT, answer=bool, variable="id", protected=True),
+    Route("DELETE", "/v1/acl/host/", login.delete_host, needs(RemoveHost), answer=bool, variable="id", protected=True),
 )

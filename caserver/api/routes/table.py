@@ -16,7 +16,6 @@ from caserver.acl.permissions import (
     MANAGEMENT,
     NODE_READ,
     OPERATOR_READ,
-    OPERATOR_WRITE,
     SERVICE_WRITE,
 )
 from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest, Reloaded
@@ -63,10 +62,11 @@ from caserver.api.handlers import (
 )
 from caserver.api.handlers.ca_status import CAStatus, LiveLeaves
 from caserver.api.metrics import Metrics
-from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Parameter, Present, Route
+from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Parameter, Present, Route, needs
 from caserver.api.routes import openapi
 from caserver.api.routes.acl import ACL_ROUTES
 from caserver.node.archive import ARCHIVE_MAX
+from caserver.operations import ca, cluster
 from caserver.state.lifecycle import roots_index
 
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
@@ -109,7 +109,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/connect/ca/configuration",
         connect_ca.put_configuration,
-        OPERATOR_WRITE,
+        needs(ca.ChangeConfiguration),
         answer=Plan,
         takes=ConfigurationChange,
         parameters=(*_CHANGE, _PLAN),
@@ -119,7 +119,7 @@ ROUTES: tuple[Route, ...] = (
         "PATCH",
         "/v1/connect/ca/configuration",
         connect_ca.patch_configuration,
-        OPERATOR_WRITE,
+        needs(ca.ChangeConfiguration),
         answer=Plan,
         takes=ConfigurationPatch,
         parameters=(*_CHANGE, _PLAN),
@@ -129,7 +129,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/connect/ca/plan",
         connect_ca.plan_configuration,
-        OPERATOR_WRITE,
+        needs(ca.ChangeConfiguration),
         answer=Plan,
         takes=ConfigurationPatch,
         parameters=(*_CHANGE, Parameter("patch", "Only the named settings would change.", _Flag)),
@@ -139,7 +139,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/connect/ca/rotate",
         connect_ca.rotate_root,
-        OPERATOR_WRITE,
+        needs(ca.RotateRoot),
         answer=Plan,
         parameters=(
             *_CHANGE,
@@ -149,19 +149,24 @@ ROUTES: tuple[Route, ...] = (
         protected=True,
     ),
     *(
-        Route("PUT", path, handler, OPERATOR_WRITE, answer=Plan, parameters=parameters, protected=True)
-        for path, handler, parameters in (
-            ("/v1/connect/ca/renew-intermediate", connect_ca.renew_intermediate, (*_CHANGE, _PLAN)),
-            ("/v1/connect/ca/undo", connect_ca.undo_rotation, (*_CHANGE, _PLAN)),
-            ("/v1/connect/ca/distrust", connect_ca.distrust_root, (*_CHANGE, _PLAN, _ROOT)),
-            ("/v1/connect/ca/withdraw", connect_ca.withdraw_root, (_PLAN, _ROOT)),
+        Route("PUT", path, handler, needs(request), answer=Plan, parameters=parameters, protected=True)
+        for path, handler, request, parameters in (
+            (
+                "/v1/connect/ca/renew-intermediate",
+                connect_ca.renew_intermediate,
+                ca.RenewIntermediate,
+                (*_CHANGE, _PLAN),
+            ),
+            ("/v1/connect/ca/undo", connect_ca.undo_rotation, ca.UndoRotation, (*_CHANGE, _PLAN)),
+            ("/v1/connect/ca/distrust", connect_ca.distrust_root, ca.DistrustRoot, (*_CHANGE, _PLAN, _ROOT)),
+            ("/v1/connect/ca/withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, (_PLAN, _ROOT)),
         )
     ),
     Route(
         "PUT",
         "/v1/connect/ca/sign",
         connect_ca.put_sign,
-        SERVICE_WRITE,
+        needs(ca.SignLeaves),
         answer=(Leaf, SignResults),
         takes=SignRequest,
         media_takes=connect_ca.PEM_TYPE,
@@ -200,7 +205,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/connect/ca/cleanup/forget",
         connect_ca.forget_cleanup,
-        OPERATOR_WRITE,
+        needs(ca.AbandonCleanup),
         answer=Success,
         parameters=(Parameter("id", "ID of the cleanup."),),
         protected=True,
@@ -210,7 +215,7 @@ ROUTES: tuple[Route, ...] = (
             "PUT",
             path,
             handler,
-            OPERATOR_WRITE,
+            needs(ca.ChangeDenial),
             answer=denials.Denial,
             parameters=(Parameter("service", "Name of the service."), _PLAN),
             protected=True,
@@ -319,7 +324,7 @@ ROUTES: tuple[Route, ...] = (
             method,
             "/v1/operator/raft/transfer-leader",
             operator.transfer_leader,
-            OPERATOR_WRITE,
+            needs(cluster.TransferLeadership),
             answer=Success,
             parameters=(Parameter("id", "Name of the new leader; by default the most up-to-date server."),),
             protected=True,
@@ -338,7 +343,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/operator/upgrade/finish",
         upgrade.finish_upgrade,
-        OPERATOR_WRITE,
+        needs(cluster.FinishUpgrade),
         answer=upgrade.UpgradeStatus,
         protected=True,
     ),
@@ -380,7 +385,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/snapshot",
         snapshot.put_snapshot,
-        MANAGEMENT,
+        needs(cluster.CommitRestore),
         parameters=(Parameter("report", "Answers with the effects, as /v1/snapshot/plan does.", Present),),
         media_takes="application/octet-stream",
         body_max=ARCHIVE_MAX,
@@ -391,7 +396,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/snapshot/plan",
         snapshot.plan_snapshot,
-        MANAGEMENT,
+        needs(cluster.CommitRestore),
         answer=snapshot.RestoreReport,
         media_takes="application/octet-stream",
         body_max=ARCHIVE_MAX,

@@ -32,9 +32,8 @@ from caserver.errors import (
     ProviderUnavailable,
     Unavailable,
 )
-from caserver.operations.ca import LEAVES_MAX, IssuedLeaf, ServiceKey
+from caserver.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey
 from caserver.operations.request import Failure
-from caserver.operations.table import DROP_AFTER
 from caserver.pki.certificates import SERIAL_BYTES, format_time, serial_from
 from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr

@@ -13,7 +13,7 @@ from caserver.internode.keyring import Keyring
 from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves
 from caserver.operations.cluster import LeadershipMoved, ReadAt, ReadIndex, ReadServers, ServersRead, TransferLeadership
 from caserver.operations.request import Answer, Failure, Request
-from caserver.operations.table import Handlers
+from caserver.operations.table import OPERATIONS, Handlers
 from caserver.raft.ports import Leadership
 from caserver.raft.status import PeerStatus, RaftStatus
 from tests.testkit.assembled import OFF, agent_settings, assembled
@@ -147,3 +147,13 @@ def test_a_server_is_healthy_while_it_answers_and_keeps_up(peer: dict[str, objec
 
     assert (own.name, own.healthy, own.stable_since, other.stable_since) == ("n1", True, 940, 995)
     assert other.healthy is healthy
+
+
+def test_every_request_is_an_operation_with_a_handler() -> None:
+    def concrete(base):
+        return {each for child in base.__subclasses__() for each in concrete(child)} or {base}
+
+    server = assembled(FakeLog(), keyring=Keyring([bytes(32)]), clock=ManualClock(), entropy=SeededEntropy())
+    requests = {each for each in concrete(Request) if each.__module__.startswith("caserver.")}
+
+    assert requests == OPERATIONS.keys() == server.dispatcher._handlers.keys()

@@ -16,6 +16,7 @@ from caserver.authority.rotation.rotation import ABORTED_CLEANUP_AFTER
 from caserver.errors import CSRRequired, InvalidConfig, NotLeader, ProviderRefused, ProviderUnavailable
 from caserver.fields import Secret
 from caserver.operations.ca import (
+    DROP_AFTER,
     ChangeConfiguration,
     IssuedLeaf,
     LeavesSigned,
@@ -24,7 +25,6 @@ from caserver.operations.ca import (
     SignForClients,
     SignLeaves,
 )
-from caserver.operations.table import DROP_AFTER
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
 from caserver.state.commands import ActivateRoot, BeginChange, RecordSerials, SetConfiguration, SetIntermediate

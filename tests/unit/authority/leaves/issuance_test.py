@@ -8,9 +8,16 @@ from cryptography import x509
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CommitFailed, NotInitialized, NotLeader, ProviderUnavailable, Unavailable
-from caserver.operations.ca import LEAVES_MAX, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
+from caserver.operations.ca import (
+    DROP_AFTER,
+    LEAVES_MAX,
+    IssuedLeaf,
+    LeavesSigned,
+    ServiceKey,
+    SignForClients,
+    SignLeaves,
+)
 from caserver.operations.request import Failure
-from caserver.operations.table import DROP_AFTER
 from caserver.pki.keys import public_key_der
 from caserver.state.commands import IssueLeaves
 from caserver.state.ledger import leaves
