@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -27,7 +28,6 @@ from caserver.agent.machine import (
     providers_of,
     start_log,
     start_trail,
-    vault_settings,
 )
 from caserver.agent.own_secret import keyring_of
 from caserver.agent.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
@@ -39,6 +39,7 @@ from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, Th
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.net.descriptors import Shares, raise_limit
 from caserver.node.to_leader import NoPeers
+from caserver.providers.registry import config_formats
 from caserver.raft.storage.journal import JournalFailed
 from caserver.state.configuration import CAConfiguration, parse_initial
 
@@ -205,4 +206,5 @@ def _initial_configuration(config: AgentConfig) -> CAConfiguration | None:
     if not config.connect.enabled:
         _log.warning("Connect is disabled: connect { enabled = true } makes this cluster a certificate authority")
         return None
-    return parse_initial(config.connect.ca_provider, config.connect.ca_config, local=vault_settings(config))
+    connect = config.connect
+    return parse_initial(connect.ca_provider, connect.ca_config, config_formats(os.environ, connect.file_dir))

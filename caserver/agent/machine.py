@@ -6,7 +6,7 @@ Each function registers on ``stack`` how its part stops.
 from __future__ import annotations
 
 import os
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from typing import TYPE_CHECKING
 
 from caserver.agent.process import end_at_once
@@ -18,16 +18,14 @@ from caserver.environment import Clock, Entropy, ThreadWorkers, Workers, within
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.node import frames
-from caserver.providers.builtin import builtin_factory
 from caserver.providers.ports import Providers
-from caserver.providers.vault.factory import POOL_SIZE, vault_factory
+from caserver.providers.registry import all_providers
 from caserver.raft.ports import Seals
 from caserver.raft.thread import RaftSettings, RaftThread
 from caserver.state.commands import Command, Result
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
-from caserver.state.vault_configuration import VaultLocal
 
 if TYPE_CHECKING:
     from caserver.node.channel import Channel
@@ -111,14 +109,10 @@ def channel_to_peers(config: AgentConfig, keyring: Keyring, *, connections_per_p
 def providers_of(
     config: AgentConfig, stack: AsyncExitStack, *, clock: Clock, entropy: Entropy, workers: Workers
 ) -> Providers:
-    """Return every CA provider. Calls to Vault have threads of their own, so that they delay nothing else."""
-    vault_workers = ThreadWorkers(POOL_SIZE)
-    stack.callback(vault_workers.close)
-    local = vault_settings(config)
-    vault = vault_factory(local, clock=clock, workers=vault_workers)
-    return Providers({"consul": builtin_factory(clock, entropy, workers), "vault": vault}, local)
+    """Return every CA provider; their threads end with ``stack``."""
 
+    def new_workers(count: int) -> Workers:
+        return stack.enter_context(closing(ThreadWorkers(count)))
 
-def vault_settings(config: AgentConfig) -> VaultLocal:
-    """Return the Vault settings of this server: its environment and ``file_dir``."""
-    return VaultLocal.from_environ(os.environ, file_dir=config.connect.file_dir)
+    file_dir = config.connect.file_dir
+    return all_providers(os.environ, file_dir, clock=clock, entropy=entropy, workers=workers, new_workers=new_workers)

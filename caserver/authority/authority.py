@@ -87,7 +87,7 @@ from caserver.operations.table import Handler, Handlers, operation_of
 from caserver.providers.ports import Providers
 from caserver.raft.ports import Leadership
 from caserver.state.acl import ANONYMOUS_ID
-from caserver.state.configuration import CAConfiguration, open_stored
+from caserver.state.configuration import CAConfiguration
 from caserver.state.denial import denial
 from caserver.state.log import Log
 from caserver.state.model import CAState, Index
@@ -304,7 +304,7 @@ class Authority:
         configuration = self._log.state.configuration
         if configuration is None:
             return
-        if names := not_in_force(initial, open_stored(configuration.stored, self._keys.keyring)):
+        if names := not_in_force(initial, self._keys.configuration(configuration.stored)):
             _log.warning(
                 f"ca_config: {', '.join(names)}: this server's settings differ from the configuration in force and are "
                 "ignored; change the CA with `caserver connect ca set-config`"

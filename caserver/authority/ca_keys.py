@@ -8,13 +8,13 @@ from __future__ import annotations
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_der_private_key
 from msgspec import Struct
 
-from caserver.errors import Corrupt, InvalidConfig, NotInitialized, ProviderUnavailable
+from caserver.errors import Corrupt, NotInitialized, ProviderUnavailable
 from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
 from caserver.pki.leaf_check import LeafCheck
-from caserver.providers.ports import Provider, ProviderFactory, Providers
+from caserver.providers.ports import Cleanup, Provider, Providers
 from caserver.state.configuration import CAConfiguration, open_stored
 from caserver.state.model import CARoot, CAState, Effective, RootID, StoredConfiguration
 
@@ -33,7 +33,7 @@ def seal_root_key(key: Secret, keyring: Keyring, *, root_id: RootID, nonce: byte
 
 
 def open_root_key(root: CARoot, keyring: Keyring) -> Secret | None:
-    """Open the CA key of ``root`` as PKCS#8 PEM; None if the provider holds it. Corrupt if no cluster secret opens it."""
+    """Open the key that signs the leaves of ``root``, as PKCS#8 PEM; None if the provider holds it. Corrupt if no cluster secret opens it."""
     if root.sealed_key is None:
         return None
     der = keyring.open(root.sealed_key, purpose=root_key_purpose(root.id))
@@ -69,7 +69,7 @@ class Issuer(Struct, frozen=True):
     not_before: int
     not_after: int
     intermediates: tuple[tuple[str, int], ...]  # PEM and expiry of each
-    chooses_serials: bool  # and the validity
+    signs_here: bool  # otherwise the provider signs only CSRs, and chooses serial numbers and validity
 
     def chain(self, now: int) -> tuple[str, ...]:
         """Return the certificates (PEM) that follow a leaf: all intermediates that have not expired."""
@@ -81,8 +81,7 @@ class CAKeys:
 
     def __init__(self, providers: Providers, keyring: Keyring) -> None:
         self.keyring = keyring
-        self.vault_local = providers.vault_local
-        self._factories = providers.factories
+        self.providers = providers
         self._cached: tuple[tuple[RootID, int, int], Issuer] | None = None
 
     def issuer(self, state: CAState) -> Issuer:
@@ -104,32 +103,34 @@ class CAKeys:
         """Drop the open key."""
         self._cached = None
 
-    def provider(self, configuration: CAConfiguration, root: CARoot | None, *, trust_domain: str) -> Provider:
-        """Build a provider for a new configuration, or for ``root``; InvalidConfig if the provider is unknown."""
-        key = None if root is None else open_root_key(root, self.keyring)
-        build = self.factory(configuration.provider).build
-        return build(configuration, trust_domain=trust_domain, root=root, root_key=key)
+    def configuration(self, stored: StoredConfiguration) -> CAConfiguration:
+        """Return a stored configuration with its secrets; InvalidConfig if its provider is unknown."""
+        return open_stored(stored, self.keyring, self.providers)
 
-    def factory(self, name: str) -> ProviderFactory:
-        """Return the factory of a provider; InvalidConfig if it is unknown."""
-        factory = self._factories.get(name)
-        if factory is None:
-            raise InvalidConfig(f'could not initialize provider: unknown CA provider "{name}"')
-        return factory
+    def provider(self, configuration: CAConfiguration, root: CARoot | None, *, trust_domain: str) -> Provider:
+        """Build a provider for a new configuration, or for ``root``."""
+        key = None if root is None else open_root_key(root, self.keyring)
+        build = self.providers[configuration.provider].build
+        return build(configuration, trust_domain=trust_domain, root=root, signing_key=key)
+
+    def cleanup(self, stored: StoredConfiguration) -> Cleanup | None:
+        """Return the cleanup of a configuration's provider, if it has one."""
+        factory = self.providers.get(stored.provider)
+        return None if factory is None else factory.cleanup
 
     def _open(self, state: CAState, root: CARoot, stored: StoredConfiguration, trust_domain: str) -> Issuer:
         pem = issuer_of(root)
-        facts = describe(pem)
+        facts, configuration = describe(pem), self.configuration(stored)
         return Issuer(
             root=root,
             epoch=state.ca_epoch,
             trust_domain=trust_domain,
             effective=stored.effective,
-            provider=self.provider(open_stored(stored, self.keyring), root, trust_domain=trust_domain),
+            provider=self.provider(configuration, root, trust_domain=trust_domain),
             pem=pem,
             check=LeafCheck(pem),
             not_before=facts.not_before,
             not_after=facts.not_after,
             intermediates=tuple((f"{each.rstrip()}\n", describe(each).not_after) for each in root.intermediates),
-            chooses_serials=self.factory(stored.provider).chooses_serials,
+            signs_here=configuration.settings.signs_here,
         )

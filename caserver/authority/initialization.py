@@ -72,9 +72,9 @@ class Initialization:
         admit()
         update = parse_update(
             request.body.reveal(),
+            self._keys.providers,
             stored=file,
             cluster_id=file.cluster_id,
-            local=self._keys.vault_local,
             in_force=False,
         )
         check_index(state, request.cas, update.modify_index)

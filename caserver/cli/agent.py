@@ -177,25 +177,24 @@ def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initializ
     """Raise InvalidConfig if ``ca_config`` is wrong or cannot initialize a cluster."""
     from caserver.environment import SystemClock, SystemEntropy  # noqa: PLC0415 - as in ``load``
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
-    from caserver.providers.builtin import initial_root_faults  # noqa: PLC0415
+    from caserver.providers.builtin.factory import initial_root_faults  # noqa: PLC0415
+    from caserver.providers.registry import config_formats  # noqa: PLC0415
     from caserver.state.configuration import in_spelling_of, parse_initial  # noqa: PLC0415
-    from caserver.state.vault_configuration import VaultLocal  # noqa: PLC0415
 
     spare_id = cluster_id_from(SystemEntropy().bytes(16))
-    local = VaultLocal.from_environ(environ, file_dir=connect.file_dir)
-    configuration = parse_initial(connect.ca_provider, connect.ca_config, local=local)
+    formats = config_formats(environ, connect.file_dir)
+    configuration = parse_initial(connect.ca_provider, connect.ca_config, formats)
     found = []
     if not initialized:
         now = SystemClock().now()
         found = initial_root_faults(configuration, now=now, spare_id=spare_id, check_validity=check_expiry)
-    files = {} if configuration.vault is None else configuration.vault.files
-    for key, name in files.items():
+    for key, name in configuration.settings.files.items():
         if connect.file_dir is not None and not (connect.file_dir / name).exists():
             found.append(Fault(key, f'there is no "{name}" in {connect.file_dir}', "create it on every server"))
     if found:
         spelled = {fold(key): key for key in connect.ca_config}
         named = [replace(each, field=f"ca_config.{spelled.get(fold(each.field), each.field)}") for each in found]
-        raise InvalidConfig(fault_text(in_spelling_of(connect.ca_config, named)))
+        raise InvalidConfig(fault_text(in_spelling_of(connect.ca_config, named, formats[configuration.provider])))
 
 
 def listed(heading: str, exc: InvalidConfig) -> str:

@@ -169,7 +169,7 @@ class LeafRequests:
         self._take(wanted)
         await self._trust_domain()
         root = self._log.state.active_root
-        if root is not None and root.sealed_key is None:
+        if root is not None and not root.signs_here:
             raise CSRRequired("the provider is external")
         key_pems, orders = list[str](), list[ServiceKey | ClientCSR]()
         for each in wanted:

@@ -14,9 +14,8 @@ from msgspec import Struct, field
 from caserver.errors import CaserverError
 from caserver.fields import Secret
 from caserver.pki.certificates import LeafTemplate
-from caserver.state.configuration import CAConfiguration
+from caserver.state.configuration import CAConfiguration, ConfigFormat
 from caserver.state.model import CARoot, RootID
-from caserver.state.vault_configuration import VaultLocal
 
 Backend = Mapping[str, str]  # paths and IDs by which a provider finds its keys again; replicated, so never a secret
 Problem = tuple[str, str]  # code and reason, for operators
@@ -35,10 +34,10 @@ class Prepared(Struct, frozen=True):
     """Certificates of a provider that is ready to sign."""
 
     root_pem: str
-    root_key: Secret | None  # PKCS#8 PEM, which the authority seals; None if the key stays at the provider
+    signing_key: Secret | None  # of leaves, if it signs here: PKCS#8 PEM, which is sealed. A renewal keeps this key
     intermediates: tuple[str, ...] = ()  # PEM, the issuer of leaves first; empty if the root signs leaves
     warnings: tuple[str, ...] = ()
-    backend: Backend = field(default_factory=dict)
+    backend: Backend = field(default_factory=dict)  # not empty if the provider keeps the key of the root
     root_csr: str | None = None  # PEM; some providers cross-sign only a CSR made with the key of the new root
 
 
@@ -96,15 +95,6 @@ class Provider(Protocol):
         """Renew the token if necessary, and report problems of the provider in use."""
 
 
-class BuildProvider(Protocol):
-    """Builds a provider without I/O: for a new configuration, or for ``root`` and its key."""
-
-    def __call__(
-        self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, root_key: Secret | None
-    ) -> Provider:
-        """Return the provider."""
-
-
 class Leftovers(Struct, frozen=True):
     """Objects that a former configuration may have left at its server; their existence is not checked."""
 
@@ -117,7 +107,7 @@ class Leftovers(Struct, frozen=True):
 class Cleanup(Protocol):
     """Removes what ``Provider.prepare`` created at an external server."""
 
-    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers | None:
+    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers:
         """Describe what ``remove`` would delete, without I/O."""
 
     async def remove(
@@ -126,16 +116,15 @@ class Cleanup(Protocol):
         """Delete the objects of ``epoch``, except those of ``keep``, the backend of the active root."""
 
 
-class ProviderFactory(Struct, frozen=True):
-    """Builds the providers of one name, such as ``vault``."""
+class ProviderFactory(ConfigFormat, Protocol):
+    """Reads the configurations of one provider, such as ``vault``, and builds it."""
 
-    build: BuildProvider
-    chooses_serials: bool = False  # also the validity; such a provider signs one leaf for each request
-    cleanup: Cleanup | None = None  # None: nothing outside the replicated state
+    cleanup: Cleanup | None = None  # None: it creates nothing outside the replicated state
+
+    def build(
+        self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
+    ) -> Provider:
+        """Build a provider without I/O: for a new configuration, or for ``root`` and its open key."""
 
 
-class Providers(Struct, frozen=True):
-    """All providers by the name that ``Provider`` has in a configuration."""
-
-    factories: Mapping[str, ProviderFactory] = field(default_factory=dict)
-    vault_local: VaultLocal = field(default_factory=VaultLocal)  # Vault settings of this server's environment
+Providers = Mapping[str, ProviderFactory]  # by the name that ``Provider`` has in a configuration

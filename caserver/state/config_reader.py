@@ -1,4 +1,4 @@
-"""The keys of Config that both providers share: lifetimes, key types, limits and the cluster ID.
+"""The keys of Config that all providers share: lifetimes, key types, limits and the cluster ID.
 
 All values are decoded first, then checked in the order of Consul's ``Validate``, then by our additional rules.
 """

@@ -3,49 +3,43 @@
 Step 1 of a rotation: plan the change.
 
 ``given`` is the Config that the caller wrote, with redacted secrets; a GET returns it. ``effective`` has its normalized
-values, which decide equality, lifetimes and pruning. This module checks types and ranges. The provider checks keys and
-certificates.
+values, which decide equality, lifetimes and pruning. This module checks the keys that all providers share. Each provider
+reads its own keys (``ConfigFormat``).
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Protocol
 
 import msgspec
 
 from caserver import untrusted_json
 from caserver.errors import Corrupt, InvalidConfig
-from caserver.fields import REDACTED, Fault, Fields, Secret, fault_text, fold, nearest
+from caserver.fields import Fault, Fields, Secret, fault_text, fold, nearest
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.spiffe import normalise_cluster_id
-from caserver.state import vault_keys
 from caserver.state.config_reader import SHARED_KEYS, ConfigReader, quoted
 from caserver.state.model import Effective, StoredConfiguration
-from caserver.state.vault_configuration import VaultConfiguration, VaultLocal
-from caserver.state.vault_keys import VAULT, VAULT_KEYS
+from caserver.state.provider_settings import ProviderSettings
 
-BUILTIN = "consul"  # the built-in provider
-BUILTIN_KEYS = ("PrivateKey", "RootCert")
-_OwnRoot = tuple[Secret | None, str | None]  # PrivateKey and RootCert
+DEFAULT_PROVIDER = "consul"
+OWN_ROOT_KEYS = ("PrivateKey", "RootCert")  # give the cluster an operator's own root
 
 INITIAL_DEFAULTS: Mapping[str, object] = {
     "LeafCertTTL": "72h",
     "IntermediateCertTTL": "8760h",
     "RotationPeriod": "2160h",
 }
-_KEYS: Mapping[str, tuple[str, ...]] = {BUILTIN: (*BUILTIN_KEYS, *SHARED_KEYS), VAULT: (*VAULT_KEYS, *SHARED_KEYS)}
-_OPTIONS = tuple(dict.fromkeys(key for keys in _KEYS.values() for key in keys))
-_KEY = re.compile(rf"\b({'|'.join((*_OPTIONS, 'MountPath', 'Params', 'Type'))})\b")  # in a message
-_USE = " or ".join(f'"{name}"' for name in _KEYS)
-# The sealed secrets of a stored configuration, and the purpose that each is sealed for.
+# The sealed value of a stored configuration: the operator's key, or all secrets of the provider as a JSON object.
 _PRIVATE_KEY = "PrivateKey"
-_VAULT_SECRETS = "VaultSecrets"  # all secrets of the provider "vault", as a JSON object
-_PURPOSES = {name: f"ca-configuration/{name}" for name in (_PRIVATE_KEY, _VAULT_SECRETS)}
+_SECRET_NAME = re.compile(rf"{_PRIVATE_KEY}|[A-Z][a-z]+Secrets")
 
 _DECODE_FAILED = "Bad request: Request decode failed: "
+_UNKNOWN_PROVIDER = "could not initialize provider: unknown CA provider "
 _STATE_READ_ONLY = "Provider State is read-only. It must be omitted or identical to the current value"
 _GO_BODY_TYPE = r'struct { ForceWithoutCrossSigningSnake bool "json:\"force_without_cross_signing\""; *structs.Alias }'
 # Top-level key, lower case -> (Go's name of the field, Go's type, accepted Python types).
@@ -74,9 +68,38 @@ class CAConfiguration(msgspec.Struct, frozen=True):
     root_cert: str | None = None  # PEM, byte for byte as given
     force_without_cross_signing: bool = False
     cluster_id: str | None = None  # lower-case UUID, where Config carries one
-    vault: VaultConfiguration | None = None  # with the provider "vault"
+    settings: ProviderSettings = msgspec.field(default_factory=ProviderSettings)
 
     __repr__ = object.__repr__  # hides the secrets
+
+
+class Reading(msgspec.Struct, frozen=True):
+    """A Config that a provider reads, and its context."""
+
+    provider: str
+    config: Mapping[str, object]  # may hold secrets
+    reader: ConfigReader
+    stored: CAConfiguration | None  # its secrets replace redacted ones; it may be of another provider
+    in_force: bool  # whether ``stored`` is
+    over_http: bool  # otherwise it comes from the settings file of this server
+
+    __repr__ = object.__repr__  # hides the secrets
+
+
+class ConfigFormat(Protocol):
+    """The keys of Config that belong to one provider."""
+
+    keys: tuple[str, ...]
+    inner_keys: tuple[str, ...] = ()  # of nested tables
+
+    def read(self, reading: Reading) -> CAConfiguration:
+        """Decode with ``reading.reader``, and report faults to it. Secrets are redacted in ``given`` of the result."""
+
+    def opened(self, given: Mapping[str, object], secrets: Mapping[str, str]) -> ProviderSettings:
+        """Return the settings of a stored configuration. Erased secrets are absent."""
+
+
+Formats = Mapping[str, ConfigFormat]  # by the name of the provider
 
 
 class Update(msgspec.Struct, frozen=True):
@@ -100,10 +123,10 @@ class _Body(msgspec.Struct, frozen=True):
 
 def parse_update(
     body: str,
+    formats: Formats,
     *,
     stored: CAConfiguration | None,
     cluster_id: str | None = None,
-    local: VaultLocal | None = None,
     patch: bool = False,
     in_force: bool = True,
 ) -> Update:
@@ -112,23 +135,44 @@ def parse_update(
     ``stored`` is the configuration in force. Secrets that are absent or redacted stay as they are; so do the settings that
     decide the root, if the same provider is kept. Other absent settings return to their defaults; with ``patch`` they stay.
     With ``in_force`` false, ``stored`` only provides secrets that are redacted. A ClusterID in Config must equal
-    ``cluster_id``. ``local`` has this server's own settings for Vault.
+    ``cluster_id``.
     """
-    read = _decode_body(body)
+    read = _decode_body(body, [key for name in formats for key in known_keys(formats, name)])
     if stored is not None and in_force:
-        read = _patched(read, stored) if patch else _with_key_type(read, stored)
+        read = _patched(read, stored, formats) if patch else _with_key_type(read, stored)
     faults = list(read.faults)
-    if read.provider not in _KEYS:
+    if read.provider not in formats:
         if not any(fault.field.lower() == "provider" for fault in faults):
-            heading = f"could not initialize provider: unknown CA provider {quoted(read.provider)}"
-            faults.append(Fault("Provider", f"{quoted(read.provider)} is not known", f"use {_USE}", heading))
+            heading = f"{_UNKNOWN_PROVIDER}{quoted(read.provider)}"
+            faults.append(_unknown_provider("Provider", read.provider, formats, heading))
         raise InvalidConfig(fault_text(faults))
     chosen_id = cluster_id or (stored.cluster_id if stored else None)
-    reading = _Reading(stored, chosen_id, local or VaultLocal(), over_http=True, in_force=in_force)
-    configuration, found = reading.configuration(read, where="Config", prefix="error configuring provider: ")
+    reader = ConfigReader(Fields(read.config, where="Config"), "error configuring provider: ")
+    reading = Reading(read.provider, read.config, reader, stored, in_force=in_force, over_http=True)
+    configuration, found = _read_config(reading, formats, chosen_id)
     if faults or found:
         raise InvalidConfig(fault_text([*faults, *found]))
-    return Update(configuration, read.modify_index)
+    forced = msgspec.structs.replace(configuration, force_without_cross_signing=read.force_without_cross_signing)
+    return Update(forced, read.modify_index)
+
+
+def known_keys(formats: Formats, provider: str) -> tuple[str, ...]:
+    """Return all keys of Config for a provider."""
+    return (*formats[provider].keys, *SHARED_KEYS) if provider in formats else ()
+
+
+def _unknown_provider(field: str, name: str, formats: Formats, heading: str) -> Fault:
+    return Fault(field, f"{quoted(name)} is not known", f"use {' or '.join(map(quoted, formats))}", heading)
+
+
+def _read_config(reading: Reading, formats: Formats, cluster_id: str | None) -> tuple[CAConfiguration, list[Fault]]:
+    """Return the configuration and its faults; use it only if there are none."""
+    reader, form = reading.reader, formats[reading.provider]
+    found = form.read(reading)
+    reader.check(found.effective)
+    found = msgspec.structs.replace(found, cluster_id=reader.cluster_id(cluster_id))
+    reader.fields.finish(also_known=known_keys(formats, reading.provider))
+    return found, in_spelling_of(reading.config, reader.faults(), form)
 
 
 def _with_key_type(body: _Body, stored: CAConfiguration) -> _Body:
@@ -143,10 +187,10 @@ def _with_key_type(body: _Body, stored: CAConfiguration) -> _Body:
     return msgspec.structs.replace(body, config={**given, **kept}) if kept else body
 
 
-def _patched(body: _Body, stored: CAConfiguration) -> _Body:
+def _patched(body: _Body, stored: CAConfiguration, formats: Formats) -> _Body:
     """Return the whole configuration that results if only the members of the body change. Null removes a member."""
     provider, named = body.provider or stored.provider, {fold(key) for key in body.config}
-    known = {fold(key) for key in _KEYS.get(provider, ())} - named
+    known = {fold(key) for key in known_keys(formats, provider)} - named
     kept = {key: value for key, value in stored.given.items() if fold(key) in known}
     own = ("rootcert", "privatekey") if stored.private_key is not None and provider == stored.provider else ()
     faults = [
@@ -162,33 +206,32 @@ def _patched(body: _Body, stored: CAConfiguration) -> _Body:
     )
 
 
-def parse_initial(
-    provider: str | None, ca_config: Mapping[str, object], *, local: VaultLocal | None = None
-) -> CAConfiguration:
+def parse_initial(provider: str | None, ca_config: Mapping[str, object], formats: Formats) -> CAConfiguration:
     """Read the first configuration from ``ca_provider`` and ``ca_config`` of the settings file, with Consul's defaults.
 
     InvalidConfig lists all faults, below the text of Consul's start-up message.
     """
-    name = provider or BUILTIN
-    if name not in _KEYS:
+    name = provider or DEFAULT_PROVIDER
+    if name not in formats:
         heading = f"{name} is not a valid CA provider"
-        raise InvalidConfig(fault_text([Fault("ca_provider", f"{quoted(name)} is not known", f"use {_USE}", heading)]))
-    reading = _Reading(None, None, local or VaultLocal(), over_http=False, in_force=False)
-    configuration, faults = reading.configuration(_Body(provider=name, config=ca_config), where="ca_config", prefix="")
+        raise InvalidConfig(fault_text([_unknown_provider("ca_provider", name, formats, heading)]))
+    reader = ConfigReader(Fields(ca_config, where="ca_config"), "")
+    reading = Reading(name, ca_config, reader, None, in_force=False, over_http=False)
+    configuration, faults = _read_config(reading, formats, None)
     if faults:
         raise InvalidConfig(fault_text(faults))
-    by_fold = {fold(key): key for key in _KEYS[name]}
+    by_fold = {fold(key): key for key in known_keys(formats, name)}
     named = {by_fold[fold(key)]: value for key, value in configuration.given.items()}
     return msgspec.structs.replace(configuration, given=dict(sorted({**INITIAL_DEFAULTS, **named}.items())))
 
 
-def in_spelling_of(given: Mapping[str, object], faults: list[Fault]) -> list[Fault]:
+def in_spelling_of(given: Mapping[str, object], faults: list[Fault], form: ConfigFormat) -> list[Fault]:
     """Name keys in ``faults`` as ``given`` spells its own: ``leaf_cert_ttl`` where all of them are in lower case."""
     if not given or any(key != key.lower() for key in given):
         return faults
 
     def spelled(text: str) -> str:
-        return _KEY.sub(_snake_case, text)
+        return re.sub(rf"\b({'|'.join((*form.keys, *form.inner_keys, *SHARED_KEYS))})\b", _snake_case, text)
 
     return [
         replace(each, field=spelled(each.field), problem=spelled(each.problem), remedy=spelled(each.remedy))
@@ -207,7 +250,7 @@ def seal(configuration: CAConfiguration, keyring: Keyring, nonce: bytes) -> Stor
     hidden = _hidden(configuration)
     if hidden is not None:
         name, plaintext = hidden
-        secrets = ((name, keyring.seal(plaintext.encode(), purpose=_PURPOSES[name], nonce=nonce)),)
+        secrets = ((name, keyring.seal(plaintext.encode(), purpose=secret_purpose(name), nonce=nonce)),)
     return StoredConfiguration(
         provider=configuration.provider,
         given=json.dumps(dict(configuration.given), ensure_ascii=False, separators=(",", ":")),
@@ -222,25 +265,28 @@ def _hidden(configuration: CAConfiguration) -> tuple[str, str] | None:
     """Return the name and the text of the secrets of a configuration, or None."""
     if configuration.private_key is not None:
         return _PRIVATE_KEY, configuration.private_key.reveal()
-    secrets = {} if configuration.vault is None else vault_keys.secrets_of(configuration.vault)
-    return (_VAULT_SECRETS, json.dumps(secrets, sort_keys=True)) if secrets else None
+    secrets = dict(configuration.settings.secrets)
+    return (_secrets_name(configuration.provider), json.dumps(secrets, sort_keys=True)) if secrets else None
+
+
+def _secrets_name(provider: str) -> str:
+    return f"{provider.capitalize()}Secrets"
 
 
 def secret_purpose(key: str) -> str:
     """Return the purpose that a secret of a configuration is sealed for; Corrupt for an unknown name."""
-    if key not in _PURPOSES:
+    if not _SECRET_NAME.fullmatch(key):
         raise Corrupt(f"the stored configuration holds a secret {key[:64]!r}, which this release does not know")
-    return _PURPOSES[key]
+    return f"ca-configuration/{key}"
 
 
-def open_stored(stored: StoredConfiguration, keyring: Keyring) -> CAConfiguration:
-    """Reverse ``seal``; Corrupt if a secret does not open. Erased secrets are absent."""
+def open_stored(stored: StoredConfiguration, keyring: Keyring, formats: Formats) -> CAConfiguration:
+    """Reverse ``seal``; Corrupt if a secret does not open, InvalidConfig for an unknown provider. Erased secrets are absent."""
+    if stored.provider not in formats:
+        raise InvalidConfig(f"{_UNKNOWN_PROVIDER}{quoted(stored.provider)}")
     given = json.loads(stored.given)
     secrets = {name: keyring.open(value, purpose=secret_purpose(name)).decode() for name, value in stored.secrets}
     cluster_id = Fields(given).text("ClusterID")
-    vault = None
-    if stored.provider == VAULT:
-        vault = vault_keys.opened(given, json.loads(secrets.get(_VAULT_SECRETS, "{}")))
     return CAConfiguration(
         provider=stored.provider,
         given=given,
@@ -249,7 +295,7 @@ def open_stored(stored: StoredConfiguration, keyring: Keyring) -> CAConfiguratio
         root_cert=stored.root_cert,
         force_without_cross_signing=stored.force_without_cross_signing,
         cluster_id=None if cluster_id is None else normalise_cluster_id(cluster_id),
-        vault=vault,
+        settings=formats[stored.provider].opened(given, json.loads(secrets.get(_secrets_name(stored.provider), "{}"))),
     )
 
 
@@ -259,13 +305,13 @@ def same_meaning(one: CAConfiguration, other: CAConfiguration) -> bool:
         one.provider == other.provider
         and one.effective == other.effective
         and one.force_without_cross_signing == other.force_without_cross_signing
-        and _same_pem(one.root_cert, other.root_cert)
-        and _same_pem(_revealed(one.private_key), _revealed(other.private_key))
-        and one.vault == other.vault
+        and same_pem(one.root_cert, other.root_cert)
+        and same_pem(one.private_key, other.private_key)
+        and one.settings == other.settings
     )
 
 
-def _decode_body(body: str) -> _Body:
+def _decode_body(body: str, options: Sequence[str]) -> _Body:
     try:
         top = untrusted_json.decode(body)
     except ValueError as exc:
@@ -278,16 +324,16 @@ def _decode_body(body: str) -> _Body:
         raise InvalidConfig(
             f"{_DECODE_FAILED}json: cannot unmarshal {untrusted_json.type_name(top)} into Go value of type {_GO_BODY_TYPE}"
         )
-    return _read_top_level(top)
+    return _read_top_level(top, options)
 
 
-def _read_top_level(top: Mapping[str, object]) -> _Body:
+def _read_top_level(top: Mapping[str, object], options: Sequence[str]) -> _Body:
     """Match keys in any case, as Go does, and collect faults in the order of the document."""
     found: dict[str, object] = {}
     faults: list[Fault] = []
     for key, value in list(top.items())[:_READ_MAX]:
         folded = key.lower()
-        fault = _top_level_fault(key, value, found)
+        fault = _top_level_fault(key, value, found, options)
         if fault is not None:
             faults.append(fault)
         elif value is not None:
@@ -304,11 +350,11 @@ def _read_top_level(top: Mapping[str, object]) -> _Body:
     )
 
 
-def _top_level_fault(key: str, value: object, found: Mapping[str, object]) -> Fault | None:
+def _top_level_fault(key: str, value: object, found: Mapping[str, object], options: Sequence[str]) -> Fault | None:
     folded = key.lower()
     if folded not in _TOP_LEVEL:
         known = [name for name, _, _ in _TOP_LEVEL.values()]
-        near = nearest(key, known) or (nearest(key, _OPTIONS) and "Config")
+        near = nearest(key, known) or (nearest(key, options) and "Config")
         remedy = f'did you mean "{near}"?' if near and near != "Config" else "options of the provider go inside Config"
         return Fault(key, "unknown key", remedy, f"{_DECODE_FAILED}json: unknown field {quoted(key)}")
     if folded in found:
@@ -329,86 +375,13 @@ def _accepts(accepted: tuple[type, ...], value: object) -> bool:
     return isinstance(value, accepted)
 
 
-class _Reading(msgspec.Struct, frozen=True):
-    """The context in which a Config is read."""
-
-    stored: CAConfiguration | None
-    cluster_id: str | None
-    local: VaultLocal
-    over_http: bool
-    in_force: bool  # whether ``stored`` is; otherwise it only provides secrets
-
-    def configuration(self, body: _Body, *, where: str, prefix: str) -> tuple[CAConfiguration, list[Fault]]:
-        """Return the configuration in ``body`` and its faults; use it only if there are none."""
-        reader = ConfigReader(Fields(body.config, where=where), prefix)
-        found = self._of_vault(body, reader) if body.provider == VAULT else self._of_builtin(body, reader)
-        reader.check(found.effective)
-        found = msgspec.structs.replace(
-            found,
-            force_without_cross_signing=body.force_without_cross_signing,
-            cluster_id=reader.cluster_id(self.cluster_id),
-        )
-        reader.fields.finish(also_known=_KEYS[body.provider])
-        return found, in_spelling_of(body.config, reader.faults())
-
-    def _of_builtin(self, body: _Body, reader: ConfigReader) -> CAConfiguration:
-        effective = reader.decode(lambda fields: (fields.text("RootCert"), fields.secret("PrivateKey")))
-        stored = (None, None) if self.stored is None else (self.stored.private_key, self.stored.root_cert)
-        private_key, root_cert = _own_root(reader, stored, keep=self.in_force)
-        given = dict(body.config)
-        if private_key is not None:
-            given[reader.fields.spelling(_PRIVATE_KEY) or _PRIVATE_KEY] = REDACTED
-        if root_cert is not None:
-            given[reader.fields.spelling("RootCert") or "RootCert"] = root_cert
-        return CAConfiguration(body.provider, given, effective, private_key=private_key, root_cert=root_cert)
-
-    def _of_vault(self, body: _Body, reader: ConfigReader) -> CAConfiguration:
-        read: list[VaultConfiguration] = []
-        effective = reader.decode(lambda fields: read.append(vault_keys.read(fields)))
-        former = None if self.stored is None else self.stored.vault
-        vault = vault_keys.Completion(reader, former, self.local, self.over_http).complete(read[0])
-        given = vault_keys.shown(body.config, vault)
-        return CAConfiguration(body.provider, given, effective, vault=vault)
-
-
-def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot:
-    """Return PrivateKey and RootCert of the operator's own root.
-
-    A redacted or absent PrivateKey keeps the stored one, beside an unchanged or absent RootCert. With ``keep``, the stored
-    root stays, too, if RootCert is absent and the key is not another one.
-    """
-    if not reader.decoded(*BUILTIN_KEYS):
-        return None, None
-    stored_key, stored_cert = stored
-    root_cert = reader.fields.text("RootCert") or None
-    given = reader.fields.secret("PrivateKey")
-    redacted = given is not None and given.reveal().strip() == REDACTED
-    if given is not None and given.reveal() and not redacted:
-        same = keep and root_cert is None and _same_pem(given.reveal(), _revealed(stored_key))
-        return given, stored_cert if same else root_cert
-    if stored_key is not None and root_cert is None and (keep or redacted):
-        return stored_key, stored_cert if keep else None
-    if stored_key is not None and root_cert is not None and _same_pem(root_cert, stored_cert):
-        return stored_key, root_cert
-    if redacted:
-        why = "and no key is stored to keep" if stored_key is None else "but RootCert is not the stored one"
-        reader.fault("PrivateKey", f"is {REDACTED} {why}", "give the key itself")
-    elif root_cert is not None:
-        heading = "must provide a private key when providing a root cert"
-        reader.fault("PrivateKey", "is missing beside RootCert", "give the key of that certificate", heading)
-    return None, root_cert
-
-
-def _same_pem(one: str | None, other: str | None) -> bool:
+def same_pem(one: Secret | str | None, other: Secret | str | None) -> bool:
     """Return whether two PEM texts are equal except for white space."""
     if one is None or other is None:
         return one is other
-    return one.split() == other.split()
+    first, second = (each.reveal() if isinstance(each, Secret) else each for each in (one, other))
+    return first.split() == second.split()
 
 
 def _as_mapping(value: object) -> Mapping[str, object]:
     return value if isinstance(value, Mapping) else {}
-
-
-def _revealed(secret: Secret | None) -> str | None:
-    return None if secret is None else secret.reveal()

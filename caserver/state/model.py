@@ -44,7 +44,7 @@ class Effective(Value, frozen=True):
 class StoredConfiguration(Value, frozen=True):
     """A CA configuration as the caller wrote it, its secrets sealed apart, and its normalized values."""
 
-    provider: str  # "consul" | "vault"
+    provider: str
     given: str  # the caller's Config as JSON, in the caller's order of keys; secrets are "<redacted>"
     secrets: tuple[tuple[str, Sealed], ...]  # (PascalCase key, sealed value), sorted by key
     effective: Effective
@@ -77,8 +77,8 @@ class CARoot(Value, frozen=True):
     signing_key_id: str  # subject key ID of the certificate that issues leaves, lower-case hex with colons
     provider: str
     intermediates: tuple[str, ...]  # PEM; the chain that is sent after a leaf, in this order
-    sealed_key: Sealed | None  # the built-in provider's CA key as PKCS#8 DER; None with Vault
-    backend: BackendFacts = ()
+    sealed_key: Sealed | None  # the key that signs leaves, as PKCS#8 DER; None if the provider signs them
+    backend: BackendFacts = ()  # empty unless the provider keeps the key of the root
     own: bool = False  # an operator gave its key
     active: bool = False
     activated_at: int = 0  # latest activation
@@ -90,6 +90,16 @@ class CARoot(Value, frozen=True):
     modify_index: Index = Index(0)
     epoch: int = 0  # CA epoch of the issuing certificate; names at a backend contain it
     distrusted_at: int | None = None  # its key was compromised; this state does not hold it any more
+
+    @property
+    def signs_here(self) -> bool:
+        """Whether the state has the key that signs its leaves."""
+        return self.sealed_key is not None
+
+    @property
+    def has_root_key(self) -> bool:
+        """Whether the state has the key of the root itself."""
+        return self.signs_here and not self.backend
 
     @property
     def live_leaves(self) -> int:

@@ -9,9 +9,13 @@ from msgspec import Struct
 
 from caserver.fields import REDACTED, Secret, fold, format_go_duration
 from caserver.pki.dns_names import template_of
-from caserver.state.configuration import BUILTIN, BUILTIN_KEYS, INITIAL_DEFAULTS, CAConfiguration, same_meaning
-from caserver.state.vault_configuration import VaultAuthMethod
-from caserver.state.vault_keys import VAULT_FIELDS
+from caserver.state.configuration import (
+    DEFAULT_PROVIDER,
+    INITIAL_DEFAULTS,
+    OWN_ROOT_KEYS,
+    CAConfiguration,
+    same_meaning,
+)
 
 # Key -> field of Effective.
 _DURATIONS = {
@@ -47,7 +51,7 @@ def changes(former: CAConfiguration, wanted: CAConfiguration) -> tuple[SettingCh
             key,
             _shown(key, before.get(key)),
             _shown(key, after.get(key)),
-            omitted=fold(key) in was_named - named and key not in BUILTIN_KEYS and former.provider == wanted.provider,
+            omitted=fold(key) in was_named - named and key not in OWN_ROOT_KEYS and former.provider == wanted.provider,
         )
         for key in {**before, **after}
         if (before.get(key) or None) != (after.get(key) or None)  # "", False and 0 are equal to no value
@@ -58,7 +62,7 @@ def not_in_force(file: CAConfiguration, stored: CAConfiguration) -> tuple[str, .
     """Return the keys that a settings file sets to values that are not in force. Absent keys and defaults do not count."""
     if same_meaning(file, stored):
         return ()
-    if file.provider not in {stored.provider, BUILTIN}:
+    if file.provider not in {stored.provider, DEFAULT_PROVIDER}:
         return ("ca_provider",)
     differing = {fold(each.key) for each in changes(stored, file)}
     return tuple(
@@ -75,17 +79,13 @@ def short_duration(seconds: float) -> str:
 
 def _values(configuration: CAConfiguration) -> dict[str, object]:
     """Return all settings by key; equal values mean the same."""
-    effective, vault = configuration.effective, configuration.vault
+    effective, private_key = configuration.effective, configuration.private_key
     values: dict[str, object] = {"Provider": configuration.provider}
     values |= {key: getattr(effective, name) for key, name in {**_DURATIONS, **_OTHERS}.items()}
     values["LeafDNSNames"] = ", ".join(map(template_of, effective.leaf_domains))
-    if vault is None:
-        key = configuration.private_key
-        values["RootCert"] = configuration.root_cert and configuration.root_cert.split()
-        values["PrivateKey"] = key and Secret(" ".join(key.reveal().split()))
-    else:
-        values |= {key: getattr(vault, name) for key, name in VAULT_FIELDS.items()}
-        values["CACert"] = vault.ca_cert and vault.ca_cert.split()
+    values["RootCert"] = configuration.root_cert and configuration.root_cert.split()
+    values["PrivateKey"] = private_key and Secret(" ".join(private_key.reveal().split()))
+    values |= configuration.settings.values
     return {**values, "ForceWithoutCrossSigning": configuration.force_without_cross_signing}
 
 
@@ -103,8 +103,6 @@ def _shown(key: str, value: object) -> str:
             return REDACTED
         case list():
             return "a certificate"
-        case VaultAuthMethod():
-            return value.type
         case int() if key in _DURATIONS:
             return short_duration(value)
         case float():

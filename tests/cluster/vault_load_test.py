@@ -7,8 +7,8 @@ from collections.abc import Mapping
 
 from caserver.environment import Clock, ThreadWorkers
 from caserver.providers.ports import ProviderFactory
-from caserver.providers.vault.factory import vault_factory
-from caserver.state.vault_configuration import VaultLocal
+from caserver.providers.vault.factory import VaultFactory
+from caserver.providers.vault.settings import VaultLocal
 from tests.contract.authority.vault_rotation_test import matrix
 from tests.testkit.in_process import InProcessCluster, in_process_cluster
 from tests.testkit.proxies import Habit, Mesh, Sidecar, meshed
@@ -59,7 +59,7 @@ async def rotate_under_load(
 async def test_no_request_and_no_handshake_fails_while_the_ca_is_rotated(vault: VaultLab) -> None:
 
     def external(clock: Clock) -> dict[str, ProviderFactory]:
-        return {"vault": vault_factory(VaultLocal(), clock=clock, workers=vault.workers, pool_size=THREADS)}
+        return {"vault": VaultFactory(VaultLocal(), clock=clock, workers=vault.workers, pool_size=THREADS)}
 
     workers = ThreadWorkers(1)
     async with in_process_cluster(external=external) as cluster:

@@ -16,9 +16,9 @@ from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.node.snapshots import Backups
 from caserver.operations.ca import DistrustRoot, IssuedLeaf, WithdrawRoot
-from caserver.providers.vault.factory import vault_factory
+from caserver.providers.vault.factory import VaultFactory
+from caserver.providers.vault.settings import VaultLocal
 from caserver.state.model import CARoot, CAState
-from caserver.state.vault_configuration import VaultLocal
 from tests.testkit import openssl
 from tests.testkit.in_process import WITHIN, InProcessCluster, Member, in_process_cluster
 from tests.testkit.openbao import Server, unique
@@ -100,7 +100,7 @@ class Rig:
 @asynccontextmanager
 async def rigged(lab: VaultLab) -> AsyncIterator[Rig]:
     def external(clock: Any) -> dict[str, Any]:
-        return {"vault": vault_factory(VaultLocal(), clock=clock, workers=lab.workers, pool_size=THREADS)}
+        return {"vault": VaultFactory(VaultLocal(), clock=clock, workers=lab.workers, pool_size=THREADS)}
 
     async with in_process_cluster(external=external) as cluster:
         await cluster.everywhere(lambda state: state.active_root is not None)

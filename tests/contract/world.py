@@ -23,9 +23,9 @@ from caserver.errors import CaserverError, NotLeader, ReloadFailed
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.node.frames import decode_request, encode_answer
-from caserver.state.configuration import parse_initial
 from tests.testkit.assembled import OFF, assembled
 from tests.testkit.fakes import FakeLog, FakeRaft, FakeReset, ManualClock, SeededEntropy, settle
+from tests.testkit.formats import parse_initial
 
 CLUSTER_ID = "838f036d-2872-2c69-9558-34f8baacf38a"
 KEYRING = Keyring([bytes(range(32))])

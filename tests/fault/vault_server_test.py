@@ -13,8 +13,8 @@ import pytest
 from caserver.errors import InvalidConfig, ProviderUnavailable
 from caserver.fields import Secret
 from caserver.providers.ports import Provider, SignedLeaf
+from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.state.configuration import CAConfiguration
-from caserver.state.vault_configuration import VaultAuthMethod, VaultLocal
 from tests.testkit.cluster import LOOPBACK
 from tests.testkit.openbao import Server, TLSFiles, in_memory, on_disk, unique
 from tests.testkit.vault import VaultLab, listed, now, order

@@ -7,11 +7,12 @@ import pytest
 from caserver.api.documents import ca as documents
 from caserver.cli import main
 from caserver.fields import Secret
+from caserver.providers.vault.settings import VaultLocal
 from caserver.state import configuration, model
 from caserver.state.model import Index
-from caserver.state.vault_configuration import VaultLocal
 from tests.contract.acl_world import get, guarded
 from tests.contract.world import KEYRING, running
+from tests.testkit.formats import parse_initial
 from tests.testkit.scripted import scripted_server
 
 
@@ -41,9 +42,7 @@ async def test_a_listed_policy_always_has_datacenters():
 )
 def test_the_configuration_says_what_comes_from_the_environment(given, sources):
     local = VaultLocal(address="https://vault.example.com", token=Secret("t"))
-    parsed = configuration.parse_initial(
-        "vault", {"RootPKIPath": "r", "IntermediatePKIPath": "i", **given}, local=local
-    )
+    parsed = parse_initial("vault", {"RootPKIPath": "r", "IntermediatePKIPath": "i", **given}, local=local)
     stored = model.Configuration(
         stored=configuration.seal(parsed, KEYRING, bytes(12)), create_index=Index(1), modify_index=Index(1)
     )

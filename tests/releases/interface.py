@@ -148,13 +148,14 @@ def _settings():
     from caserver.config.agent_config import KEYS
     from caserver.config.consul_keys import IGNORED, JOIN_KEYS
     from caserver.config.former_keys import SOURCES
-    from caserver.state.configuration import _KEYS
-    from caserver.state.vault_configuration import AUTH_KINDS
+    from caserver.providers.vault.settings import AUTH_KINDS
+    from caserver.state.configuration import known_keys
+    from tests.testkit.formats import FORMATS
 
     ignored = (f"{table}.{key}".lstrip(".") for table, keys in IGNORED.items() for key in keys)
     for key in (*KEYS.scalars, *KEYS.open_tables, *KEYS.renamed, *JOIN_KEYS, *ignored):
         yield from (f"setting agent {key}", f"setting agent {key.partition('.')[0]}")
-    yield from (f"setting {provider} {key}" for provider, keys in _KEYS.items() for key in keys)
+    yield from (f"setting {provider} {key}" for provider in FORMATS for key in known_keys(FORMATS, provider))
     yield from (f"setting vault {key}" for key in SOURCES)
     yield from (f"setting vault AuthMethod {name} {key}" for name, kind in AUTH_KINDS.items() for key in kind.params)
 

@@ -27,8 +27,7 @@ from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import LeavesSigned
 from caserver.operations.request import Answer, AnswerT, Request
 from caserver.pki.proof import prove
-from caserver.providers.builtin import builtin_factory
-from caserver.providers.ports import Providers
+from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.raft.elections import Timing
 from caserver.raft.engine import Engine
 from caserver.raft.messages import Message
@@ -40,7 +39,6 @@ from caserver.raft.storage.journal import Journal
 from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.raft.thread import bind_cluster, bind_level
 from caserver.state.commands import Command, IssueLeaves, Result
-from caserver.state.configuration import parse_initial
 from caserver.state.log import Log
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
@@ -53,6 +51,7 @@ from tests.sim.server import SimServer
 from tests.sim.witness import Witness
 from tests.testkit.assembled import OFF, agent_settings, assembled
 from tests.testkit.fakes import SeededEntropy
+from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import verify_chains
 
 T = TypeVar("T")
@@ -358,9 +357,7 @@ class Life:
             clock=clock,
             entropy=entropy,
             workers=workers,
-            providers=Providers(
-                {"consul": builtin_factory(clock, entropy, workers), "vault": setting.server.factory()}
-            ),
+            providers={"consul": BuiltinFactory(clock, entropy, workers), "vault": setting.server.factory()},
             initial=parse_initial(None, CA_CONFIG),
             leader_type=SimLeader,
             snapshot_piece=PIECE,

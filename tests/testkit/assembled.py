@@ -16,7 +16,7 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, InlineWorkers, Workers
 from caserver.internode.keyring import Keyring
 from caserver.node.to_leader import Hop
-from caserver.providers.builtin import builtin_factory
+from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Providers
 from caserver.state.configuration import CAConfiguration
 from caserver.state.log import Log, Raft
@@ -63,7 +63,7 @@ def assembled(
         raft=raft or FakeRaft(cast("Any", log)),
         hop=hop or cast("Any", None),
         keyring=keyring,
-        providers=providers or Providers({"consul": builtin_factory(clock, entropy, workers)}),
+        providers=providers or {"consul": BuiltinFactory(clock, entropy, workers)},
         initial=initial,
         clock=clock,
         entropy=entropy,

@@ -16,7 +16,6 @@ from cryptography import x509
 
 from caserver.environment import Clock, PrivateKey
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, describe, make_root, make_root_csr
 from caserver.pki.keys import public_key_der
@@ -33,10 +32,11 @@ from caserver.providers.ports import (
     SigningOrder,
 )
 from caserver.providers.vault import naming
+from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, RootID
-from caserver.state.vault_configuration import VaultConfiguration, VaultLocal
-from tests.testkit.fakes import SeededEntropy
+from tests.testkit.fakes import FakeFactory, SeededEntropy
+from tests.testkit.formats import FORMATS
 
 BACKDATED = 30  # seconds, as the real one
 Pair = tuple[PrivateKey, str]  # key and certificate (PEM)
@@ -70,21 +70,19 @@ class FakeVault:
     signed: list[int] = field(default_factory=list)  # serials
 
     def factory(self) -> ProviderFactory:
-        def build(
-            configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, root_key: Secret | None
-        ) -> Provider:
-            return FakeVaultProvider(self, configuration, trust_domain, root)
+        """Return a factory that reads configurations like the real one."""
+        return FakeFactory(FORMATS["vault"], self.build, self)
 
-        return ProviderFactory(build, chooses_serials=True, cleanup=self)
+    def build(self, configuration, *, trust_domain, root, signing_key) -> Provider:
+        return FakeVaultProvider(self, configuration, trust_domain, root)
 
-    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers | None:
-        return naming.leftovers(VaultLocal(), configuration, trust_domain=trust_domain, epoch=epoch)
+    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers:
+        return naming.leftovers(VaultLocal(), configuration.settings, trust_domain=trust_domain, epoch=epoch)
 
     async def remove(
         self, configuration: CAConfiguration, *, trust_domain: str, epoch: int, keep: Backend | None
     ) -> None:
-        assert configuration.vault is not None
-        path, token = configuration.vault.intermediate_pki_path, configuration.vault.token
+        path, token = configuration.settings.intermediate_pki_path, configuration.settings.token
         await self.reached("clean up")
         if token is not None and token.reveal() in self.revoked:
             raise ProviderRefused("permission denied")
@@ -136,10 +134,9 @@ class FakeVaultProvider:
     def __init__(
         self, server: FakeVault, configuration: CAConfiguration, trust_domain: str, root: CARoot | None
     ) -> None:
-        assert configuration.vault is not None
         self._server = server
         self._configuration = configuration
-        self._vault: VaultConfiguration = configuration.vault
+        self._vault: VaultConfiguration = configuration.settings
         self._trust_domain = trust_domain
         self._root: Pair | None = None if root is None else self._pair_of(root.pem)
         backend = {} if root is None else dict(root.backend)
@@ -177,7 +174,7 @@ class FakeVaultProvider:
         server.domains[self._at] = self._configuration.effective.leaf_domains
         return Prepared(
             root_pem=self._root[1],
-            root_key=None,
+            signing_key=None,
             intermediates=(self._signer[1],),
             warnings=() if server.intermediate_life is None else ("the intermediate was clamped",),
             backend={"path": path, "epoch": str(epoch)},

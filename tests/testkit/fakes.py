@@ -17,7 +17,6 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric import ec
-from msgspec.structs import replace
 
 from caserver.environment import CURVES, Clock, PrivateKey, release
 from caserver.errors import CaserverError, NotLeader, Unavailable
@@ -552,13 +551,21 @@ class FakeCleanup:
             await self._inner.remove(configuration, trust_domain=trust_domain, epoch=epoch, keep=keep)
 
 
+class FakeFactory:
+    """Reads configurations like ``real``, but builds other providers."""
+
+    def __init__(self, real, build, cleanup):
+        self.keys, self.inner_keys, self.read, self.opened = real.keys, real.inner_keys, real.read, real.opened
+        self.build, self.cleanup = build, cleanup
+
+
 def controlled(factory: ProviderFactory, control: ProviderControl) -> ProviderFactory:
     """Return ``factory`` with providers and a cleanup that obey ``control``."""
 
     def build(
-        configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, root_key: Secret | None
+        configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
     ) -> Provider:
-        inner = factory.build(configuration, trust_domain=trust_domain, root=root, root_key=root_key)
+        inner = factory.build(configuration, trust_domain=trust_domain, root=root, signing_key=signing_key)
         return FakeProvider(inner, control)
 
-    return replace(factory, build=build, cleanup=FakeCleanup(factory.cleanup, control))
+    return FakeFactory(factory, build, FakeCleanup(factory.cleanup, control))

@@ -27,17 +27,17 @@ from caserver.node.channel import Channel
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, SignLeaves
 from caserver.operations.request import Answer, Request
-from caserver.providers.builtin import builtin_factory
-from caserver.providers.ports import ProviderFactory, Providers
+from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.providers.ports import ProviderFactory
 from caserver.raft.ports import Leadership
 from caserver.raft.thread import RaftSettings, RaftThread
 from caserver.state.commands import Command, Result
-from caserver.state.configuration import parse_initial
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
 from tests.testkit.assembled import OFF, agent_settings, assembled
 from tests.testkit.cluster import HELD_FOR, LOOPBACK, free_ports, give_back
 from tests.testkit.fakes import SkewedClock, timeout_by_sleep
+from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import csr_for
 
 Value = TypeVar("Value")
@@ -230,7 +230,7 @@ async def _start(
         clock=own,
         entropy=entropy,
         workers=workers,
-        providers=Providers({"consul": builtin_factory(own, entropy, workers), **external(own)}),
+        providers={"consul": BuiltinFactory(own, entropy, workers), **external(own)},
         initial=parse_initial(None, {}),
     )
     await channel.start(server.execute)

@@ -27,14 +27,15 @@ from caserver.pki.certificates import load_certificate, make_root, root_common_n
 from caserver.pki.csr import make_csr
 from caserver.pki.proof import Cell, prove
 from caserver.pki.spiffe import ServiceID
-from caserver.providers.builtin import builtin_factory
+from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Providers
-from caserver.state.configuration import CAConfiguration, parse_initial
+from caserver.state.configuration import CAConfiguration
 from caserver.state.log import Log
 from caserver.state.model import CARoot, CAState
 from tests.testkit.assembled import assembled
 from tests.testkit.external import FakeVault
 from tests.testkit.fakes import FakeLog, ManualClock, ProviderControl, SeededEntropy, controlled, settle
+from tests.testkit.formats import parse_initial
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.paths import verify_chain
 
@@ -149,7 +150,7 @@ def build_node(
     clock = clock or ManualClock()
     entropy = SeededEntropy(seed)
     control, external = ProviderControl(tripwire=log.tripwire), ProviderControl(tripwire=log.tripwire)
-    factory = controlled(builtin_factory(clock, entropy, InlineWorkers()), control)
+    factory = controlled(BuiltinFactory(clock, entropy, InlineWorkers()), control)
     outside = {} if server is None else {"vault": controlled(server.factory(), external)}
     built = assembled(
         seen(log),
@@ -157,7 +158,7 @@ def build_node(
         clock=clock,
         entropy=entropy,
         workers=WithoutHandshakes(),
-        providers=providers or Providers({"consul": factory, **outside}),
+        providers=providers or {"consul": factory, **outside},
         initial=(initial or initial_configuration()) if connect else None,
     )
     return Node(log, clock, entropy, control, external, built.authority, built.dispatcher)

@@ -18,10 +18,10 @@ from caserver.pki.certificates import describe
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.providers.ports import Backend, Prepared, Provider, ProviderFactory, SigningOrder
-from caserver.providers.vault.factory import vault_factory
+from caserver.providers.vault.factory import VaultFactory
+from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, Effective, Index, RootID
-from caserver.state.vault_configuration import VaultConfiguration, VaultLocal
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.nodes import TRUST_DOMAIN
 from tests.testkit.openbao import Server, unique
@@ -48,7 +48,7 @@ class VaultLab:
 
     def factory(self) -> ProviderFactory:
         """Return a new factory, as a server has it."""
-        return vault_factory(self.local, clock=SystemClock(), workers=self.workers, pool_size=self.threads)
+        return VaultFactory(self.local, clock=SystemClock(), workers=self.workers, pool_size=self.threads)
 
     def configuration(
         self,
@@ -65,11 +65,11 @@ class VaultLab:
         wanted = VaultConfiguration(
             root_pki_path=root or unique("root"), intermediate_pki_path=intermediate or unique("intermediate"), **vault
         )
-        return CAConfiguration(provider="vault", given={}, effective=effective or Effective(), vault=wanted)
+        return CAConfiguration(provider="vault", given={}, effective=effective or Effective(), settings=wanted)
 
     def provider(self, configuration: CAConfiguration, root: CARoot | None = None) -> Provider:
         """Return a provider as a leader builds it: for a new configuration, or for ``root``."""
-        return self.factory().build(configuration, trust_domain=TRUST_DOMAIN, root=root, root_key=None)
+        return self.factory().build(configuration, trust_domain=TRUST_DOMAIN, root=root, signing_key=None)
 
     async def clean_up(self, configuration: CAConfiguration, *epochs: int, keep: Backend | None = None) -> None:
         """Remove the leftovers of the epochs."""
@@ -122,14 +122,12 @@ def order(*, service: str = "web", serial: int = 0, ttl: int = 3600, key: str = 
 
 def with_vault(configuration: CAConfiguration, **changes: Any) -> CAConfiguration:
     """Change Vault settings of a configuration."""
-    assert configuration.vault is not None
-    return replace(configuration, vault=replace(configuration.vault, **changes))
+    return replace(configuration, settings=replace(configuration.settings, **changes))
 
 
 def path_of(configuration: CAConfiguration) -> tuple[str, str]:
     """Return root path and intermediate path."""
-    assert configuration.vault is not None
-    return configuration.vault.root_pki_path, configuration.vault.intermediate_pki_path
+    return configuration.settings.root_pki_path, configuration.settings.intermediate_pki_path
 
 
 def own_root(

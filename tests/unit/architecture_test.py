@@ -53,6 +53,8 @@ FORBIDDEN = {
     ("caserver.state", "caserver.config"): "a server's own settings never decide what is replicated",
     ("caserver.pki", "caserver.config"): "certificates are made from arguments",
     ("caserver.client", "caserver.config"): "a service uses the client without the settings of a server",
+    ("caserver.authority", "caserver.providers.builtin"): "the authority asks what a provider can do, not its name",
+    ("caserver.authority", "caserver.providers.vault"): "the authority asks what a provider can do, not its name",
     # The workload agent runs on every host: it starts in half a second and stays small.
     ("caserver.workload", "caserver.agent"): "it would load a whole server",
     ("caserver.workload", "caserver.api"): "it would load the HTTP server",

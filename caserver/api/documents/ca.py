@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 from types import MappingProxyType
-from typing import Annotated, Any, Literal, Self, TypeVar
+from typing import Annotated, Any, Self, TypeVar
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -27,7 +27,8 @@ from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.operations import ca
 from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import serial_text
-from caserver.state import vault_keys
+from caserver.providers.registry import config_formats
+from caserver.providers.vault import config_keys as vault_keys
 from caserver.state.model import CARoot, CAState
 from caserver.state.model import Configuration as StoredConfiguration
 
@@ -226,7 +227,7 @@ class Configuration(Document, frozen=True):
         stored = configuration.stored
         config = json.loads(stored.given, object_pairs_hook=_sorted_object, parse_float=_go_number)
         # Clients write this answer back, and a server that knows only the first level refuses the sources.
-        if stored.provider == vault_keys.VAULT and level > FIRST_LEVEL:
+        if stored.provider == "vault" and level > FIRST_LEVEL:
             vault = vault_keys.read(Fields(config))
             given = {
                 "AddressSource": vault.address,
@@ -437,10 +438,13 @@ def decode_sign(body: str) -> SignRequest:
     return request
 
 
+_Provider = Annotated[str, Meta(extra_json_schema={"enum": list(config_formats({}, None))})]
+
+
 class ConfigurationPatch(Document, frozen=True, kw_only=True):
     """Changes the named settings of the CA; null returns a setting to its default."""
 
-    provider: Literal["consul", "vault"] | UnsetType = UNSET
+    provider: _Provider | UnsetType = UNSET
     config: Annotated[
         dict[str, Any] | UnsetType | None, Meta(description="Keys of the provider; see `caserver help providers`.")
     ] = UNSET
@@ -453,4 +457,4 @@ class ConfigurationPatch(Document, frozen=True, kw_only=True):
 class ConfigurationChange(ConfigurationPatch, frozen=True, kw_only=True):
     """Replaces the whole CA configuration. Keys are accepted in any case and in snake_case."""
 
-    provider: Literal["consul", "vault"]
+    provider: _Provider

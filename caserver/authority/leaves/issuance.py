@@ -255,7 +255,7 @@ class Issuance:
         if recorded is None:
             return
         orders = self._orders(requests, recorded)
-        if recorded.issuer.chooses_serials:
+        if not recorded.issuer.signs_here:
             start = 0
             for request in requests:
                 self._start(self._sign_externally(request, start, orders, recorded), [request])
@@ -311,7 +311,7 @@ class Issuance:
                 f"the issuing certificate of root {issuer.root.id} is not valid before {format_time(issuer.not_before)}; "
                 "correct the clock of this server, or set a configuration with another root"
             )
-        random = b"" if issuer.chooses_serials else self._entropy.bytes(SERIAL_BYTES * len(wanted))
+        random = self._entropy.bytes(SERIAL_BYTES * len(wanted)) if issuer.signs_here else b""
         batch = LeafBatch(
             root_id=issuer.root.id,
             not_before=max(now - BACKDATED, issuer.not_before),
@@ -334,7 +334,7 @@ class Issuance:
                 not_before=batch.not_before,
                 not_after=batch.not_after,
                 dns_names=dns_names(service, issuer.effective.leaf_domains),
-                csr_pem=each.csr.pem if issuer.chooses_serials and each.csr is not None else "",
+                csr_pem=each.csr.pem if not issuer.signs_here and each.csr is not None else "",
             )
             for service, serial, each in zip(batch.services, batch.serials, wanted, strict=True)
         ]
@@ -398,7 +398,7 @@ def _signable(requests: Sequence[_Request], issuer: Issuer) -> list[_Request]:
     trust_domain = issuer.trust_domain.lower()
     for request in requests:
         csrs = [each.csr for each in request.wanted if each.csr is not None]
-        if issuer.chooses_serials and len(csrs) < len(request.wanted):
+        if not issuer.signs_here and len(csrs) < len(request.wanted):
             request.fail(CSRRequired("the provider signs only CSRs"))
         elif any(csr.service_id.trust_domain != trust_domain for csr in csrs):
             request.fail(Unavailable("the cluster was restored and has another trust domain now; send a new CSR"))

@@ -33,7 +33,7 @@ class NewIssuer(Struct, frozen=True):
 
     provider: Provider
     prepared: Prepared
-    chooses_serials: bool
+    signs_here: bool
     domains: tuple[str, ...]  # of the DNS names of leaves
 
     @property
@@ -148,7 +148,7 @@ class ChainProof:
         key = self._entropy.private_key("ec", 256)
         uri = f"spiffe://{state.trust_domain}/caserver/probe"
         order = SigningOrder(
-            serial=0 if signer.chooses_serials else serial_from(self._entropy.bytes(16)),
+            serial=serial_from(self._entropy.bytes(16)) if signer.signs_here else 0,
             spiffe_uri=uri,
             public_key=public_key_der(key.public_key()),
             csr_pem=make_csr(key, uri),

@@ -23,11 +23,12 @@ from caserver.pki.chain import accepts
 from caserver.state import commands
 from caserver.state.commands import Applied, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
-from caserver.state.configuration import BUILTIN, CAConfiguration
+from caserver.state.configuration import CAConfiguration
 from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState
+from caserver.state.provider_settings import ProviderSettings
 from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, removals_of
 
 _NAMED_MAX = 5  # services or holders in a warning
@@ -44,14 +45,14 @@ def latest_former(state: CAState) -> CARoot:
         raise InvalidConfig("there is no former root: none was replaced, or it was removed when no leaf needed it")
     if former.distrusted_at is not None:
         raise InvalidConfig(f"the former root {former.id} is distrusted and its key erased; rotate to another root")
-    if former.sealed_key is None:
+    if not former.has_root_key:
         remedy = f'set the former configuration with Provider "{former.provider}" again'
         raise InvalidConfig(f"the key of the former root {former.id} is not in this cluster; {remedy}")
     return former
 
 
 def configuration_with(root: CARoot, key: Secret | None, stored: CAConfiguration) -> CAConfiguration:
-    """Return the configuration in force, changed for a former root of the built-in provider.
+    """Return the configuration in force, changed for a former root whose key the cluster has.
 
     ``key`` is the key of an operator's own root, which the configuration contains again. For a generated root, the key type
     is that of the root.
@@ -67,13 +68,13 @@ def configuration_with(root: CARoot, key: Secret | None, stored: CAConfiguration
         effective = replace(effective, private_key_type=root.key_type, private_key_bits=root.key_bits)
     return replace(
         stored,
-        provider=BUILTIN,
+        provider=root.provider,
         given=given,
         effective=effective,
         private_key=key,
         root_cert=None if key is None else root.pem,
         force_without_cross_signing=False,
-        vault=None,
+        settings=ProviderSettings(),
     )
 
 
@@ -184,7 +185,7 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     found = [
         f"proxies accept leaves that the compromised key signs until you run: caserver connect ca withdraw {root.id}"
     ]
-    if root.provider != BUILTIN:
+    if root.backend:
         found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")
     found += [
         f"the root {each.id} has the same key; run also: caserver connect ca distrust {each.id}"

@@ -10,11 +10,10 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.authority.ca_keys import open_root_key
+from caserver.authority.ca_keys import CAKeys, open_root_key
 from caserver.authority.rotation.former_roots import configuration_with, latest_former
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import fold
-from caserver.internode.keyring import Keyring
 from caserver.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
@@ -23,9 +22,8 @@ from caserver.operations.ca import (
     RotateRoot,
     UndoRotation,
 )
-from caserver.state.configuration import BUILTIN_KEYS, CAConfiguration, parse_update
+from caserver.state.configuration import OWN_ROOT_KEYS, CAConfiguration, parse_update
 from caserver.state.model import CAState, RootID
-from caserver.state.vault_configuration import VaultLocal
 
 AnyChange = ChangeConfiguration | RotateRoot | RenewIntermediate | UndoRotation | DistrustRoot
 
@@ -40,9 +38,7 @@ class Intent(Struct, frozen=True):
     distrusts: RootID = RootID("")  # the active root, if its key is compromised
 
 
-def read_intent(
-    request: AnyChange, state: CAState, *, stored: CAConfiguration, local: VaultLocal, keyring: Keyring
-) -> Intent:
+def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, keys: CAKeys) -> Intent:
     """Return what ``request`` asks for. InvalidConfig with all faults; Conflict if its index is stale.
 
     ``stored`` is the configuration in force, with its secrets.
@@ -51,19 +47,21 @@ def read_intent(
         check_index(state, request.cas, 0)
     match request:
         case ChangeConfiguration(body=body, patch=patch, cas=cas):
-            update = parse_update(body.reveal(), stored=stored, cluster_id=state.cluster_id, local=local, patch=patch)
+            update = parse_update(
+                body.reveal(), keys.providers, stored=stored, cluster_id=state.cluster_id, patch=patch
+            )
             check_index(state, cas, update.modify_index)
             return Intent(update.configuration)
         case RotateRoot(without_cross_signing=without):
             return Intent(_without_own_root(stored, without_cross_signing=without), Effect.ROTATE)
         case RenewIntermediate():
-            if stored.vault is None:
+            if not stored.settings.has_intermediate:
                 remedy = "for a new key, run: caserver connect ca rotate"
-                raise InvalidConfig(f"the built-in provider has no intermediate, its root signs leaves; {remedy}")
+                raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")
             return Intent(stored, Effect.RENEW)
         case UndoRotation():
             former = latest_former(state)
-            wanted = configuration_with(former, open_root_key(former, keyring) if former.own else None, stored)
+            wanted = configuration_with(former, open_root_key(former, keys.keyring) if former.own else None, stored)
             return Intent(wanted, Effect.ROTATE, "the former root was requested", returns_to=former.id)
         case DistrustRoot(root_id=root_id):
             active = state.active_root
@@ -87,7 +85,7 @@ def check_index(state: CAState, cas: int | None, modify_index: int) -> None:
 
 
 def _without_own_root(stored: CAConfiguration, *, without_cross_signing: bool) -> CAConfiguration:
-    own = {fold(key) for key in BUILTIN_KEYS}
+    own = {fold(key) for key in OWN_ROOT_KEYS}
     return replace(
         stored,
         given={key: value for key, value in stored.given.items() if fold(key) not in own},

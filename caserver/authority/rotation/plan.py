@@ -73,11 +73,11 @@ def plan_change(
     return PlannedChange(plan=plan, intent=intent, expect_index=index, expect_epoch=state.ca_epoch)
 
 
-def keeps_vault_root(intent: Intent, stored: CAConfiguration) -> bool:
-    """Return whether the root at Vault stays, whatever other roots its path has now."""
-    present, wanted = stored.vault, intent.configuration.vault
-    same_place = present is not None and wanted is not None and present.root_place == wanted.root_place
-    return same_place and intent.at_least is not Effect.ROTATE
+def keeps_external_root(intent: Intent, stored: CAConfiguration) -> bool:
+    """Return whether the root at a provider stays, whatever other roots the provider has there now."""
+    wanted = intent.configuration
+    same_place = wanted.provider == stored.provider and wanted.settings.root_place == stored.settings.root_place
+    return wanted.settings.keeps_root_key and same_place and intent.at_least is not Effect.ROTATE
 
 
 def _effect(
@@ -99,9 +99,9 @@ def _other_root(active: CARoot, wanted: CAConfiguration, stored: CAConfiguration
     """Return why the configuration needs another root; empty if the active one stays."""
     if stored.provider != wanted.provider:
         return f"the provider changes from {stored.provider} to {wanted.provider}"
-    if wanted.vault is not None:
-        stays = keeps_vault_root(Intent(wanted), stored) or inspection.root_id == active.id
-        return "" if stays else "there is another root at the new RootPKIPath"
+    if wanted.settings.keeps_root_key:
+        stays = keeps_external_root(Intent(wanted), stored) or inspection.root_id == active.id
+        return "" if stays else f"there is another root at the new {wanted.settings.root_setting[0]}"
     if wanted.root_cert is not None:
         return "" if inspection.root_id == active.id else "RootCert is another root"
     if wanted.private_key is not None:
@@ -121,9 +121,11 @@ def _check(
     """Raise InvalidConfig for a change that the root in force does not allow."""
     if active is None:
         return
-    if effect is Effect.ROTATE and wanted.vault and stored.vault and inspection.root_id == active.id:
-        remedy = "create another root there and make it the default issuer, or set another RootPKIPath"
-        raise InvalidConfig(str(Fault("RootPKIPath", f"{wanted.vault.root_pki_path} has no other root", remedy)))
+    stays_external = wanted.provider == stored.provider and wanted.settings.keeps_root_key
+    if effect is Effect.ROTATE and stays_external and inspection.root_id == active.id:
+        key, value = wanted.settings.root_setting
+        remedy = f"create another root there and make it the default issuer, or set another {key}"
+        raise InvalidConfig(str(Fault(key, f"{value} has no other root", remedy)))
     if effect is Effect.ROTATE or wanted.private_key is None or _key(wanted) == _key(stored):
         return
     present = f"{active.key_type} {active.key_bits}"
@@ -148,11 +150,11 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
 
 
 def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]:
-    """Return the settings that need another intermediate if they change; the built-in provider has no intermediate."""
-    if configuration.vault is None:
+    """Return the settings that need another intermediate if they change."""
+    if not configuration.settings.has_intermediate:
         return ()
     effective = configuration.effective
-    return (configuration.vault.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
+    return (configuration.settings.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
 
 
 def _warnings(
@@ -161,7 +163,7 @@ def _warnings(
     if active is None or effect is not Effect.ROTATE:
         return []
     found = []
-    if stored.private_key is not None and wanted.vault is None and wanted.private_key is None:
+    if stored.private_key is not None and not wanted.settings.keeps_root_key and wanted.private_key is None:
         found.append(f"your own root {active.id} is replaced by a generated root")
     if wanted.force_without_cross_signing:
         found.append("without cross-signing, proxies reject new leaves until they have fetched the new root")

@@ -22,13 +22,13 @@ def effects(
     state: CAState, changed: Collection[SettingChange], wanted: CAConfiguration, next_rotation: int | None, now: int
 ) -> tuple[str, ...]:
     """Say what the changed settings do, or that they do nothing; ``next_rotation`` is that of ``AutoRotate``, if known."""
-    effective, builtin = wanted.effective, wanted.vault is None
+    effective, direct = wanted.effective, not wanted.settings.has_intermediate
     limit = effective.csr_max_per_second
     texts = {
         "LeafCertTTL": f"Leaves live {short_duration(effective.leaf_ttl)} from their next renewal on.",
         "CSRMaxPerSecond": f"At most {limit:g} leaves are signed each second." if limit else "Signing has no limit.",
         "CSRMaxConcurrent": "CSRMaxConcurrent has no effect while CSRMaxPerSecond is above 0." if limit else "",
-        "IntermediateCertTTL": "IntermediateCertTTL has no effect: the root signs leaves itself." if builtin else "",
+        "IntermediateCertTTL": "IntermediateCertTTL has no effect: the root signs leaves itself." if direct else "",
         "LeafDNSNames": _names(state, effective),
         "RootCertTTL": "RootCertTTL applies to the next generated root.",
         "AutoRotate": _rotations(wanted, next_rotation, now),
@@ -38,7 +38,7 @@ def effects(
         "PrivateKeyType": "",
         "PrivateKeyBits": "",
     }
-    if builtin and wanted.private_key is not None:
+    if wanted.private_key is not None:
         texts["PrivateKeyType"] = texts["PrivateKeyBits"] = "The key type applies to the next generated root."
     return tuple(dict.fromkeys(text for each in changed if (text := texts.get(each.key))))
 
@@ -56,7 +56,7 @@ def _seconds(state: CAState, wanted: Effective) -> int:
 def _rotations(wanted: CAConfiguration, next_rotation: int | None, now: int) -> str:
     if not wanted.effective.auto_rotate:
         return "The root is not replaced automatically."
-    if wanted.vault is not None or wanted.private_key is not None:
+    if wanted.settings.keeps_root_key or wanted.private_key is not None:
         return "AutoRotate has no effect: only a root that caserver generated and keeps itself is replaced."
     period = max(wanted.effective.rotation_period, 2 * wanted.effective.leaf_ttl)  # the former root is removed before
     text = f"The root is replaced automatically every {short_duration(period)}"
@@ -80,10 +80,10 @@ def steps(
         return "Store the settings.", *_reissue_step(state, wanted.effective)
     if effect is Effect.RENEW:
         return (
-            "Create an intermediate in Vault, below the same root.",
+            f"Create an intermediate in {wanted.provider.capitalize()}, below the same root.",
             _PROVE,
             "Use the new intermediate for all leaves from then on.",
-            "Remove the former intermediate from Vault.",
+            f"Remove the former intermediate from {wanted.provider.capitalize()}.",
         )
     if rotation is None:
         return ()
@@ -98,7 +98,8 @@ def _reissue_step(state: CAState, wanted: Effective) -> tuple[str, ...]:
 
 
 def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:
-    where = "" if wanted.vault is None else f" at {wanted.vault.root_pki_path} in Vault"
+    _, path = wanted.settings.root_setting
+    where = f" at {path} in {wanted.provider.capitalize()}" if path else ""
     if rotation.to_root_id:
         return f"Use the root {rotation.to_root_id}{where}."
     if wanted.private_key is not None:

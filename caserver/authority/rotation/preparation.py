@@ -21,7 +21,7 @@ from caserver.pki.certificates import describe, load_certificate, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, unexpired
 from caserver.providers.ports import Prepared
 from caserver.state.commands import ActivateRoot, SetIntermediate
-from caserver.state.configuration import CAConfiguration, open_stored
+from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, CAState, Change, RootID
 
 BACKDATED = 300  # seconds between NotBefore of a cross-signed certificate and now
@@ -46,13 +46,12 @@ class Preparation:
 
     async def prepare(self, state: CAState, change: Change) -> PreparedChange:
         """Prepare an announced change; after an error it cannot be completed."""
-        configuration = open_stored(change.configuration, self._keys.keyring)
+        configuration = self._keys.configuration(change.configuration)
         renewed = state.active_root if change.renew else None
         known = renewed or state.root(change.returns_to)
         provider = self._keys.provider(configuration, known, trust_domain=state.trust_domain or "")
         prepared = await provider.prepare(now=self._clock.now(), epoch=change.epoch)
-        chooses_serials = self._keys.factory(configuration.provider).chooses_serials
-        new = NewIssuer(provider, prepared, chooses_serials, configuration.effective.leaf_domains)
+        new = NewIssuer(provider, prepared, configuration.settings.signs_here, configuration.effective.leaf_domains)
         if renewed is not None:
             return await self._renewal(state, change, renewed, new)
         return await self._rotation(state, change, configuration, new)
@@ -84,6 +83,8 @@ class Preparation:
                 f"the provider has another root than the active root {root.id}; "
                 "write the configuration again to rotate to the provider's root"
             )
+        if root.signs_here and describe(new.pem).signing_key_id != root.signing_key_id:  # no command seals another key
+            raise ProviderRefused("the new intermediate has another key than the one in the cluster")
         chain = (*prepared.intermediates, *unexpired(cross_signed(root), self._clock.now()))
         failures = await self._proof.of_renewal(state, new, chain)
         _require_proof(change, failures)
@@ -127,9 +128,9 @@ class Preparation:
         facts = describe(prepared.root_pem)
         root_id = RootID(facts.id)
         sealed = None
-        if prepared.root_key is not None:
+        if prepared.signing_key is not None:
             nonce = self._entropy.bytes(NONCE_BYTES)
-            sealed = seal_root_key(prepared.root_key, self._keys.keyring, root_id=root_id, nonce=nonce)
+            sealed = seal_root_key(prepared.signing_key, self._keys.keyring, root_id=root_id, nonce=nonce)
         return CARoot(
             id=root_id,
             name=f"{configuration.provider.capitalize()} CA Root Cert",

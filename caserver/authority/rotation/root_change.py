@@ -59,7 +59,7 @@ def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: In
     cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in carried]
     signer, leaves = root_key, reissued_leaves(state)
-    if wanted.vault is not None:
+    if wanted.settings.has_intermediate:
         signer = _key_type(wanted)
         sizes.append(ca_bytes(signer, root_key))
     return RootChange(

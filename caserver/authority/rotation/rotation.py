@@ -24,7 +24,7 @@ from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
-from caserver.authority.rotation.plan import PlannedChange, keeps_vault_root, plan_change
+from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change
 from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
 from caserver.authority.rotation.root_change import completed_root_change, cross_signs
 from caserver.environment import Clock, Entropy
@@ -51,7 +51,8 @@ from caserver.state.commands import (
     SetConfiguration,
     SetIntermediate,
 )
-from caserver.state.configuration import CAConfiguration, open_stored, same_meaning, seal
+from caserver.state.configuration import CAConfiguration, same_meaning, seal
+from caserver.state.levels import require_level
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord
 
@@ -155,7 +156,7 @@ class Rotation:
         if state.change is not None or state.active_root is None or configuration is None:
             return False
         # An unreachable provider must not cost a log entry for each attempt.
-        await self._inspect(state, open_stored(configuration.stored, self._keys.keyring), state.active_root)
+        await self._inspect(state, self._keys.configuration(configuration.stored), state.active_root)
         begin = BeginChange(
             request_id=self._new_id(),
             at=self._now(),
@@ -182,19 +183,20 @@ class Rotation:
 
     async def _plan_request(self, state: CAState, request: AnyChange) -> PlannedChange:
         stored = self._stored(state)
-        local, keyring = self._keys.vault_local, self._keys.keyring
-        intent = read_intent(request, state, stored=stored, local=local, keyring=keyring)
+        intent = read_intent(request, state, stored=stored, keys=self._keys)
+        require_level(state, self._log.leadership, intent.configuration.settings.level, intent.configuration.provider)
         return await self._plan(state, intent, stored)
 
     async def _plan(self, state: CAState, intent: Intent, stored: CAConfiguration) -> PlannedChange:
         active, wanted = state.active_root, intent.configuration
         try:
-            root = state.root(intent.returns_to) or (active if keeps_vault_root(intent, stored) else None)
+            root = state.root(intent.returns_to) or (active if keeps_external_root(intent, stored) else None)
             inspection = await self._inspect(state, wanted, root)
         except InvalidConfig as exc:
             # An operator's root stays, even if it is now too old to be accepted. So does every configuration in force.
-            force, effective = wanted.force_without_cross_signing, wanted.effective
-            like = stored if wanted.vault else replace(stored, effective=effective, force_without_cross_signing=force)
+            like, force = stored, wanted.force_without_cross_signing
+            if not wanted.settings.keeps_root_key:
+                like = replace(stored, effective=wanted.effective, force_without_cross_signing=force)
             if active is None or intent.at_least is not Effect.NOTHING or not same_meaning(like, wanted):
                 raise
             inspection = Inspection(root_id=active.id, root_pem=active.pem, warnings=(exc.detail,))
@@ -207,7 +209,7 @@ class Rotation:
         """Raise ProviderUnavailable if the key of the active root cannot be used."""
         try:
             self._keys.issuer(state)
-            if stored.vault is not None:
+            if stored.settings.keeps_root_key:
                 with suppress(InvalidConfig, ProviderRefused):  # it may sign all the same
                     await self._inspect(state, stored)
         except CaserverError as exc:
@@ -299,7 +301,7 @@ class Rotation:
         kind, reason = "", "internal error, see the log of the leader"
         if isinstance(error, CaserverError):
             kind, reason = error.kind, error.detail
-        has_cleanup = self._keys.factory(change.configuration.provider).cleanup is not None
+        has_cleanup = self._keys.cleanup(change.configuration) is not None
         command = AbortChange(
             request_id=change.request_id,
             at=self._now(),
@@ -344,7 +346,7 @@ class Rotation:
     def _stored(self, state: CAState) -> CAConfiguration:
         if state.configuration is None:
             raise NotInitialized("the CA is not initialized yet; try again in a moment")
-        return open_stored(state.configuration.stored, self._keys.keyring)
+        return self._keys.configuration(state.configuration.stored)
 
     def _new_id(self) -> str:
         return self._entropy.bytes(16).hex()

@@ -23,7 +23,7 @@ from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, Pro
 from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from caserver.providers.ports import Leftovers
 from caserver.state.commands import Applied, EndCleanup, Reason, Refused
-from caserver.state.configuration import CAConfiguration, open_stored
+from caserver.state.configuration import CAConfiguration
 from caserver.state.log import Log, commit, submit
 from caserver.state.model import CAState, PendingCleanup
 
@@ -96,12 +96,11 @@ class Cleanups:
         return True
 
     async def _remove(self, state: CAState, cleanup: PendingCleanup) -> None:
-        provider = self._keys.factory(cleanup.configuration.provider).cleanup
+        former, provider = self._keys.configuration(cleanup.configuration), self._keys.cleanup(cleanup.configuration)
         if provider is None:
             return
         active = state.active_root
         keep = None if active is None else MappingProxyType(dict(active.backend))
-        former = open_stored(cleanup.configuration, self._keys.keyring)
         remove = partial(provider.remove, trust_domain=state.trust_domain or "", epoch=cleanup.epoch, keep=keep)
         try:
             await remove(former)
@@ -113,11 +112,11 @@ class Cleanups:
             await remove(renewed)
 
     def _with_present_credentials(self, state: CAState, former: CAConfiguration) -> CAConfiguration | None:
-        if state.configuration is None or former.vault is None:
+        if state.configuration is None or state.configuration.stored.provider != former.provider:
             return None
-        present = open_stored(state.configuration.stored, self._keys.keyring)
-        vault = None if present.vault is None else former.vault.known_as(present.vault)
-        return None if vault is None else replace(former, vault=vault)
+        present = self._keys.configuration(state.configuration.stored)
+        settings = former.settings.with_credentials_of(present.settings)
+        return None if settings is None else replace(former, settings=settings)
 
     async def _abandon(self, caller: Caller, request: AbandonCleanup, admit: Callable[[], None]) -> Removed:
         state = self._log.state
@@ -157,11 +156,10 @@ class Cleanups:
 
     def _leftovers(self, state: CAState, cleanup: PendingCleanup) -> Leftovers | None:
         try:
-            provider = self._keys.factory(cleanup.configuration.provider).cleanup
-            configuration = open_stored(cleanup.configuration, self._keys.keyring)
+            configuration = self._keys.configuration(cleanup.configuration)
         except (CaserverError, Corrupt):
             return None  # attempts fail for the same reason, which is shown
-        if provider is None:
+        if (provider := self._keys.cleanup(cleanup.configuration)) is None:
             return None
         return provider.leftovers(configuration, trust_domain=state.trust_domain or "", epoch=cleanup.epoch)
 

@@ -84,8 +84,9 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str) -> Ex
         return Expiry(subject, "Replace it by a new root", at, expires, automatic=True, problem=problem)
     if is_replaceable(state):
         action = "Rotate the root: caserver connect ca rotate"
-    elif root.sealed_key is None:
-        action = "Make another root the default issuer in Vault, then run: caserver connect ca rotate"
+    elif not root.has_root_key:
+        provider = root.provider.capitalize()
+        action = f"Make another root the default issuer in {provider}, then run: caserver connect ca rotate"
     else:
         action = "Replace your root: caserver connect ca update PrivateKey=@FILE RootCert=@FILE"
     # Later, the old root could not cross-sign the new one for long enough.

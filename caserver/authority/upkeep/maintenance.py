@@ -37,7 +37,7 @@ RENEW_RETRY_MIN, RENEW_RETRY_MAX = 30.0, 600.0  # seconds after a failed renewal
 ROTATE_RETRY_MIN, ROTATE_RETRY_MAX = 60.0, 3600.0  # seconds after a failed rotation, which leaves entries in the log
 RESEAL_RETRY = 60.0  # seconds after a failed resealing
 BACKOFF_MIN, BACKOFF_MAX = 2.0, 60.0  # seconds after any other failure
-_ENDS_WITH_ROOT = 3600  # seconds; Vault may shorten an intermediate so that it ends a little before its root
+_ENDS_WITH_ROOT = 3600  # seconds; a provider may shorten an intermediate so that it ends a little before its root
 
 _log = structlog.get_logger("caserver.authority.maintenance")
 

@@ -2,5 +2,5 @@
 
 Begin with ``provider``, which creates the certificates and signs leaves. It talks to the server through ``pki_engine`` (Vault's
 API), ``session`` (token and login) and ``connection`` (HTTP). ``health`` watches the provider in use, and ``cleanup`` removes
-what a former configuration left at the server.
+what a former configuration left at the server. ``config_keys`` reads a configuration into ``settings``.
 """

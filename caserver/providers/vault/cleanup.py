@@ -11,7 +11,7 @@ from caserver.providers.vault import permissions
 from caserver.providers.vault.naming import engine_description, epoch_name
 from caserver.providers.vault.pki_engine import Issuer, PKIEngine, Presence, intermediate_engine
 from caserver.providers.vault.session import VaultSession
-from caserver.state.vault_configuration import VaultConfiguration
+from caserver.providers.vault.settings import VaultConfiguration
 
 _log = structlog.get_logger(__name__)
 

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, Secret, fault_text
-from caserver.state.vault_configuration import (
+from caserver.providers.vault.settings import (
     VaultAuthMethod,
     VaultConfiguration,
     VaultLocal,

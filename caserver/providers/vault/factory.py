@@ -1,10 +1,11 @@
-"""Factory for the provider ``vault``.
+"""Reads the configuration of the provider ``vault``, and builds it.
 
 The HTTP libraries for Vault take a third of a second to load, so they are imported when the first configuration needs them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -12,10 +13,10 @@ from caserver.environment import Clock, Workers
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.providers.ports import Backend, Leftovers, Provider, ProviderFactory
-from caserver.providers.vault import naming
-from caserver.state.configuration import CAConfiguration
+from caserver.providers.vault import config_keys, naming
+from caserver.providers.vault.settings import FIELDS, VaultConfiguration, VaultLocal
+from caserver.state.configuration import CAConfiguration, Reading
 from caserver.state.model import CARoot
-from caserver.state.vault_configuration import VaultConfiguration, VaultLocal
 
 if TYPE_CHECKING:
     from caserver.providers.vault.session import Sessions
@@ -23,16 +24,15 @@ if TYPE_CHECKING:
 POOL_SIZE = 8  # threads, and connections to one server
 
 
-def vault_factory(local: VaultLocal, *, clock: Clock, workers: Workers, pool_size: int = POOL_SIZE) -> ProviderFactory:
-    """Return the factory for the provider ``vault``; ``workers`` has ``pool_size`` threads that nothing else uses."""
-    vault = _Vault(local, clock, workers, pool_size)
-    return ProviderFactory(vault.build, chooses_serials=True, cleanup=vault)
+class VaultFactory(ProviderFactory):
+    """The provider ``vault``, and the cleanup after former configurations; all of them share their sessions."""
 
+    keys = tuple(FIELDS)
+    inner_keys = config_keys.AUTH_KEYS
 
-class _Vault:
-    """Builds providers and cleans up after former ones; all of them share their sessions."""
-
-    def __init__(self, local: VaultLocal, clock: Clock, workers: Workers, pool_size: int) -> None:
+    def __init__(self, local: VaultLocal, *, clock: Clock, workers: Workers, pool_size: int = POOL_SIZE) -> None:
+        """``workers`` has ``pool_size`` threads that nothing else uses."""
+        self.cleanup = self
         self._local = local
         self._clock = clock
         self._workers = workers
@@ -44,14 +44,23 @@ class _Vault:
 
         return Sessions(self._local, clock=self._clock, workers=self._workers, pool_size=self._pool_size)
 
+    def read(self, reading: Reading) -> CAConfiguration:
+        """Read the settings, and complete them with the stored secrets."""
+        read: list[VaultConfiguration] = []
+        effective = reading.reader.decode(lambda fields: read.append(config_keys.read(fields)))
+        stored = reading.stored and reading.stored.settings
+        former = stored if isinstance(stored, VaultConfiguration) else None
+        vault = config_keys.Completion(reading.reader, former, self._local, reading.over_http).complete(read[0])
+        return CAConfiguration(reading.provider, config_keys.shown(reading.config, vault), effective, settings=vault)
+
+    def opened(self, given: Mapping[str, object], secrets: Mapping[str, str]) -> VaultConfiguration:
+        """Return the stored settings with their secrets."""
+        return config_keys.opened(given, secrets)
+
     def build(
-        self,
-        configuration: CAConfiguration,
-        *,
-        trust_domain: str,
-        root: CARoot | None,
-        root_key: Secret | None,
+        self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
     ) -> Provider:
+        """Build the provider."""
         from caserver.providers.vault.provider import VaultProvider  # noqa: PLC0415 - see above
 
         return VaultProvider(
@@ -63,12 +72,14 @@ class _Vault:
             root=root,
         )
 
-    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers | None:
-        return naming.leftovers(self._local, configuration, trust_domain=trust_domain, epoch=epoch)
+    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers:
+        """Describe what ``remove`` would delete."""
+        return naming.leftovers(self._local, _settings(configuration), trust_domain=trust_domain, epoch=epoch)
 
     async def remove(
         self, configuration: CAConfiguration, *, trust_domain: str, epoch: int, keep: Backend | None
     ) -> None:
+        """Delete the intermediate of ``epoch``."""
         from caserver.providers.vault.cleanup import remove  # noqa: PLC0415 - see above
 
         vault = _settings(configuration)
@@ -76,6 +87,6 @@ class _Vault:
 
 
 def _settings(configuration: CAConfiguration) -> VaultConfiguration:
-    if configuration.vault is None:
+    if not isinstance(configuration.settings, VaultConfiguration):
         raise InvalidConfig("the configuration has no settings for Vault")
-    return configuration.vault
+    return configuration.settings

@@ -6,8 +6,7 @@ They depend only on cluster ID and epoch, so every server finds the objects that
 from __future__ import annotations
 
 from caserver.providers.ports import Leftovers
-from caserver.state.configuration import CAConfiguration
-from caserver.state.vault_configuration import VaultLocal
+from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
 
 PREFIX = "caserver-"
 
@@ -31,11 +30,8 @@ def engine_description(trust_domain: str) -> str:
     return f"intermediate CA of caserver cluster {_cluster_id(trust_domain)}"
 
 
-def leftovers(local: VaultLocal, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers | None:
+def leftovers(local: VaultLocal, vault: VaultConfiguration, *, trust_domain: str, epoch: int) -> Leftovers:
     """Describe what a former configuration may have left, so that an operator can delete it by hand."""
-    vault = configuration.vault
-    if vault is None:
-        return None
     return Leftovers(
         address=vault.address or local.address or "VAULT_ADDR of the former leader",
         namespace=vault.intermediate_namespace or ("" if vault.address else local.namespace),

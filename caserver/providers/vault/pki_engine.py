@@ -21,7 +21,7 @@ from caserver.pki.certificates import format_time
 from caserver.providers.vault.answers import Answer
 from caserver.providers.vault.permissions import policy_line
 from caserver.providers.vault.session import DEADLINE, VaultSession
-from caserver.state.vault_configuration import VaultConfiguration
+from caserver.providers.vault.settings import VaultConfiguration
 
 _SLOW_DEADLINE = 30.0  # seconds for requests that can generate an RSA key
 _CA_BACKDATED = 300  # seconds; no leaf may start before its issuer

@@ -30,9 +30,9 @@ from caserver.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
 from caserver.providers.vault.pki_engine import Issuer, Mount, PKIEngine, Presence, intermediate_engine, root_engine
 from caserver.providers.vault.root_checks import expiry_warnings, root_faults
 from caserver.providers.vault.session import Sessions, VaultSession
+from caserver.providers.vault.settings import VaultConfiguration
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import HOUR, CARoot, RootID
-from caserver.state.vault_configuration import VaultConfiguration
 
 SIGNING_DEADLINE = 4.5  # seconds; the authority drops a leaf that takes longer
 _ROLE_TTL_MAX = 8761 * HOUR  # each request contains the expiry of its leaf
@@ -113,7 +113,7 @@ class VaultProvider:
         self._issuers = _Issuers(root_pem, pem, root.id, issuer.id, issuer.key_id, role)
         return Prepared(
             root_pem=root_pem,
-            root_key=None,
+            signing_key=None,
             intermediates=(pem,),
             warnings=self._expiry_warnings(root_pem, now),
             backend=self._backend(self._issuers),

@@ -17,8 +17,8 @@ from caserver.fields import Secret
 from caserver.providers.vault.answers import Answer
 from caserver.providers.vault.connection import Connection
 from caserver.providers.vault.endpoint import Endpoint, resolve
+from caserver.providers.vault.settings import VaultConfiguration, VaultLocal, token_problem
 from caserver.providers.vault.tls_files import read_text
-from caserver.state.vault_configuration import VaultConfiguration, VaultLocal, token_problem
 
 DEADLINE = 10.0  # seconds for a request, including the wait for a thread
 LOGIN_PAUSE = 5.0  # seconds between two logins; otherwise each refused request would cause one

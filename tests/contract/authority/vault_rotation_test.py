@@ -20,12 +20,11 @@ from caserver.authority.authority import Authority
 from caserver.environment import InlineWorkers, SystemEntropy
 from caserver.fields import Secret
 from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, SignLeaves
-from caserver.providers.builtin import builtin_factory
-from caserver.providers.ports import Providers
-from caserver.providers.vault.factory import vault_factory
+from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.providers.vault.factory import VaultFactory
+from caserver.providers.vault.settings import VaultLocal
 from caserver.raft.ports import Leadership
 from caserver.state.model import CARoot, CAState
-from caserver.state.vault_configuration import VaultLocal
 from tests.testkit import openssl
 from tests.testkit.assembled import assembled
 from tests.testkit.fakes import FakeLog
@@ -96,13 +95,13 @@ class Leader:
 @asynccontextmanager
 async def leading(lab: VaultLab) -> AsyncIterator[Leader]:
     clock, entropy, log = SteppedClock(), SystemEntropy(), FakeLog()
-    vault = vault_factory(VaultLocal(), clock=clock, workers=lab.workers, pool_size=THREADS)
+    vault = VaultFactory(VaultLocal(), clock=clock, workers=lab.workers, pool_size=THREADS)
     authority = assembled(
         log,
         keyring=KEYRING,
         clock=clock,
         entropy=entropy,
-        providers=Providers({"consul": builtin_factory(clock, entropy, InlineWorkers()), "vault": vault}),
+        providers={"consul": BuiltinFactory(clock, entropy, InlineWorkers()), "vault": vault},
         initial=initial_configuration(),
     ).authority
     running = asyncio.ensure_future(authority.run())

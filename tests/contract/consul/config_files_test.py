@@ -11,12 +11,12 @@ import pytest
 from caserver.config.agent_config import AgentConfig, ConnectSettings
 from caserver.errors import InvalidConfig
 from caserver.fields import fault_text
-from caserver.providers.builtin import initial_root_faults
-from caserver.state.configuration import parse_initial
+from caserver.providers.builtin.provider import initial_root_faults
 from tests.contract.consul.differences import file_difference
 from tests.contract.consul.replay_test import assert_same_shape
 from tests.contract.recordings import FILES, in_scope
 from tests.contract.world import CLUSTER_ID, running
+from tests.testkit.formats import parse_initial
 
 PATHS = {
     "roots": "/v1/connect/ca/roots",

@@ -12,8 +12,8 @@ import pytest
 from caserver.config.agent_config import AgentConfig
 from caserver.config.listener_tls import context_of_files
 from caserver.errors import InvalidConfig
-from caserver.state.configuration import parse_initial
 from tests.testkit.cluster import LOOPBACK, Node, agent_command, free_ports, wait_for
+from tests.testkit.formats import parse_initial
 from tests.testkit.web_certs import WebCA
 
 FILES = Path(__file__).parents[1] / "data" / "consul_files"

@@ -20,13 +20,13 @@ from caserver.pki.keys import load_private_key
 from caserver.raft.storage.recovery import export
 from caserver.state.acl import ACLMode, Grant
 from caserver.state.codec import decode_state
-from caserver.state.configuration import open_stored
 from caserver.state.ledger import leaves
 from caserver.state.machine import CAStateMachine
 from caserver.workload.files import read_files
 from caserver.workload.settings import Workload
 from tests.releases.samples import SAMPLES
 from tests.testkit.fakes import ManualClock
+from tests.testkit.formats import open_stored
 from tests.testkit.keys import key_pem
 from tests.testkit.openbao import ROOT_TOKEN
 
@@ -79,13 +79,13 @@ class TestState:
         opened = open_stored(state.configuration.stored, sample.keyring)
 
         assert (opened.given, state.configuration_index) == (answer["Config"], answer["ModifyIndex"])
-        if opened.vault is None:
+        if opened.provider == "consul":
             assert (opened.private_key, opened.effective.leaf_ttl) == (Secret(key_pem("ec-256")), 48 * 3600)
             return
+        assert all(root.backend for root in state.roots if root.provider == "vault")
         (cleanup,) = (each for each in state.cleanups if each.backend)
-        former = open_stored(cleanup.configuration, sample.keyring).vault
-        assert former is not None
-        assert opened.vault.token == former.token == Secret(ROOT_TOKEN)
+        former = open_stored(cleanup.configuration, sample.keyring).settings
+        assert opened.settings.token == former.token == Secret(ROOT_TOKEN)
         assert former.intermediate_pki_path == dict(cleanup.backend)["path"] == "db-intermediate"
 
     def test_the_ledger_lists_every_leaf(self, sample, read):

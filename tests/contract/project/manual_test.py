@@ -14,10 +14,11 @@ from caserver.client import ClientSettings
 from caserver.client.ca_health import REMEDIES
 from caserver.config.agent_config import KEYS, AgentConfig
 from caserver.errors import InvalidConfig
+from caserver.providers.vault.settings import AUTH_KINDS, VaultLocal
 from caserver.state import configuration
-from caserver.state.vault_configuration import AUTH_KINDS, VaultLocal
 from caserver.telemetry.metrics import METRICS
 from caserver.workload.settings import read_settings
+from tests.testkit.formats import FORMATS, parse_initial
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "caserver"
@@ -71,7 +72,7 @@ def test_every_setting_of_the_workload_agent_is_described() -> None:
 def test_every_key_of_the_ca_configuration_is_described(provider: str, heading: str) -> None:
     described = [*names("providers", "Settings for both providers"), *names("providers", heading)]
 
-    assert sorted(described) == sorted(configuration._KEYS[provider])
+    assert sorted(described) == sorted(configuration.known_keys(FORMATS, provider))
 
 
 def test_every_login_to_vault_is_described() -> None:
@@ -173,7 +174,7 @@ def test_every_example_loads(block: str, tmp_path: Path) -> None:
     (tmp_path / "1.hcl").write_text(BASE)
     config = AgentConfig.load([str(tmp_path)], flags={}, environ={}, hostname="ca1")
     local = VaultLocal.from_environ({}, file_dir=None)
-    assert configuration.parse_initial(config.connect.ca_provider, config.connect.ca_config, local=local)
+    assert parse_initial(config.connect.ca_provider, config.connect.ca_config, local=local)
 
 
 def test_every_python_example_is_a_tested_file() -> None:

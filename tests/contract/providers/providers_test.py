@@ -14,11 +14,12 @@ from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.errors import CaserverError
 from caserver.fields import Secret
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, extension, uri_sans
-from caserver.providers.builtin import builtin_factory
+from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Backend, Prepared, Provider, SignedLeaf
-from caserver.state.configuration import CAConfiguration, parse_initial
+from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot
 from tests.testkit import openssl
+from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import TRUST_DOMAIN
 from tests.testkit.paths import verify_chain
 from tests.testkit.vault import VaultLab, listed, now, order
@@ -32,7 +33,7 @@ class Subject:
     def __init__(self, kind: str, vault: VaultLab) -> None:
         self.kind = kind
         self._vault = vault
-        self._builtin = builtin_factory(SystemClock(), SystemEntropy(), InlineWorkers())
+        self._builtin = BuiltinFactory(SystemClock(), SystemEntropy(), InlineWorkers())
 
     @property
     def serial(self) -> int:
@@ -48,8 +49,8 @@ class Subject:
         root: CARoot | None = None if prepared is None else listed(prepared, provider=self.kind)
         if self.kind == "vault":
             return self._vault.provider(configuration, root)
-        key = None if prepared is None or prepared.root_key is None else Secret(prepared.root_key.reveal())
-        return self._builtin.build(configuration, trust_domain=TRUST_DOMAIN, root=root, root_key=key)
+        key = None if prepared is None or prepared.signing_key is None else Secret(prepared.signing_key.reveal())
+        return self._builtin.build(configuration, trust_domain=TRUST_DOMAIN, root=root, signing_key=key)
 
     async def clean_up(self, configuration: CAConfiguration, *epochs: int, keep: Backend) -> None:
         if self.kind == "vault":

@@ -17,7 +17,7 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import InlineWorkers
 from caserver.errors import InvalidConfig, ReloadFailed
 from caserver.fields import Secret
-from caserver.state.configuration import parse_initial
+from tests.testkit.formats import parse_initial
 from tests.testkit.web_certs import WebCA
 
 

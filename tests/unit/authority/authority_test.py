@@ -14,10 +14,9 @@ from caserver.operations.ca import ChangeConfiguration, SignLeaves
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.operations.request import Request
 from caserver.pki.certificates import describe
-from caserver.providers.ports import Providers
 from caserver.state.commands import ActivateRoot, BeginChange, Initialize, RaiseLevel
-from caserver.state.configuration import parse_initial
 from tests.testkit.fakes import FakeLog, ManualClock, settle
+from tests.testkit.formats import parse_initial
 from tests.testkit.keys import key_pem
 from tests.testkit.nodes import (
     CLUSTER_ID,
@@ -246,16 +245,6 @@ async def test_an_expired_root_is_reported_in_degraded() -> None:
     async with leading_node(initial_configuration(**operator_root("ec-256", days=32))) as node:
         node.clock.jump(10 * 24 * 3600)
         assert [code for code, _ in node.authority.degraded] == ["CARootExpired"]
-
-
-async def test_an_unknown_provider_is_named() -> None:
-    bare = build_node(FakeLog(), providers=Providers({})).authority
-    task = asyncio.ensure_future(bare.run())
-    await settle()
-    reason = dict(bare.degraded)["CATrouble"]
-    assert reason.startswith('could not initialize provider: unknown CA provider "consul"\nthe CA is not initialized')
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
 
 
 async def test_errors_in_a_configuration_name_the_field() -> None:

@@ -28,11 +28,11 @@ from caserver.operations.ca import (
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
 from caserver.state.commands import ActivateRoot, BeginChange, RecordSerials, SetConfiguration, SetIntermediate
-from caserver.state.configuration import parse_initial
 from caserver.state.ledger import leaves as recorded_leaves
 from caserver.state.model import HOUR, Index
 from tests.testkit.external import FakeVault
 from tests.testkit.fakes import FakeLog, ManualClock, settle
+from tests.testkit.formats import parse_initial
 from tests.testkit.keys import private_key
 from tests.testkit.nodes import (
     CLUSTER_ID,

@@ -12,9 +12,10 @@ from caserver.errors import Conflict, InvalidConfig, NotInitialized, ProviderUna
 from caserver.fields import Secret
 from caserver.operations.ca import ChangeConfiguration
 from caserver.state.commands import Initialize
-from caserver.state.configuration import CAConfiguration, parse_initial
+from caserver.state.configuration import CAConfiguration
 from tests.testkit.external import FakeVault
 from tests.testkit.fakes import FakeLog, ManualClock, settle
+from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
 
 SEED = {

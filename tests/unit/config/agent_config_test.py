@@ -16,8 +16,8 @@ from caserver.config.servers import Peer
 from caserver.config.sources import excess_mode
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
-from caserver.state.configuration import parse_initial
-from caserver.state.vault_configuration import VaultLocal
+from caserver.providers.vault.settings import VaultLocal
+from tests.testkit.formats import parse_initial
 
 ROOT = Path(__file__).resolve().parents[3]
 SECRET = base64.b64encode(bytes(range(32))).decode()

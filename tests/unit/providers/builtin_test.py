@@ -12,10 +12,10 @@ from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
-from caserver.providers.builtin import builtin_factory
+from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Provider, SignedLeaf, SigningOrder
-from caserver.state.configuration import parse_initial
 from tests.testkit.fakes import ManualClock, SeededEntropy
+from tests.testkit.formats import parse_initial
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.nodes import TRUST_DOMAIN, operator_root
 from tests.testkit.paths import verify_chain
@@ -36,8 +36,8 @@ class CountingWorkers(InlineWorkers):
 
 
 def provider(config: Mapping[str, object] | None = None, *, workers: InlineWorkers | None = None) -> Provider:
-    factory = builtin_factory(CLOCK, SeededEntropy(), workers or InlineWorkers()).build
-    return factory(parse_initial("consul", config or {}), trust_domain=TRUST_DOMAIN, root=None, root_key=None)
+    factory = BuiltinFactory(CLOCK, SeededEntropy(), workers or InlineWorkers()).build
+    return factory(parse_initial("consul", config or {}), trust_domain=TRUST_DOMAIN, root=None, signing_key=None)
 
 
 def order(serial: int = 5, public_key: bytes | None = None) -> SigningOrder:
@@ -63,7 +63,7 @@ async def test_the_key_type_of_the_root_is_configurable(kind: str, bits: int) ->
     assert facts.is_ca
     assert facts.not_before == int(NOW.timestamp()) - 300
     assert facts.not_after - facts.not_before == 87600 * 3600
-    assert prepared.root_key is not None
+    assert prepared.signing_key is not None
     assert prepared.intermediates == ()
 
 
@@ -74,10 +74,10 @@ async def test_prepare_returns_the_same_root_again() -> None:
 
 async def test_two_providers_generate_two_roots() -> None:
     entropy = SeededEntropy()
-    factory = builtin_factory(CLOCK, entropy, InlineWorkers()).build
+    factory = BuiltinFactory(CLOCK, entropy, InlineWorkers()).build
     roots = set()
     for _ in range(2):
-        each = factory(parse_initial("consul", {}), trust_domain=TRUST_DOMAIN, root=None, root_key=None)
+        each = factory(parse_initial("consul", {}), trust_domain=TRUST_DOMAIN, root=None, signing_key=None)
         roots.add((await each.prepare(now=NOW, epoch=1)).root_pem)
     assert len(roots) == 2
 
@@ -175,13 +175,13 @@ async def test_every_key_type_can_cross_sign_every_other(old: str, new: str) -> 
 
 async def test_a_later_leader_signs_with_the_same_root() -> None:
     prepared = await provider().prepare(now=NOW, epoch=1)
-    assert prepared.root_key is not None
-    factory = builtin_factory(CLOCK, SeededEntropy(9), InlineWorkers()).build
+    assert prepared.signing_key is not None
+    factory = BuiltinFactory(CLOCK, SeededEntropy(9), InlineWorkers()).build
     later = factory(
         parse_initial("consul", {}),
         trust_domain=TRUST_DOMAIN,
         root=listed(prepared, provider="consul"),
-        root_key=Secret(prepared.root_key.reveal()),
+        signing_key=Secret(prepared.signing_key.reveal()),
     )
     (signed,) = await later.sign_leaves([order()])
     assert isinstance(signed, SignedLeaf)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 
-from caserver.state.configuration import CAConfiguration, parse_update
+from caserver.state.configuration import CAConfiguration
 from caserver.state.settings import SettingChange, changes, short_duration
+from tests.testkit.formats import parse_update
 
 VAULT: dict[str, object] = {
     "Address": "https://v:8200",

@@ -12,9 +12,9 @@ from caserver.errors import ProviderUnavailable
 from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health, Provider, SignedLeaf
+from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import HOUR, Effective
-from caserver.state.vault_configuration import VaultAuthMethod, VaultLocal
 from tests.testkit.openbao import Server, unique
 from tests.testkit.vault import VaultLab, listed, now, order, path_of, with_vault
 
@@ -242,7 +242,7 @@ async def test_two_missing_engines_are_both_reported(vault: VaultLab) -> None:
 async def test_an_intermediate_that_expires_soon_is_reported(vault: VaultLab) -> None:
     prepared = await vault.provider(configuration := vault.configuration()).prepare(now=now(), epoch=1)
     provider = vault.provider(
-        CAConfiguration("vault", {}, Effective(leaf_ttl=9000 * HOUR), vault=configuration.vault), listed(prepared)
+        CAConfiguration("vault", {}, Effective(leaf_ttl=9000 * HOUR), settings=configuration.settings), listed(prepared)
     )
     assert codes(await provider.check_health(now())) == ["VaultIntermediateExpiring"]
 

@@ -17,9 +17,9 @@ from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Prepared, SignedLeaf
 from caserver.providers.vault.session import Sessions
+from caserver.providers.vault.settings import VaultLocal
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import HOUR
-from caserver.state.vault_configuration import VaultLocal
 from tests.testkit.nodes import CLUSTER_ID
 from tests.testkit.openbao import unique
 from tests.testkit.paths import verify_chain

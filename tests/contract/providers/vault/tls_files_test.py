@@ -20,7 +20,7 @@ from caserver.providers.vault.endpoint import Endpoint, resolve
 from caserver.providers.vault.health import HealthCheck
 from caserver.providers.vault.pki_engine import PKIEngine
 from caserver.providers.vault.session import VaultSession
-from caserver.state.vault_configuration import VaultConfiguration, VaultLocal
+from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
 from tests.testkit.scripted_tcp import GOOD, read_request, serving
 from tests.testkit.vault import now, own_root
 from tests.testkit.web_certs import WebCA

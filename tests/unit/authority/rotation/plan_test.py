@@ -15,9 +15,10 @@ from caserver.internode.keyring import Keyring, Sealed
 from caserver.operations.ca import Effect, Plan
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Inspection
-from caserver.state.configuration import CAConfiguration, parse_initial, seal
+from caserver.providers.vault.settings import VaultConfiguration
+from caserver.state.configuration import CAConfiguration, seal
 from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, RootID
-from caserver.state.vault_configuration import VaultConfiguration
+from tests.testkit.formats import parse_initial
 from tests.testkit.keys import key_pem
 from tests.testkit.nodes import operator_root
 from tests.unit.pki.chain_test import special_root
@@ -29,7 +30,7 @@ A, B = (str(operator_root(key, start=START)["RootCert"]) for key in ("ec-256", "
 GENERATED = parse_initial("consul", {})
 OPERATORS = replace(GENERATED, root_cert=A, private_key=Secret(key_pem("ec-256")))
 OTHERS = replace(GENERATED, root_cert=B, private_key=Secret(key_pem("ec-384")))
-VAULT = replace(GENERATED, provider="vault", vault=VaultConfiguration("root", "inter", "https://v", Secret("s.t")))
+VAULT = replace(GENERATED, provider="vault", settings=VaultConfiguration("root", "inter", "https://v", Secret("s.t")))
 NO_ROOT = Inspection(root_id=None, root_pem=None)
 
 
@@ -110,7 +111,7 @@ def test_white_space_in_a_key_is_ignored() -> None:
         (replace(OTHERS, root_cert=None), GENERATED, NO_ROOT, "PrivateKey is another key"),
         (replace(OTHERS, root_cert=None), replace(OPERATORS, root_cert=None), NO_ROOT, "PrivateKey is another key"),
         (VAULT, GENERATED, found(B), "the provider changes from consul to vault"),
-        (replace(VAULT, vault=VaultConfiguration("next", "inter")), VAULT, found(B), "RootPKIPath"),
+        (replace(VAULT, settings=VaultConfiguration("next", "inter")), VAULT, found(B), "RootPKIPath"),
     ],
 )
 def test_a_configuration_for_another_root_is_a_rotation(
@@ -241,8 +242,7 @@ def test_lifetime_of_a_cross_signed_certificate(
 
 
 def test_a_plan_does_not_show_whole_certificates() -> None:
-    assert VAULT.vault is not None
-    (change,) = plan(replace(VAULT, vault=replace(VAULT.vault, ca_cert=A)), VAULT, found(A)).changes
+    (change,) = plan(replace(VAULT, settings=replace(VAULT.settings, ca_cert=A)), VAULT, found(A)).changes
     assert (change.key, change.wanted) == ("CACert", "a certificate")
 
 

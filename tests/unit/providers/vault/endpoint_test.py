@@ -10,7 +10,7 @@ import pytest
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.providers.vault.endpoint import resolve
-from caserver.state.vault_configuration import VaultAuthMethod, VaultConfiguration, VaultLocal
+from caserver.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
 
 ADDRESS = "https://vault.example.com:8200"
 

@@ -17,9 +17,30 @@ import msgspec
 from msgspec.structs import replace
 
 from caserver.fields import Secret
+from caserver.state.provider_settings import ProviderSettings
 
 _UNSAFE = re.compile(r"[^\x21-\x7e]")  # not allowed in an HTTP header or a URL
 _UNSAFE_PROBLEM = "contains white space, control characters or non-ASCII characters"
+
+# The plain texts among FIELDS.
+TEXTS = {
+    "Address": "address",
+    "TokenFile": "token_file",
+    "RootPKIPath": "root_pki_path",
+    "IntermediatePKIPath": "intermediate_pki_path",
+    "Namespace": "namespace",
+    "RootPKINamespace": "root_pki_namespace",
+    "IntermediatePKINamespace": "intermediate_pki_namespace",
+    "CACert": "ca_cert",
+    "CAFile": "ca_file",
+    "CAPath": "ca_path",
+    "CertFile": "cert_file",
+    "KeyFile": "key_file",
+    "TLSServerName": "tls_server_name",
+}
+# Key -> field of VaultConfiguration.
+FIELDS = {**TEXTS, "Token": "token", "TLSSkipVerify": "tls_skip_verify", "AuthMethod": "auth_method"}
+PARAM_PREFIX = "AuthMethod.Params."
 
 
 class Holds(StrEnum):
@@ -63,6 +84,9 @@ class VaultAuthMethod(msgspec.Struct, frozen=True):
     mount_path: str  # without slashes at its ends
     params: tuple[tuple[str, str | Secret], ...] = ()  # by Vault's names (snake_case), sorted
 
+    def __str__(self) -> str:
+        return self.type
+
     def param(self, name: str) -> str | None:
         """Return the value of a parameter, also of a secret one, or None."""
         value = dict(self.params).get(name)
@@ -80,8 +104,12 @@ class VaultAuthMethod(msgspec.Struct, frozen=True):
         return {name: value for name, value in self.params if kinds.get(name) is Holds.FILE and isinstance(value, str)}
 
 
-class VaultConfiguration(msgspec.Struct, frozen=True):
+class VaultConfiguration(ProviderSettings, frozen=True):
     """Where Vault holds the CA keys, and how to reach it. Paths and namespaces have no slash at either end."""
+
+    signs_here = False
+    keeps_root_key = True
+    has_intermediate = True
 
     root_pki_path: str
     intermediate_pki_path: str
@@ -111,6 +139,24 @@ class VaultConfiguration(msgspec.Struct, frozen=True):
         return self.intermediate_pki_namespace or self.namespace
 
     @property
+    def root_setting(self) -> tuple[str, str]:
+        """The path of the root."""
+        return "RootPKIPath", self.root_pki_path
+
+    @property
+    def values(self) -> dict[str, object]:
+        """All settings; white space in the certificate does not count."""
+        found = {key: getattr(self, name) for key, name in FIELDS.items()}
+        return found | {"CACert": self.ca_cert and self.ca_cert.split()}
+
+    @property
+    def secrets(self) -> dict[str, str]:
+        """The token, and the secret parameters of the login."""
+        own = {} if self.token is None else {"Token": self.token.reveal()}
+        params = {} if self.auth_method is None else self.auth_method.secrets
+        return own | {PARAM_PREFIX + name: value for name, value in params.items()}
+
+    @property
     def files(self) -> dict[str, str]:
         """Every name below file_dir, by the key that gives it."""
         own = {
@@ -122,7 +168,7 @@ class VaultConfiguration(msgspec.Struct, frozen=True):
         }
         params = {} if self.auth_method is None else self.auth_method.files
         return {key: name for key, name in own.items() if name is not None} | {
-            f"AuthMethod.Params.{key}": name for key, name in params.items()
+            PARAM_PREFIX + key: name for key, name in params.items()
         }
 
     @property
@@ -135,7 +181,7 @@ class VaultConfiguration(msgspec.Struct, frozen=True):
         """The address and path of the root."""
         return (self.address, self.root_namespace, self.root_pki_path)
 
-    def known_as(self, other: VaultConfiguration) -> VaultConfiguration | None:
+    def with_credentials_of(self, other: VaultConfiguration) -> VaultConfiguration | None:
         """Return these paths with the credentials and TLS settings of ``other``.
 
         None if nothing would change, or if ``other`` has another address or namespace. The TLS settings come along, so

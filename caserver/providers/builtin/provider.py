@@ -1,4 +1,4 @@
-"""The built-in provider, ``consul`` in a configuration: the CA key lives sealed in the replicated state and signs leaves here.
+"""Creates roots and signs with a key in this process.
 
 Step 9 of a leaf: sign the leaves.
 
@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from caserver.environment import Clock, Entropy, PrivateKey, Workers
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused
-from caserver.fields import Fault, Secret, fault_text
+from caserver.fields import Fault, fault_text
 from caserver.pki.certificates import (
     cross_sign,
     describe,
@@ -30,18 +30,16 @@ from caserver.pki.certificates import (
 )
 from caserver.pki.keys import key_info, load_private_key, pkcs8_pem
 from caserver.pki.leaf_der import Issuer
-from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults, operator_root_faults
+from caserver.pki.operator_root import operator_root_faults
 from caserver.providers.ports import (
     Health,
     Inspection,
     Prepared,
-    Provider,
-    ProviderFactory,
     SignedLeaf,
     SigningOrder,
 )
 from caserver.state.configuration import CAConfiguration
-from caserver.state.model import CARoot, RootID
+from caserver.state.model import RootID
 
 ROOT_BACKDATED = 300  # seconds; no leaf may start before its root
 _HEALTH_INTERVAL = 3600.0  # seconds
@@ -51,56 +49,15 @@ _P224_BITS = 224
 T = TypeVar("T")
 
 
-def builtin_factory(clock: Clock, entropy: Entropy, workers: Workers) -> ProviderFactory:
-    """Return the factory for the provider ``consul``."""
+class Root(Struct, frozen=True):
+    """A root certificate with its open key."""
 
-    def build(
-        configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, root_key: Secret | None
-    ) -> Provider:
-        known = None
-        if root is not None and root_key is not None:
-            known = _Root(root.pem, load_private_key(root_key, trusted=True))
-        return BuiltinProvider(
-            configuration, trust_domain=trust_domain, clock=clock, entropy=entropy, workers=workers, root=known
-        )
-
-    return ProviderFactory(build)
-
-
-def initial_root_faults(
-    configuration: CAConfiguration, *, now: datetime, spare_id: str, check_validity: bool
-) -> list[Fault]:
-    """Check ``PrivateKey`` and ``RootCert`` of a configuration file, before a cluster exists.
-
-    ``spare_id`` is a new cluster ID to suggest if neither the configuration nor the root contains one. An initialized
-    cluster may keep an expired root in its files; for that, clear ``check_validity``.
-    """
-    try:
-        key = None if configuration.private_key is None else load_private_key(configuration.private_key)
-    except InvalidConfig as exc:
-        return [Fault("PrivateKey", exc.detail)]
-    if configuration.root_cert is None:
-        return []
-    cluster_id, faults = configuration.cluster_id or cluster_id_of_root(configuration.root_cert), []
-    if cluster_id is None:
-        remedy = f'set ClusterID = "{spare_id}" (or another UUID), and create a root that contains it'
-        faults.append(Fault("RootCert", "contains no cluster ID, and ClusterID is not set", remedy))
-    faults += operator_root_faults(
-        configuration.root_cert,
-        key,
-        trust_domain=f"{cluster_id or spare_id}.consul",
-        now=now,
-        leaf_ttl=configuration.effective.leaf_ttl if check_validity else None,
-    )
-    return faults or dns_name_faults(configuration.root_cert, configuration.effective.leaf_domains)
-
-
-class _Root(Struct, frozen=True):
     pem: str
     key: PrivateKey
 
     @property
     def signs_fast(self) -> bool:
+        """Whether a signature is quick enough for the event loop."""
         return not isinstance(self.key, rsa.RSAPrivateKey) and self.key.key_size <= _FAST_BITS
 
 
@@ -115,7 +72,7 @@ class BuiltinProvider:
         clock: Clock,
         entropy: Entropy,
         workers: Workers,
-        root: _Root | None = None,
+        root: Root | None = None,
     ) -> None:
         self._configuration = configuration
         self._trust_domain = trust_domain
@@ -149,7 +106,7 @@ class BuiltinProvider:
         root = self._root
         return Prepared(
             root_pem=root.pem,
-            root_key=pkcs8_pem(root.key),
+            signing_key=pkcs8_pem(root.key),
             warnings=inspection.warnings,
             root_csr=await self._sign(make_root_csr, root.pem, root.key),
         )
@@ -187,7 +144,7 @@ class BuiltinProvider:
             return function(*args)
         return await self._workers.run(function, *args)
 
-    def _require_root(self) -> _Root:
+    def _require_root(self) -> Root:
         if self._root is None:
             raise RuntimeError("the built-in provider has no root yet: call prepare first")
         return self._root
@@ -224,12 +181,12 @@ class BuiltinProvider:
         effective = self._configuration.effective
         return effective.private_key_type, effective.private_key_bits
 
-    async def _create_root(self, now: datetime) -> _Root:
+    async def _create_root(self, now: datetime) -> Root:
         key = self._operator_key
         if key is None:
             key = await self._workers.run(self._entropy.private_key, *self._generated_key_type())
         if self._configuration.root_cert is not None:
-            return _Root(self._configuration.root_cert, key)
+            return Root(self._configuration.root_cert, key)
         not_before = now.replace(microsecond=0) - timedelta(seconds=ROOT_BACKDATED)
         make = partial(
             make_root,
@@ -240,7 +197,7 @@ class BuiltinProvider:
             not_before=not_before,
             not_after=not_before + timedelta(seconds=self._configuration.effective.root_ttl),
         )
-        return _Root(await self._workers.run(make), key)
+        return Root(await self._workers.run(make), key)
 
 
 def _sign_all(issuer: Issuer, orders: Sequence[SigningOrder]) -> list[SignedLeaf | CaserverError]:

@@ -15,9 +15,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.fields import REDACTED, Fields, Secret, fold
-from caserver.state.config_reader import ConfigReader, quoted
-from caserver.state.vault_configuration import (
+from caserver.providers.vault.settings import (
     AUTH_KINDS,
+    PARAM_PREFIX,
+    TEXTS,
     Holds,
     VaultAuthMethod,
     VaultConfiguration,
@@ -25,33 +26,11 @@ from caserver.state.vault_configuration import (
     address_problem,
     token_problem,
 )
+from caserver.state.config_reader import ConfigReader, quoted
 
-VAULT = "vault"
-
-# The plain texts among VAULT_FIELDS.
-_TEXTS = {
-    "Address": "address",
-    "TokenFile": "token_file",
-    "RootPKIPath": "root_pki_path",
-    "IntermediatePKIPath": "intermediate_pki_path",
-    "Namespace": "namespace",
-    "RootPKINamespace": "root_pki_namespace",
-    "IntermediatePKINamespace": "intermediate_pki_namespace",
-    "CACert": "ca_cert",
-    "CAFile": "ca_file",
-    "CAPath": "ca_path",
-    "CertFile": "cert_file",
-    "KeyFile": "key_file",
-    "TLSServerName": "tls_server_name",
-}
-# Key -> field of VaultConfiguration.
-VAULT_FIELDS = {**_TEXTS, "Token": "token", "TLSSkipVerify": "tls_skip_verify", "AuthMethod": "auth_method"}
-VAULT_KEYS = tuple(VAULT_FIELDS)
 _SLASHED = ("root_pki_path", "intermediate_pki_path", "namespace", "root_pki_namespace", "intermediate_pki_namespace")
-_AUTH_KEYS = ("Type", "MountPath", "Params")
+AUTH_KEYS = ("Type", "MountPath", "Params")
 
-_TOKEN_KEY = "Token"  # noqa: S105 -- the name of the key
-_PARAM_PREFIX = "AuthMethod.Params."
 _PATH = re.compile(r"[A-Za-z0-9._~+@=-]+(/[A-Za-z0-9._~+@=-]+)*")
 _FILE = re.compile(r"[^/\\\0]+(/[^/\\\0]+)*")
 _REMEDY_FILE = "name a file below connect { file_dir } of the servers, without a slash at the front and without .."
@@ -59,7 +38,7 @@ _REMEDY_FILE = "name a file below connect { file_dir } of the servers, without a
 
 def read(fields: Fields) -> VaultConfiguration:
     """Decode the keys. Blank values are absent; only types are checked."""
-    texts = {name: (fields.text(key) or "").strip() or None for key, name in _TEXTS.items()}
+    texts = {name: (fields.text(key) or "").strip() or None for key, name in TEXTS.items()}
     for name in _SLASHED:
         texts[name] = (texts[name] or "").strip("/")
     address, ca_cert = texts["address"], texts["ca_cert"]
@@ -87,30 +66,23 @@ def _read_auth(fields: Fields) -> VaultAuthMethod:
             found[name] = value
     if kind in AUTH_KINDS:
         given.finish()
-    inner.finish(also_known=_AUTH_KEYS)
+    inner.finish(also_known=AUTH_KEYS)
     return VaultAuthMethod(kind, mount_path, tuple(sorted(found.items(), key=lambda each: each[0])))
 
 
 def opened(given: Mapping[str, object], secrets: Mapping[str, str]) -> VaultConfiguration:
     """Return a stored configuration with its secrets. Erased secrets are absent."""
     found = read(Fields(given))
-    token = secrets.get(_TOKEN_KEY)
+    token = secrets.get("Token")
     auth = found.auth_method
     if auth is not None:
         params = {
-            name: Secret(secrets[_PARAM_PREFIX + name]) if _PARAM_PREFIX + name in secrets else value
+            name: Secret(secrets[PARAM_PREFIX + name]) if PARAM_PREFIX + name in secrets else value
             for name, value in auth.params
         }
         kept = [each for each in params.items() if not _is_redacted(each[1])]
         auth = replace(auth, params=tuple(sorted(kept, key=lambda each: each[0])))
     return replace(found, token=None if token is None else Secret(token), auth_method=auth)
-
-
-def secrets_of(vault: VaultConfiguration) -> dict[str, str]:
-    """Return the secrets of a configuration by the names that ``opened`` expects."""
-    own = {} if vault.token is None else {_TOKEN_KEY: vault.token.reveal()}
-    params = {} if vault.auth_method is None else vault.auth_method.secrets
-    return own | {_PARAM_PREFIX + name: value for name, value in params.items()}
 
 
 def shown(given: Mapping[str, object], vault: VaultConfiguration) -> dict[str, object]:
@@ -350,7 +322,7 @@ def _is_file_name(text: str) -> bool:
 
 
 def _is_credential(key: str) -> bool:
-    return key == "TokenFile" or key.startswith(_PARAM_PREFIX)
+    return key == "TokenFile" or key.startswith(PARAM_PREFIX)
 
 
 def _holds_certificates(pem: str) -> bool:

@@ -12,17 +12,11 @@ from msgspec import structs
 from caserver.errors import InvalidConfig
 from caserver.fields import REDACTED, Secret
 from caserver.internode.keyring import Keyring
-from caserver.state.configuration import (
-    CAConfiguration,
-    open_stored,
-    parse_initial,
-    parse_update,
-    same_meaning,
-    seal,
-)
+from caserver.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
+from caserver.state.configuration import CAConfiguration, same_meaning, seal
 from caserver.state.model import HOUR
 from caserver.state.settings import not_in_force
-from caserver.state.vault_configuration import VaultAuthMethod, VaultConfiguration, VaultLocal
+from tests.testkit.formats import open_stored, parse_initial, parse_update
 from tests.testkit.nodes import operator_root
 
 KEYRING = Keyring([b"k" * 32])
@@ -42,7 +36,7 @@ def update(config: object, stored: CAConfiguration | None = None, local: VaultLo
 
 
 def vault(config: object, stored: CAConfiguration | None = None, local: VaultLocal | None = None) -> VaultConfiguration:
-    found = update(config, stored, local).vault
+    found = update(config, stored, local).settings
     assert found is not None
     return found
 
@@ -67,15 +61,14 @@ WITH_FILES = seeded(
 
 @pytest.mark.parametrize("stored", [STORED, WITH_APPROLE, WITH_FILES], ids=["token", "approle", "file"])
 def test_a_configuration_without_a_login_keeps_the_stored_one(stored: CAConfiguration) -> None:
-    assert stored.vault is not None
     config = {
         "Address": URL,
-        "RootPKIPath": stored.vault.root_pki_path,
-        "IntermediatePKIPath": stored.vault.intermediate_pki_path,
+        "RootPKIPath": stored.settings.root_pki_path,
+        "IntermediatePKIPath": stored.settings.intermediate_pki_path,
     }
-    kept = update({**config, "CAFile": stored.vault.ca_file}, stored)
+    kept = update({**config, "CAFile": stored.settings.ca_file}, stored)
 
-    assert kept.vault == stored.vault
+    assert kept.settings == stored.settings
     assert same_meaning(update(dict(kept.given), kept), stored)
     assert "must provide a Vault token" in refusal({**config, "RootPKIPath": "other"}, stored)
 
@@ -86,7 +79,7 @@ class TestMeaning:
             {"address": URL, "token": TOKEN, "root_pki_path": "/connect-root/", "intermediate_pki_path": "team/ca"}
         )
 
-        assert config.vault == VaultConfiguration("connect-root", "team/ca", address=URL, token=Secret(TOKEN))
+        assert config.settings == VaultConfiguration("connect-root", "team/ca", address=URL, token=Secret(TOKEN))
         assert config.given == {
             "Address": URL,
             "IntermediateCertTTL": "8760h",
@@ -115,9 +108,8 @@ class TestMeaning:
             }
         )
 
-        assert found.vault is not None
-        assert (found.vault.root_namespace, found.vault.intermediate_namespace) == ("roots", "mesh/a")
-        assert (found.vault.ca_cert, found.vault.tls_server_name, found.vault.tls_skip_verify) == (
+        assert (found.settings.root_namespace, found.settings.intermediate_namespace) == ("roots", "mesh/a")
+        assert (found.settings.ca_cert, found.settings.tls_server_name, found.settings.tls_skip_verify) == (
             CA,
             "vault.internal",
             True,
@@ -174,7 +166,7 @@ class TestSecrets:
 
     def test_erased_secrets_are_absent(self):
         sealed = structs.replace(seal(WITH_APPROLE, KEYRING, b"n" * 12), secrets=())
-        found = open_stored(sealed, KEYRING).vault
+        found = open_stored(sealed, KEYRING).settings
 
         assert found is not None
         assert found.auth_method == VaultAuthMethod("approle", "approle", (("role_id", "r1"),))
@@ -183,8 +175,8 @@ class TestSecrets:
     def test_a_token_is_kept_beside_the_same_address_and_paths(self, token: dict[str, object]):
         changed = update({"Address": URL + "/", **PATHS, "LeafCertTTL": "5h", **token}, STORED)
 
-        assert changed.vault == STORED.vault
-        assert open_stored(seal(changed, KEYRING, b"n" * 12), KEYRING).vault == STORED.vault
+        assert changed.settings == STORED.settings
+        assert open_stored(seal(changed, KEYRING, b"n" * 12), KEYRING).settings == STORED.settings
 
     @pytest.mark.parametrize(
         "other",
@@ -214,8 +206,8 @@ class TestSecrets:
         config: dict[str, Any] = {"Address": URL, **PATHS}
         for params in ({"role_id": "r1", "secret_id": REDACTED}, {"role_id": "r1"}):
             kept = update({**config, "AuthMethod": {"Type": "approle", "Params": params}}, WITH_APPROLE)
-            assert kept.vault == WITH_APPROLE.vault
-            assert open_stored(seal(kept, KEYRING, b"n" * 12), KEYRING).vault == WITH_APPROLE.vault
+            assert kept.settings == WITH_APPROLE.settings
+            assert open_stored(seal(kept, KEYRING, b"n" * 12), KEYRING).settings == WITH_APPROLE.settings
         redacted = {"Type": "approle", "Params": {"role_id": "r1", "secret_id": REDACTED}}
         assert "secret_id is <redacted>" in refusal(
             {**config, "RootPKIPath": "x", "AuthMethod": redacted}, WITH_APPROLE
@@ -231,7 +223,7 @@ class TestLocal:
     def test_address_and_token_can_both_come_from_the_servers(self):
         found = update(PATHS, None, HOME)
 
-        assert found.vault == VaultConfiguration("connect-root", "connect-intermediate")
+        assert found.settings == VaultConfiguration("connect-root", "connect-intermediate")
         assert "s.local" not in json.dumps(found.given)
 
     def test_a_servers_token_is_never_used_with_an_address_from_http(self):
@@ -384,7 +376,7 @@ def test_new_credentials_are_used_for_former_paths() -> None:
     skipping = {**PLAIN, "Token": "s.former", "IntermediatePKIPath": "former", "TLSSkipVerify": True}
     former = structs.replace(vault(skipping), ca_file="old.pem")
     present = vault({**PLAIN, "CACert": CA, "TLSServerName": "vault", "RootPKIPath": "other-root"}, local=HOME)
-    known = former.known_as(present)
+    known = former.with_credentials_of(present)
     assert known is not None
     assert known.place == former.place
     assert (known.token, known.ca_cert, known.ca_file) == (Secret(TOKEN), present.ca_cert, None)
@@ -393,5 +385,5 @@ def test_new_credentials_are_used_for_former_paths() -> None:
 
 def test_equal_credentials_or_another_server_change_nothing_for_former_paths() -> None:
     former = vault(PLAIN)
-    assert former.known_as(vault({**PLAIN, "IntermediatePKIPath": "present"})) is None
-    assert former.known_as(vault({**PLAIN, "Address": "https://elsewhere:8200", "Token": "s.other"})) is None
+    assert former.with_credentials_of(vault({**PLAIN, "IntermediatePKIPath": "present"})) is None
+    assert former.with_credentials_of(vault({**PLAIN, "Address": "https://elsewhere:8200", "Token": "s.other"})) is None

@@ -1,0 +1,116 @@
+"""Reads the configuration of the built-in provider, and builds it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from caserver.environment import Clock, Entropy, Workers
+from caserver.errors import InvalidConfig
+from caserver.fields import REDACTED, Fault, Secret
+from caserver.pki.keys import load_private_key
+from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults, operator_root_faults
+from caserver.providers.builtin.provider import BuiltinProvider, Root
+from caserver.providers.ports import Provider, ProviderFactory
+from caserver.state.config_reader import ConfigReader
+from caserver.state.configuration import OWN_ROOT_KEYS, CAConfiguration, Reading, same_pem
+from caserver.state.model import CARoot
+from caserver.state.provider_settings import ProviderSettings
+
+_OwnRoot = tuple[Secret | None, str | None]  # PrivateKey and RootCert
+
+
+class BuiltinFactory(ProviderFactory):
+    """The provider ``consul``."""
+
+    keys = OWN_ROOT_KEYS
+
+    def __init__(self, clock: Clock, entropy: Entropy, workers: Workers) -> None:
+        self._clock = clock
+        self._entropy = entropy
+        self._workers = workers
+
+    def read(self, reading: Reading) -> CAConfiguration:
+        """Read the operator's own root, if there is one."""
+        reader, former = reading.reader, reading.stored
+        effective = reader.decode(lambda fields: (fields.text("RootCert"), fields.secret("PrivateKey")))
+        stored = (None, None) if former is None else (former.private_key, former.root_cert)
+        private_key, root_cert = _own_root(reader, stored, keep=reading.in_force)
+        given = dict(reading.config)
+        if private_key is not None:
+            given[reader.fields.spelling("PrivateKey") or "PrivateKey"] = REDACTED
+        if root_cert is not None:
+            given[reader.fields.spelling("RootCert") or "RootCert"] = root_cert
+        return CAConfiguration(reading.provider, given, effective, private_key=private_key, root_cert=root_cert)
+
+    def opened(self, given: Mapping[str, object], secrets: Mapping[str, str]) -> ProviderSettings:
+        """Return the default abilities: this provider has no further settings."""
+        return ProviderSettings()
+
+    def build(
+        self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
+    ) -> Provider:
+        """Build the provider."""
+        known = None
+        if root is not None and signing_key is not None:
+            known = Root(root.pem, load_private_key(signing_key, trusted=True))
+        clock, entropy, workers = self._clock, self._entropy, self._workers
+        return BuiltinProvider(
+            configuration, trust_domain=trust_domain, clock=clock, entropy=entropy, workers=workers, root=known
+        )
+
+
+def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot:
+    """Return PrivateKey and RootCert of the operator's own root.
+
+    A redacted or absent PrivateKey keeps the stored one, beside an unchanged or absent RootCert. With ``keep``, the stored
+    root stays, too, if RootCert is absent and the key is not another one.
+    """
+    if not reader.decoded(*OWN_ROOT_KEYS):
+        return None, None
+    stored_key, stored_cert = stored
+    root_cert = reader.fields.text("RootCert") or None
+    given = reader.fields.secret("PrivateKey")
+    redacted = given is not None and given.reveal().strip() == REDACTED
+    if given is not None and given.reveal() and not redacted:
+        same = keep and root_cert is None and same_pem(given, stored_key)
+        return given, stored_cert if same else root_cert
+    if stored_key is not None and root_cert is None and (keep or redacted):
+        return stored_key, stored_cert if keep else None
+    if stored_key is not None and root_cert is not None and same_pem(root_cert, stored_cert):
+        return stored_key, root_cert
+    if redacted:
+        why = "and no key is stored to keep" if stored_key is None else "but RootCert is not the stored one"
+        reader.fault("PrivateKey", f"is {REDACTED} {why}", "give the key itself")
+    elif root_cert is not None:
+        heading = "must provide a private key when providing a root cert"
+        reader.fault("PrivateKey", "is missing beside RootCert", "give the key of that certificate", heading)
+    return None, root_cert
+
+
+def initial_root_faults(
+    configuration: CAConfiguration, *, now: datetime, spare_id: str, check_validity: bool
+) -> list[Fault]:
+    """Check ``PrivateKey`` and ``RootCert`` of a configuration file, before a cluster exists.
+
+    ``spare_id`` is a new cluster ID to suggest if neither the configuration nor the root contains one. An initialized
+    cluster may keep an expired root in its files; for that, clear ``check_validity``.
+    """
+    try:
+        key = None if configuration.private_key is None else load_private_key(configuration.private_key)
+    except InvalidConfig as exc:
+        return [Fault("PrivateKey", exc.detail)]
+    if configuration.root_cert is None:
+        return []
+    cluster_id, faults = configuration.cluster_id or cluster_id_of_root(configuration.root_cert), []
+    if cluster_id is None:
+        remedy = f'set ClusterID = "{spare_id}" (or another UUID), and create a root that contains it'
+        faults.append(Fault("RootCert", "contains no cluster ID, and ClusterID is not set", remedy))
+    faults += operator_root_faults(
+        configuration.root_cert,
+        key,
+        trust_domain=f"{cluster_id or spare_id}.consul",
+        now=now,
+        leaf_ttl=configuration.effective.leaf_ttl if check_validity else None,
+    )
+    return faults or dns_name_faults(configuration.root_cert, configuration.effective.leaf_domains)

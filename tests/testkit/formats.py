@@ -1,0 +1,26 @@
+"""Reads and opens CA configurations with the formats of all providers, as a server without an environment does."""
+
+from caserver.environment import InlineWorkers, SystemClock
+from caserver.providers.registry import config_formats
+from caserver.providers.vault.factory import VaultFactory
+from caserver.state import configuration
+
+FORMATS = config_formats({}, None)
+
+
+def _formats(local):
+    if local is None:
+        return FORMATS
+    return {**FORMATS, "vault": VaultFactory(local, clock=SystemClock(), workers=InlineWorkers())}
+
+
+def parse_initial(provider, ca_config, *, local=None):
+    return configuration.parse_initial(provider, ca_config, _formats(local))
+
+
+def parse_update(body, *, local=None, **options):
+    return configuration.parse_update(body, _formats(local), **options)
+
+
+def open_stored(stored, keyring):
+    return configuration.open_stored(stored, keyring, FORMATS)

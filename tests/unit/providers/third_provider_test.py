@@ -1,0 +1,147 @@
+"""A provider that the authority has never heard of works through its abilities alone."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from caserver.acl.permissions import Caller
+from caserver.environment import InlineWorkers
+from caserver.errors import Conflict, InvalidConfig, ProviderRefused
+from caserver.operations.ca import (
+    DistrustRoot,
+    Effect,
+    IssuedLeaf,
+    RenewIntermediate,
+    RotateRoot,
+    ServiceKey,
+    SignForClients,
+    UndoRotation,
+)
+from caserver.pki.keys import public_key_der
+from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.state.codec import encode_state
+from caserver.state.lifecycle import rotation_at
+from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.key_device import PIN, DeviceSettings, KeyDevice
+from tests.testkit.keys import private_key
+from tests.testkit.nodes import active, build_node, running, why_not
+
+CONFIG = {"Slot": "one", "PIN": PIN, "CSRMaxPerSecond": 0}
+DAY = 24 * 3600
+
+
+def providers(device):
+    return {"consul": BuiltinFactory(device.clock, SeededEntropy(5), InlineWorkers()), "device": device}
+
+
+@asynccontextmanager
+async def with_device(**config):
+    """Yield a server that has rotated from the built-in provider to the device, the device, and the first root."""
+    device = KeyDevice(ManualClock())
+    async with running(build_node(FakeLog(), clock=device.clock, providers=providers(device))) as node:
+        first = active(node)
+        assert (await node.configure({**CONFIG, **config}, provider="device")).rotated
+        yield node, device, first
+
+
+async def accepted_by(node, *roots):
+    (leaf,) = await node.sign("web")
+    return all(why_not(leaf, root.pem, node.clock.now()) is None for root in roots)
+
+
+async def test_rotations_to_it_within_it_and_back_keep_every_proxy_working():
+    async with with_device() as (node, _, first):
+        second = active(node)
+        assert await accepted_by(node, first, second)
+
+        plan = await node.configure({**CONFIG, "Slot": "two"}, provider="device")
+        assert plan.reason == "there is another root at the new Slot"
+        assert plan.steps[0] == "Generate a root with an ec 256 key at two in Device."
+        assert await accepted_by(node, first, second, active(node))
+
+        await node.configure({"CSRMaxPerSecond": 0})
+        assert len(node.state.roots) == 4
+        assert await accepted_by(node, *node.state.roots)
+
+
+async def test_it_signs_here_without_a_csr_and_without_the_device():
+    async with with_device() as (node, device, _):
+        uses, key = device.uses, ServiceKey("web", public_key_der(private_key("ec-256").public_key()), None, "")
+
+        (leaf,) = (await node.execute(Caller(), SignForClients((key,)))).results
+
+        assert isinstance(leaf, IssuedLeaf)
+        assert (active(node).signs_here, device.uses) == (True, uses)
+
+
+async def test_the_cluster_never_acts_as_if_it_had_the_key_of_the_root():
+    async with with_device(AutoRotate=True) as (node, _, _):
+        root = active(node)
+        assert rotation_at(node.state) is None
+        assert any("default issuer in Device" in each.action for each in node.authority.expiries)
+        with pytest.raises(InvalidConfig, match="Slot: one has no other root"):
+            await node.change(RotateRoot())
+
+        await node.configure({})
+        with pytest.raises(InvalidConfig, match="is not in this cluster"):
+            await node.change(UndoRotation())
+        plan = await node.execute(Caller(), DistrustRoot(root_id=root.id))
+
+        assert "delete it at the provider device" in " ".join(plan.warnings)
+        assert not node.state.root(root.id).signs_here
+
+
+async def test_its_intermediate_is_renewed_on_request_and_in_time():
+    async with with_device(IntermediateCertTTL="720h") as (node, _, _):
+        chains, root = {active(node).intermediates[0]}, active(node)
+
+        assert (await node.change(RenewIntermediate())).effect is Effect.RENEW
+        chains.add(active(node).intermediates[0])
+        await node.clock.advance(16 * DAY)
+        chains.add(active(node).intermediates[0])
+
+        assert (len(chains), active(node).id) == (3, root.id)
+        assert await accepted_by(node, root)
+
+
+async def test_a_renewal_for_a_key_that_the_cluster_lacks_is_refused():
+    async with with_device() as (node, device, _):
+        device.renews_with_new_key = True
+
+        with pytest.raises(ProviderRefused, match="another key"):
+            await node.change(RenewIntermediate())
+        assert await accepted_by(node, active(node))
+
+
+async def test_its_settings_are_checked_and_its_secret_is_sealed():
+    async with with_device() as (node, _, _):
+        with pytest.raises(InvalidConfig, match=r'(?s)Config.Slot: is missing.*did you mean "Slot"'):
+            await node.configure({"Slott": "one"}, provider="device")
+        shown = json.loads(node.state.configuration.stored.given)
+
+        plan = await node.configure({**shown, "LeafCertTTL": "24h"}, provider="device")
+
+        assert (plan.effect, [each.key for each in plan.changes]) == (Effect.STORE, ["LeafCertTTL"])
+        assert PIN.encode() not in b"".join(encode_state(node.state))
+
+
+async def test_the_next_leader_signs_or_names_the_provider_that_it_lacks():
+    async with with_device() as (node, device, first):
+        pass
+
+    async with running(build_node(node.log, clock=node.clock, providers=providers(device))) as successor:
+        assert await accepted_by(successor, first, active(successor))
+    async with running(build_node(node.log, clock=node.clock)) as stranger:
+        await settle()
+        assert 'unknown CA provider "device"' in dict(stranger.authority.degraded)["CATrouble"]
+
+
+async def test_a_provider_of_a_later_level_is_refused():
+    class LaterSettings(DeviceSettings, frozen=True):
+        level = 9
+
+    device = KeyDevice(ManualClock(), LaterSettings)
+    async with running(build_node(FakeLog(), clock=device.clock, providers=providers(device))) as node:
+        with pytest.raises(Conflict, match="level 9"):
+            await node.configure(CONFIG, provider="device")
