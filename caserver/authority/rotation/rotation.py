@@ -39,7 +39,7 @@ from caserver.errors import (
     ProviderUnavailable,
     from_kind,
 )
-from caserver.operations.ca import Effect, Plan, RotateRoot
+from caserver.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
 from caserver.providers.ports import Inspection
 from caserver.state.commands import (
     AbortChange,
@@ -54,7 +54,7 @@ from caserver.state.commands import (
 from caserver.state.configuration import CAConfiguration, same_meaning, seal
 from caserver.state.levels import require_level
 from caserver.state.log import Log, submit
-from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord
+from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord, StoredConfiguration
 
 ABORTED_CLEANUP_AFTER = 60  # seconds after an aborted change; a late provider call may still create something
 _ABORTED = "aborted"
@@ -102,16 +102,12 @@ class Rotation:
         """Complete the change that a former leader announced, if any. Then create the first root, unless there is one."""
         await self._tasks.run(self._resume)
 
-    async def renew(self) -> bool:
-        """Replace the intermediate; return False if another change is in progress."""
-        return not self._tasks.busy and await self._tasks.run(self._renew)
-
-    async def rotate(self) -> bool:
-        """Replace the root as an operator would; return False if another change is in progress."""
+    async def replace_certificate(self, request: type[RenewIntermediate | RotateRoot]) -> bool:
+        """Replace the intermediate or the root as an operator would; return False if another change is in progress."""
         configuration = self._log.state.configuration
         if configuration is None or self._tasks.busy:
             return False
-        await self.change(RotateRoot(cas=configuration.modify_index), self._new_id(), admit=lambda: None)
+        await self.change(request(cas=configuration.modify_index), self._new_id(), admit=lambda: None)
         return True
 
     async def _foresee(self, request: AnyChange, admit: Callable[[], None]) -> Plan:
@@ -149,24 +145,6 @@ class Rotation:
         if state.active_root is None:
             stored = self._stored(state)
             await self._carry_out(await self._plan(state, Intent(stored), stored), self._new_id(), force=False)
-
-    async def _renew(self) -> bool:
-        state = self._log.state
-        configuration = state.configuration
-        if state.change is not None or state.active_root is None or configuration is None:
-            return False
-        # An unreachable provider must not cost a log entry for each attempt.
-        await self._inspect(state, self._keys.configuration(configuration.stored), state.active_root)
-        begin = BeginChange(
-            request_id=self._new_id(),
-            at=self._now(),
-            expect_index=configuration.modify_index,
-            expect_epoch=state.ca_epoch,
-            configuration=configuration.stored,
-            renew=True,
-        )
-        await self._announce_and_complete(begin)
-        return True
 
     async def _complete_announced_change(self) -> None:
         """Complete the change that a former leader announced. If it fails, it is aborted and the old root stays."""
@@ -226,7 +204,7 @@ class Rotation:
             at=self._now(),
             expect_index=planned.expect_index,
             expect_epoch=planned.expect_epoch,
-            configuration=seal(planned.intent.configuration, self._keys.keyring, self._entropy.bytes(NONCE_BYTES)),
+            configuration=self._sealed(planned),
         )
         index = await self._commit(command)
         _log.info("CA provider config updated", index=index, warnings=planned.plan.warnings)
@@ -240,14 +218,25 @@ class Rotation:
             at=self._now(),
             expect_index=planned.expect_index,
             expect_epoch=planned.expect_epoch,
-            configuration=seal(planned.intent.configuration, self._keys.keyring, self._entropy.bytes(NONCE_BYTES)),
+            configuration=self._sealed(planned),
             force=force,
             renew=plan.effect is Effect.RENEW,
             returns_to=planned.intent.returns_to,
             distrusts=planned.intent.distrusts,
         )
-        index, warnings = await self._announce_and_complete(begin)
+        await self._commit(begin)
+        change = self._log.state.change
+        if change is None or change.request_id != request_id:
+            raise CommitUnknown(f"{_UNKNOWN}: another leader has taken over the change")
+        index, warnings = await self._complete(change)
         return self._done(replace(plan, warnings=tuple(dict.fromkeys((*plan.warnings, *warnings)))), index)
+
+    def _sealed(self, planned: PlannedChange) -> StoredConfiguration:
+        """Return the stored form of the planned configuration. A mere renewal keeps the bytes, and so the ModifyIndex."""
+        held, wanted = self._log.state.configuration, planned.intent.configuration
+        if held is not None and planned.intent.at_least is Effect.RENEW:
+            return held.stored
+        return seal(wanted, self._keys.keyring, self._entropy.bytes(NONCE_BYTES))
 
     def _done(self, plan: Plan, index: int) -> Plan:
         """Return the plan of a completed change with its result."""
@@ -269,13 +258,6 @@ class Rotation:
             raise from_kind(kind.strip() or ProviderRefused.__name__, reason)
         effect = {"activated": Effect.ROTATE, "renewed": Effect.RENEW}.get(record.result, Effect.STORE)
         return self._done(Plan(effect, 0, "an earlier attempt of this request made the change"), record.index)
-
-    async def _announce_and_complete(self, begin: BeginChange) -> tuple[Index, tuple[str, ...]]:
-        await self._commit(begin)
-        change = self._log.state.change
-        if change is None or change.request_id != begin.request_id:
-            raise CommitUnknown(f"{_UNKNOWN}: another leader has taken over the change")
-        return await self._complete(change)
 
     async def _complete(self, change: Change) -> tuple[Index, tuple[str, ...]]:
         """Prepare an announced change and put it in force, or abort it; return the index and warnings."""

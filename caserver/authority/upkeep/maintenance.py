@@ -24,6 +24,7 @@ from caserver.authority.upkeep.resealing import Resealing
 from caserver.backoff import Backoff, RetryTimer
 from caserver.environment import Clock, first, within
 from caserver.errors import CaserverError, Corrupt
+from caserver.operations.ca import RenewIntermediate, RotateRoot
 from caserver.pki.certificates import describe, format_time
 from caserver.raft.ports import Leadership
 from caserver.state.commands import ExpireLeaves, PruneRoots, RestoreAbort
@@ -200,7 +201,7 @@ class Maintenance:
             what = "is missing at the provider" if missing else f"expires at {expires}"
             return f"the intermediate {what} and could not be renewed"
 
-        renewed = await self._attempt(self._rotation.renew, self._renewal_at(state), self._renewing, fate)
+        renewed = await self._attempt(RenewIntermediate, self._renewal_at(state), self._renewing, fate)
         if renewed:
             self._issuer_missing.clear()
         return renewed
@@ -212,10 +213,14 @@ class Maintenance:
             expires = "" if state.active_root is None else f" expires at {format_time(state.active_root.not_after)} and"
             return f"the root{expires} could not be rotated"
 
-        return await self._attempt(self._rotation.rotate, rotation_at(state), self._rotating, fate)
+        return await self._attempt(RotateRoot, rotation_at(state), self._rotating, fate)
 
     async def _attempt(
-        self, replace: Callable[[], Awaitable[bool]], at: int | None, backoff: RetryTimer, fate: Callable[[], str]
+        self,
+        request: type[RenewIntermediate | RotateRoot],
+        at: int | None,
+        backoff: RetryTimer,
+        fate: Callable[[], str],
     ) -> bool:
         """Replace a certificate if ``at`` has come. A failure is shown as a problem until an attempt succeeds."""
         if at is None or self._now() < at:
@@ -224,7 +229,7 @@ class Maintenance:
         if backoff.remaining > 0:
             return False
         try:
-            return await replace()
+            return await self._rotation.replace_certificate(request)
         except (CaserverError, Corrupt) as exc:
             backoff.failed(f"{fate()}: {exc}")
             _log.warning("a certificate could not be replaced, it will be retried", error=backoff.error)

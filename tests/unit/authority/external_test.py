@@ -469,6 +469,17 @@ class TestRenewal:
             assert node.state.configuration is not None
             assert len(node.log.applied(ActivateRoot)) == 2
 
+    async def test_the_automatic_renewal_is_planned_and_keeps_the_index_of_the_configuration(self) -> None:
+        node, server = scene(leaf_cert_ttl="1h")
+        async with running(node):
+            server.intermediate_life = timedelta(hours=10)
+            await put(node, vault(LeafCertTTL="1h"))
+            configuration = node.state.configuration
+            with capture_logs() as logs:
+                await node.clock.advance(6 * HOUR)
+            assert [each["effect"] for each in logs if each["event"] == "CA change planned"] == ["renew"]
+            assert node.state.configuration == configuration
+
     async def test_a_failed_renewal_is_retried_without_log_entries(self) -> None:
         node, server = scene(leaf_cert_ttl="1h")
         async with running(node):
