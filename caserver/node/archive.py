@@ -200,7 +200,7 @@ def _tar_entry(block: bytes) -> tuple[str, int] | None:
         entry = tarfile.TarInfo.frombuf(block, "utf-8", "strict")
     except (tarfile.HeaderError, ValueError) as exc:
         raise _damaged("a tar header is invalid") from exc
-    if entry.name not in _LIMITS or not entry.isreg():
+    if entry.name not in _LIMITS or not entry.isreg() or entry.type == tarfile.GNUTYPE_SPARSE:
         raise InvalidArchive(
             f"the file contains {entry.name[:100]!r}; a snapshot contains only the plain files {', '.join(_LIMITS)}"
         )

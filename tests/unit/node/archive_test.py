@@ -170,7 +170,10 @@ def test_other_names_are_refused(name: str):
     assert "plain files" in refusal(packed([(name, b"x"), *files.items()]))
 
 
-@pytest.mark.parametrize("kind", [tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.DIRTYPE, tarfile.FIFOTYPE, tarfile.XHDTYPE])
+@pytest.mark.parametrize(
+    "kind",
+    [tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.DIRTYPE, tarfile.FIFOTYPE, tarfile.XHDTYPE, tarfile.GNUTYPE_SPARSE],
+)
 def test_other_kinds_of_files_are_refused(kind: bytes):
     assert "plain files" in refusal(packed([("meta.json", b"")], type=kind, linkname="/etc/passwd"))
 
