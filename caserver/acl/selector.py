@@ -157,6 +157,7 @@ def _split(text: str) -> list[_Word]:
         found = match[match.lastgroup]
         if match.lastgroup == "text":
             found = found[1:-1] if found[0] == "`" else str(json.loads(found, strict=False))
+            found = re.sub("[\ud800-\udfff]", "\ufffd", found)  # lone surrogates, as in claims: UTF-8 has none
         words.append(_Word(found, match.lastgroup))
         at = match.end()
     return [*words, _END]

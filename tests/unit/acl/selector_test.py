@@ -80,3 +80,16 @@ def test_a_selector_names_its_claims():
 def test_an_invalid_selector_is_refused(selector: str, problem: str):
     with pytest.raises(ValueError, match=problem):
         parse_selector(selector)
+
+
+@pytest.mark.parametrize("operator", ["==", "contains", "matches"])
+def test_a_lone_surrogate_is_replaced_as_in_a_claim(operator: str):
+    assert parse_selector(rf'value.a {operator} "\ud800"').matches(Values({"a": "\ufffd"}, {}))
+
+
+@pytest.mark.parametrize("selector", [r'value.a == b "\ud800"', r'"\udc00" == b', r'list["\ud800"] == b'])
+def test_the_message_about_a_lone_surrogate_can_be_sent(selector: str):
+    with pytest.raises(ValueError, match="\ufffd") as refused:
+        parse_selector(selector)
+
+    assert str(refused.value).encode()
