@@ -22,6 +22,8 @@ from caserver.fields import Fault
 KeyPath = tuple[str, ...]
 
 MAX_BYTES = 1 << 20  # real configuration files have a few kilobytes
+_FAULTS_MAX = 100  # of one text; each repeats its key, which can be long
+_TOO_DEEP = ("nested too deeply", "a configuration has only a few levels")
 _TOKEN = re.compile(
     r"""
       (?P<skip> (?: [ \t\r\n]++ | \#[^\n]*+ | //[^\n]*+ | /\*(?s:.*?)\*/ )++ )
@@ -101,7 +103,7 @@ def parse_hcl(name: str, text: str) -> Document:
     except _SyntaxFault as exc:
         return Document(name, faults=(*reader.faults, exc.fault))
     except RecursionError:
-        return _failed(name, "nested too deeply", "a configuration has only a few levels")
+        return _failed(name, *_TOO_DEEP)
     return Document(name, values, reader.lines, tuple(reader.faults))
 
 
@@ -221,6 +223,8 @@ class _HCL:
     def _block(self, target: dict[str, object], path: KeyPath, line: int) -> None:
         labelled = False
         while self._token.kind in ("word", "string"):
+            if len(path) >= untrusted_json.MAX_DEPTH:  # each label stores its whole path
+                raise self._syntax_fault(self._token.at, *_TOO_DEEP)
             labelled = True
             target = self._outer_table(target, path, line)
             path = (*path, self._key())
@@ -330,4 +334,5 @@ class _HCL:
 
     def _fault(self, line: int, path: KeyPath, problem: str, remedy: str) -> None:
         where = f"{self._name}:{line}"
-        self.faults.append(Fault(f"{where}: {'.'.join(path)}" if path else where, problem, remedy))
+        if len(self.faults) < _FAULTS_MAX:
+            self.faults.append(Fault(f"{where}: {'.'.join(path)}" if path else where, problem, remedy))

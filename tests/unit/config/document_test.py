@@ -139,6 +139,22 @@ def test_unfinished_tokens_are_refused_in_linear_time(beginning: str) -> None:
     assert faults_of(beginning * 100_000)  # minutes, if each is followed to the end of the text
 
 
+def test_labels_cannot_nest_without_limit() -> None:
+    """Memory would grow with the square of their number."""
+    assert values_of("a " * 100 + "{}")
+    assert faults_of("a " * 2000 + "{}") == ["x:1:201: nested too deeply; a configuration has only a few levels"]
+
+
+@pytest.mark.parametrize(
+    "faulty",
+    ["[" + "x," * 1000 + "]", '"' + "${" * 1000 + '"', "{" + "a=1," * 1000 + "}"],
+    ids=["words", "interpolations", "repeated keys"],
+)
+def test_only_the_first_faults_are_reported(faulty: str) -> None:
+    """Each fault repeats its key, which can be as long as the file."""
+    assert len(faults_of(f"key = {faulty}")) == 100
+
+
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
