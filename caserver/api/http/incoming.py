@@ -23,8 +23,10 @@ _ONCE = ("host", "content-length", "transfer-encoding")  # two of them could mea
 _VERSIONS = ("1.1", "1.0")  # "0.9" is a request line without a version
 _END_OF_HEAD = b"\r\n\r\n"
 _BLANKS = " \t"
-_CHUNK_HEAD = re.compile(rb"([0-9A-Fa-f]{1,15})(;[^\r]*)?")  # size and extensions
-_TRAILER = re.compile(rb"[^\r:]+:[^\r]*")
+_TOKEN, _TEXT = rb"[-!#$%&'*+.^`|~\w]++", rb"[\t -~\x80-\xff]"
+_EXTENSION = rb';[ \t]*+%b(?:[ \t]*+=[ \t]*+(?:%b|"(?:(?!")\\?+%b)*+"))?[ \t]*+' % (_TOKEN, _TOKEN, _TEXT)
+_CHUNK_HEAD = re.compile(rb"([0-9A-Fa-f]{1,15})(?:%b)*+" % _EXTENSION)  # size and extensions
+_TRAILER = re.compile(rb"%b:%b*" % (_TOKEN, _TEXT))
 
 
 class InvalidHTTP(Exception):
@@ -61,11 +63,12 @@ class Request:
 class _Head:
     """A head as the parser reports it."""
 
-    __slots__ = ("fields", "is_complete", "target")
+    __slots__ = ("fields", "is_complete", "lines", "target")
 
     def __init__(self) -> None:
         self.target = b""
         self.fields: list[tuple[bytes, bytes]] = []
+        self.lines = 0
         self.is_complete = False
 
     def on_url(self, part: bytes) -> None:
@@ -128,14 +131,14 @@ class Incoming:
                 end = self.waiting.find(_END_OF_HEAD)
             # A head ends with a line, so the parser never gets more than the head.
             size = end + len(_END_OF_HEAD) if end >= 0 else self.waiting.find(b"\n") + 1 or len(self.waiting)
-            lines = len(self._head.fields) + self.waiting.count(b"\n", 0, size)
+            self._head.lines += self.waiting.count(b"\n", 0, size)
             self._fed += size
-            if self._fed > HEAD_MAX or lines > LINES_MAX:
+            if self._fed > HEAD_MAX or self._head.lines > LINES_MAX:
                 raise InvalidHTTP(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
             try:
                 self._parser.feed_data(self._take(size))
             except HttpParserUpgrade:
-                pass
+                _check_coding(self._head)
             except HttpParserError:
                 raise InvalidHTTP(HTTPStatus.BAD_REQUEST) from None
             if self._head.is_complete:
@@ -191,6 +194,13 @@ class Incoming:
         part = bytes(self.waiting[:size])
         del self.waiting[:size]
         return part
+
+
+def _check_coding(head: _Head) -> None:
+    """InvalidHTTP unless the last transfer coding, if any, is chunked. The parser omits this check for an upgrade."""
+    for name, value in head.fields:
+        if name.lower() == b"transfer-encoding" and value.rpartition(b",")[2].strip().lower() != b"chunked":
+            raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
 
 
 def _request(parser: HttpRequestParser, head: _Head) -> Request:

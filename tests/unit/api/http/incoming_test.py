@@ -104,6 +104,7 @@ def test_an_invalid_head_is_refused(raw: bytes, status: HTTPStatus) -> None:
         b"2\r\nhi\r\n",
         b"2;name=value\r\nhi\r\n0\r\nX-Two: a",
         b"2\r\nhi\r\n0\r\n",
+        b'2; a = "b;\\"\xff" ;c\r\nhi\r\n0\r\nX:\r\nY:\ta \xff\r\n',
     ],
 )
 def test_a_body_in_chunks_ends_with_an_empty_line(body: bytes) -> None:
@@ -127,6 +128,10 @@ def test_a_body_in_chunks_ends_with_an_empty_line(body: bytes) -> None:
         b"1" * 16 + b"\r\n",
         b"0\r\nno trailer\r\n\r\n",
         b"0\r\nX: a\rGET /\r\n\r\n",
+        b"0\r\nX: a\0\r\n\r\n",
+        b"0\r\nGET http://x/ HTTP/1.1\r\n\r\n",
+        b'2;a="b\r\nhi\r\n',
+        b"2;a\0\r\nhi\r\n",
     ],
 )
 def test_invalid_chunks_are_refused(body: bytes) -> None:
@@ -156,3 +161,28 @@ def test_the_body_of_an_upgrade_is_a_body(method: bytes, body: bytes) -> None:
 
     assert incoming.body() == b"hi"
     assert incoming.waiting == READ
+
+
+@pytest.mark.parametrize("start", [b"PUT / HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: h2c", b"CONNECT x:1 HTTP/1.1"])
+@pytest.mark.parametrize("coding", [b"gzip", b"identity", b"xchunked"])
+def test_an_upgrade_with_a_body_of_unknown_length_is_refused(start: bytes, coding: bytes) -> None:
+    with pytest.raises(InvalidHTTP):
+        head(start + b"\r\nTransfer-Encoding: " + coding + b"\r\n\r\n")
+
+    assert head(start + b"\r\nTransfer-Encoding: " + coding + b", Chunked\r\n\r\n").length is None
+
+
+@pytest.mark.parametrize("size", [1, 7, HEAD_MAX])
+@pytest.mark.parametrize(("before", "field"), [(b"", b"X: x\r\n"), (b"\r\n", b"")], ids=["fields", "empty lines"])
+def test_the_limit_of_lines_is_the_same_in_any_pieces(size: int, before: bytes, field: bytes) -> None:
+    def received(lines: int) -> Request | None:
+        raw = before * (lines - 2) + b"GET / HTTP/1.1\r\n" + field * (lines - 2) + b"\r\n"
+        incoming, request = Incoming(), None
+        for at in range(0, len(raw), size):
+            incoming.waiting += raw[at : at + size]
+            request = incoming.head()
+        return request
+
+    assert received(LINES_MAX) is not None
+    with pytest.raises(InvalidHTTP):
+        received(LINES_MAX + 1)
