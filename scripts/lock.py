@@ -8,6 +8,7 @@ It hashes the files that pip downloads for each platform below, so no index is n
 * requirements-build.lock: setuptools, which builds caserver and packages without wheels
 * requirements.lock: dependencies of caserver
 * requirements-test.lock: additional packages for tests and checks
+* requirements-fuzz.lock: atheris, for scripts/fuzz
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-BUILD, RUN, TEST = (ROOT / f"requirements{part}.lock" for part in ("-build", "", "-test"))
+BUILD, RUN, TEST, FUZZ = (ROOT / f"requirements{part}.lock" for part in ("-build", "", "-test", "-fuzz"))
 PYTHONS = ("3.11", "3.13")  # Debian 12 and 13
 MACHINES = ("x86_64", "aarch64")
 # pip does not derive the older tags from a newer one when --platform is given.
@@ -38,6 +39,7 @@ TAGS = (
     "manylinux1",
 )
 SOURCE_ONLY = {"pysyncobj"}  # publishes no wheel
+X86_ONLY = {"atheris"}  # publishes no wheel for other machines
 BUILD_TOOLS = ["setuptools>=80"]
 HEAD = f"""\
 # Made by scripts/lock.py from pyproject.toml; do not edit. The hashes are those of the files that Python {" and ".join(PYTHONS)}
@@ -55,7 +57,7 @@ def pip(*arguments: str) -> None:
 
 def locked() -> dict[str, str]:
     """Return the entries of the existing lock files by ``name==version``."""
-    present = "".join(lock.read_text() for lock in (BUILD, RUN, TEST) if lock.exists())
+    present = "".join(lock.read_text() for lock in (BUILD, RUN, TEST, FUZZ) if lock.exists())
     return {entry[1]: entry[0] for entry in _ENTRY.finditer(present)}
 
 
@@ -72,11 +74,12 @@ def resolve(wanted: Iterable[str], pins: Iterable[str]) -> set[str]:
 
 def download(directory: Path, pin: str) -> None:
     """Download all files of one package for the platforms."""
-    if pin.partition("==")[0] in SOURCE_ONLY:
+    name = pin.partition("==")[0]
+    if name in SOURCE_ONLY:
         pip("download", "--no-deps", "--no-binary", ":all:", "-d", str(directory), pin)
         return
     for python in PYTHONS:
-        for machine in MACHINES:
+        for machine in ("x86_64",) if name in X86_ONLY else MACHINES:
             tags = [f"--platform={tag}_{machine}" for tag in TAGS]
             where = ["-d", str(directory), "--only-binary", ":all:", "--python-version", python]
             pip("download", "--no-deps", *where, *tags, pin)
@@ -104,10 +107,12 @@ def main() -> None:
     everything = resolve([*project["dependencies"], *project["optional-dependencies"]["test"], *BUILD_TOOLS], present)
     build = resolve(BUILD_TOOLS, everything)
     run = resolve(project["dependencies"], everything) - build
-    entries = {pin: present.get(pin) or make_entry(pin) for pin in sorted(everything)}
+    fuzz = set(project["optional-dependencies"]["fuzz"])  # exact and without dependencies; only x86_64 could resolve it
+    entries = {pin: present.get(pin) or make_entry(pin) for pin in sorted(everything | fuzz)}
     write(BUILD, build, entries)
     write(RUN, run, entries)
     write(TEST, everything - build - run, entries)
+    write(FUZZ, fuzz, entries)
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ def locked(name: str) -> dict[str, str]:
 
 
 BUILD, RUNTIME, TEST = map(locked, ("requirements-build.lock", "requirements.lock", "requirements-test.lock"))
+FUZZ = locked("requirements-fuzz.lock")
 
 
 @pytest.mark.parametrize(
@@ -28,8 +29,9 @@ BUILD, RUNTIME, TEST = map(locked, ("requirements-build.lock", "requirements.loc
         (PROJECT["build-system"]["requires"], BUILD),
         (PROJECT["project"]["dependencies"], RUNTIME),
         (PROJECT["project"]["optional-dependencies"]["test"], TEST),
+        (PROJECT["project"]["optional-dependencies"]["fuzz"], FUZZ),
     ],
-    ids=["build", "runtime", "test"],
+    ids=["build", "runtime", "test", "fuzz"],
 )
 def test_a_lock_file_satisfies_the_requirements_of_the_project(
     requirements: list[str], versions: dict[str, str]
@@ -39,7 +41,7 @@ def test_a_lock_file_satisfies_the_requirements_of_the_project(
 
 
 def test_no_package_is_locked_twice() -> None:
-    assert len(BUILD | RUNTIME | TEST) == len(BUILD) + len(RUNTIME) + len(TEST)
+    assert len(BUILD | RUNTIME | TEST | FUZZ) == len(BUILD) + len(RUNTIME) + len(TEST) + len(FUZZ)
 
 
 def test_no_lock_file_names_an_index() -> None:
