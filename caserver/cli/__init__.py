@@ -6,27 +6,14 @@ Exit codes are Consul's: 0 for success, 1 for failure or misuse, 127 for an unkn
 from __future__ import annotations
 
 import difflib
+import importlib
 import os
+import pkgutil
 import sys
 from collections.abc import Mapping, Sequence
 
-from caserver.cli import (
-    acl,
-    agent,
-    audit,
-    completion,
-    login,
-    migrate,
-    nodes,
-    operator,
-    recover,
-    snapshot,
-    upgrade,
-    workload,
-)
-from caserver.cli import help as manual
+from caserver.cli import agent, completion
 from caserver.cli.api import described
-from caserver.cli.ca import change, cleanup, connect_ca, doctor, forecast, services, status
 from caserver.cli.flags import Command, CommandFailed, UsageError
 from caserver.cli.output import complain, say
 from caserver.client import ClientError
@@ -36,31 +23,13 @@ EXIT_FAILED = 1
 EXIT_NO_COMMAND = 127
 EXIT_INTERRUPTED = 130
 
-_MODULES = (
-    acl,
-    agent,
-    audit,
-    change,
-    doctor,
-    forecast,
-    services,
-    status,
-    cleanup,
-    connect_ca,
-    login,
-    manual,
-    migrate,
-    nodes,
-    operator,
-    recover,
-    snapshot,
-    upgrade,
-    workload,
-)
-VERBS: dict[str, Command] = {}  # all commands by their words
+# All commands by their words. A module of this package offers its own in ``COMMANDS``.
+VERBS: dict[str, Command] = {
+    command.words: command
+    for module in pkgutil.walk_packages(__path__, f"{__name__}.")
+    for command in getattr(importlib.import_module(module.name), "COMMANDS", ())
+}
 VERBS["completion"] = completion.command(VERBS)
-for _module in _MODULES:
-    VERBS.update(_module.COMMANDS)
 # Words -> summary and example.
 GROUPS: Mapping[str, tuple[str, str]] = {
     "": ("A replicated certificate authority for service meshes.", "caserver agent -dev"),

@@ -261,53 +261,50 @@ def _version(_: Parsed, __: Mapping[str, str]) -> None:
     say(f"caserver v{version('caserver')}")
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="agent",
-            usage="[options]",
-            description="Run a server of the certificate authority until it is interrupted.",
-            example="caserver agent -config-file=/etc/caserver/node1.hcl",
-            flags=_AGENT_FLAGS,
-            run=_agent,
+COMMANDS = (
+    Command(
+        words="agent",
+        usage="[options]",
+        description="Run a server of the certificate authority until it is interrupted.",
+        example="caserver agent -config-file=/etc/caserver/node1.hcl",
+        flags=_AGENT_FLAGS,
+        run=_agent,
+    ),
+    Command(
+        words="validate",
+        usage="[options] FILE_OR_DIRECTORY...",
+        description="Check a configuration without starting a server. It is read as `caserver agent` would read it with the "
+        "same options and environment, and all faults are reported at once.",
+        example="caserver validate /etc/caserver/node1.hcl",
+        flags=(
+            ("Output", (Flag("quiet", "Print nothing if the configuration is valid.", takes=Takes.NOTHING),)),
+            *_AGENT_FLAGS,
         ),
-        Command(
-            words="validate",
-            usage="[options] FILE_OR_DIRECTORY...",
-            description="Check a configuration without starting a server. It is read as `caserver agent` would read it with the "
-            "same options and environment, and all faults are reported at once.",
-            example="caserver validate /etc/caserver/node1.hcl",
-            flags=(
-                ("Output", (Flag("quiet", "Print nothing if the configuration is valid.", takes=Takes.NOTHING),)),
-                *_AGENT_FLAGS,
-            ),
-            run=_validate,
-        ),
-        Command(
-            words="keygen",
-            usage="",
-            description="Generate a cluster secret. Every server of the cluster needs it; nobody else may have it.",
-            example="caserver keygen",
-            flags=(),
-            run=_keygen,
-        ),
-        Command(
-            words="reload",
-            usage="[options]",
-            description="Reload the configuration and TLS files of a running agent, as SIGHUP does. The output names the changed "
-            "settings and those that need a restart. If anything has a fault, nothing changes.",
-            example="caserver reload",
-            flags=api_flags(),
-            run=_reload,
-        ),
-        Command(
-            words="version",
-            usage="",
-            description="Print the version.",
-            example="caserver version",
-            flags=(),
-            run=_version,
-        ),
-    )
-}
+        run=_validate,
+    ),
+    Command(
+        words="keygen",
+        usage="",
+        description="Generate a cluster secret. Every server of the cluster needs it; nobody else may have it.",
+        example="caserver keygen",
+        flags=(),
+        run=_keygen,
+    ),
+    Command(
+        words="reload",
+        usage="[options]",
+        description="Reload the configuration and TLS files of a running agent, as SIGHUP does. The output names the changed "
+        "settings and those that need a restart. If anything has a fault, nothing changes.",
+        example="caserver reload",
+        flags=api_flags(),
+        run=_reload,
+    ),
+    Command(
+        words="version",
+        usage="",
+        description="Print the version.",
+        example="caserver version",
+        flags=(),
+        run=_version,
+    ),
+)

@@ -83,15 +83,15 @@ def _report(part: Part) -> None:
         complain(f"FAULT: {part.name}: {len(part.faults) - _FAULTS_SHOWN} more")
 
 
-COMMANDS = {
-    "audit verify": Command(
+COMMANDS = (
+    Command(
         words="audit verify",
         usage="[-config-file=FILE] FILE...",
         description="Find added, changed, missing and reordered lines in audit trails. Give all files of a server, rotated and "
         "compressed (*.gz) ones included, in any order. The exit code is 1 if anything is wrong.\n\nThe command needs the "
         "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",
-        example="caserver audit verify -config-file=/etc/caserver/ca1.hcl /var/log/caserver/audit.log*",
+        example="caserver audit verify -config-dir=/etc/caserver/conf.d /var/log/caserver/audit.log*",
         flags=(("Options", SOURCES[:2]),),
         run=_verify,
-    )
-}
+    ),
+)

@@ -121,13 +121,13 @@ def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
     return 0
 
 
-COMMANDS = {
-    "help": Command(
+COMMANDS = (
+    Command(
         words="help",
         usage="[PAGE]",
         description="Show a page of the manual, or the list of pages. The page `commands` lists all commands.",
         example="caserver help operations",
         flags=(),
         run=_help,
-    )
-}
+    ),
+)

@@ -46,16 +46,16 @@ def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 _NODE = Flag(
     "node", "Name of the server. The default is that of the configuration.", placeholder="name", key="node_name"
 )
-COMMANDS = {
-    "operator migrate": Command(
+COMMANDS = (
+    Command(
         words="operator migrate",
         usage="-config-file=FILE",
         description="Convert the data directory of release 8dec811. Stop all servers, run this command on each one, then start "
         "all of them. It keeps the former files, and can be repeated after an interruption.\n\n"
         "Those files have no MACs, so the command trusts their content. Do not run it on a server that already ran a later "
         "release, unless you went back yourself.",
-        example="caserver operator migrate -config-file=/etc/caserver/ca1.hcl",
+        example="caserver operator migrate -config-dir=/etc/caserver/conf.d",
         flags=(("Options", (*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS)),),
         run=_migrate,
-    )
-}
+    ),
+)

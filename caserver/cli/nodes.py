@@ -86,31 +86,28 @@ def _sections(stats: Mapping[str, Mapping[str, object]]) -> str:
     )
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="members",
-            usage="[options]",
-            description="List the servers of the cluster with their status. During an upgrade, and with -detailed, "
-            "it also shows releases and the cluster level.",
-            example="caserver members",
-            flags=api_flags(
-                Flag("detailed", "Show all tags of each server.", takes=Takes.NOTHING),
-                format_flag("table", "json"),
-                Flag("segment", "Ignored; Consul has this flag."),
-                Flag("status", "Show only servers whose status matches this regular expression.", placeholder="regexp"),
-                Flag("wan", "Show names with their datacenter.", takes=Takes.NOTHING),
-            ),
-            run=_members,
+COMMANDS = (
+    Command(
+        words="members",
+        usage="[options]",
+        description="List the servers of the cluster with their status. During an upgrade, and with -detailed, "
+        "it also shows releases and the cluster level.",
+        example="caserver members",
+        flags=api_flags(
+            Flag("detailed", "Show all tags of each server.", takes=Takes.NOTHING),
+            format_flag("table", "json"),
+            Flag("segment", "Ignored; Consul has this flag."),
+            Flag("status", "Show only servers whose status matches this regular expression.", placeholder="regexp"),
+            Flag("wan", "Show names with their datacenter.", takes=Takes.NOTHING),
         ),
-        Command(
-            words="info",
-            usage="[options]",
-            description="Show build, Raft and runtime information of an agent.",
-            example="caserver info",
-            flags=api_flags(format_flag("table", "json")),
-            run=_info,
-        ),
-    )
-}
+        run=_members,
+    ),
+    Command(
+        words="info",
+        usage="[options]",
+        description="Show build, Raft and runtime information of an agent.",
+        example="caserver info",
+        flags=api_flags(format_flag("table", "json")),
+        run=_info,
+    ),
+)

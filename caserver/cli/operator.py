@@ -94,52 +94,49 @@ def _keyring(document: Any) -> str:
     return text
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="operator autopilot get-config",
-            usage="[options]",
-            description="Show the limits that decide whether a server is healthy. They follow from the configuration files.",
-            example="caserver operator autopilot get-config",
-            flags=api_flags(_FORMAT),
-            run=_autopilot,
+COMMANDS = (
+    Command(
+        words="operator autopilot get-config",
+        usage="[options]",
+        description="Show the limits that decide whether a server is healthy. They follow from the configuration files.",
+        example="caserver operator autopilot get-config",
+        flags=api_flags(_FORMAT),
+        run=_autopilot,
+    ),
+    Command(
+        words="operator keyring status",
+        usage="[options]",
+        description="Show the keys of the cluster secret. The output tells which server holds which key, and which keys can be removed.",
+        example="caserver operator keyring status",
+        flags=api_flags(_FORMAT),
+        run=_keyring_status,
+    ),
+    Command(
+        words="operator raft list-peers",
+        usage="[options]",
+        description="List the servers and the leader.",
+        example="caserver operator raft list-peers",
+        flags=api_flags(_FORMAT),
+        run=_list_peers,
+    ),
+    Command(
+        words="operator raft remove-peer",
+        usage="[options]",
+        description="Explain how to remove a server. Servers are removed from the peer blocks of the configuration files "
+        "while all servers are stopped, so the cluster refuses this command and says what to do.",
+        example="caserver operator raft remove-peer -id=ca3",
+        flags=api_flags(
+            Flag("address", "Raft address of the server.", placeholder="address"),
+            Flag("id", "ID of the server, as list-peers shows it."),
         ),
-        Command(
-            words="operator keyring status",
-            usage="[options]",
-            description="Show the keys of the cluster secret. The output tells which server holds which key, and which keys can be removed.",
-            example="caserver operator keyring status",
-            flags=api_flags(_FORMAT),
-            run=_keyring_status,
-        ),
-        Command(
-            words="operator raft list-peers",
-            usage="[options]",
-            description="List the servers and the leader.",
-            example="caserver operator raft list-peers",
-            flags=api_flags(_FORMAT),
-            run=_list_peers,
-        ),
-        Command(
-            words="operator raft remove-peer",
-            usage="[options]",
-            description="Explain how to remove a server. Servers are removed from the peer blocks of the configuration files "
-            "while all servers are stopped, so the cluster refuses this command and says what to do.",
-            example="caserver operator raft remove-peer -id=ca3",
-            flags=api_flags(
-                Flag("address", "Raft address of the server.", placeholder="address"),
-                Flag("id", "ID of the server, as list-peers shows it."),
-            ),
-            run=_remove_peer,
-        ),
-        Command(
-            words="operator raft transfer-leader",
-            usage="[options]",
-            description="Transfer leadership to another server. The default is the one with the most recent log.",
-            example="caserver operator raft transfer-leader -id=ca2",
-            flags=api_flags(Flag("id", "ID of the new leader, as list-peers shows it.")),
-            run=_transfer_leader,
-        ),
-    )
-}
+        run=_remove_peer,
+    ),
+    Command(
+        words="operator raft transfer-leader",
+        usage="[options]",
+        description="Transfer leadership to another server. The default is the one with the most recent log.",
+        example="caserver operator raft transfer-leader -id=ca2",
+        flags=api_flags(Flag("id", "ID of the new leader, as list-peers shows it.")),
+        run=_transfer_leader,
+    ),
+)

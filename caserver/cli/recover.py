@@ -193,56 +193,51 @@ def _report(config: AgentConfig, plan: Import, *, changed: bool) -> None:
     say("\n".join(lines))
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="operator recover export",
-            usage="-config-file=FILE [-out=FILE]",
-            description="Write the state of a stopped server to a file. `caserver operator recover import` reads it on the "
-            "servers of the new list. The file is authenticated with the cluster secret, and keys in it stay sealed.",
-            example="caserver operator recover export -config-file=/etc/caserver/ca1.hcl -out=ca1.export",
-            flags=(
+COMMANDS = (
+    Command(
+        words="operator recover export",
+        usage="-config-file=FILE [-out=FILE]",
+        description="Write the state of a stopped server to a file. `caserver operator recover import` reads it on the "
+        "servers of the new list. The file is authenticated with the cluster secret, and keys in it stay sealed.",
+        example="caserver operator recover export -config-dir=/etc/caserver/conf.d -out=ca1.export",
+        flags=(
+            (
+                "Options",
                 (
-                    "Options",
-                    (
-                        *SOURCES,
-                        DATA_DIR,
-                        Flag(
-                            "out", "File to write; it must not exist. The default is NODE.export.", placeholder="path"
-                        ),
-                    ),
+                    *SOURCES,
+                    DATA_DIR,
+                    Flag("out", "File to write; it must not exist. The default is NODE.export.", placeholder="path"),
                 ),
             ),
-            run=_export,
         ),
-        Command(
-            words="operator recover import",
-            usage="-config-file=FILE [-survivor] EXPORT...",
-            description="Make this stopped server a member of the new list in its configuration. Give the exports of a majority "
-            "of the old servers, the same ones on every new server. The most recent state is used.",
-            example="caserver operator recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",
-            flags=(
+        run=_export,
+    ),
+    Command(
+        words="operator recover import",
+        usage="-config-file=FILE [-survivor] EXPORT...",
+        description="Make this stopped server a member of the new list in its configuration. Give the exports of a majority "
+        "of the old servers, the same ones on every new server. The most recent state is used.",
+        example="caserver operator recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",
+        flags=(
+            (
+                "Options",
                 (
-                    "Options",
-                    (
-                        *SOURCES,
-                        Flag(
-                            "survivor",
-                            "Continue with less than a majority because the other old servers are lost for good. Changes "
-                            "that only they acknowledged are lost.",
-                            takes=Takes.NOTHING,
-                        ),
-                        Flag(
-                            "unauthenticated",
-                            "Accept exports of release 8dec811. They have no MAC, so nothing shows whether they were edited.",
-                            takes=Takes.NOTHING,
-                        ),
-                        WITHOUT_ACLS,
+                    *SOURCES,
+                    Flag(
+                        "survivor",
+                        "Continue with less than a majority because the other old servers are lost for good. Changes "
+                        "that only they acknowledged are lost.",
+                        takes=Takes.NOTHING,
                     ),
+                    Flag(
+                        "unauthenticated",
+                        "Accept exports of release 8dec811. They have no MAC, so nothing shows whether they were edited.",
+                        takes=Takes.NOTHING,
+                    ),
+                    WITHOUT_ACLS,
                 ),
             ),
-            run=_import,
         ),
-    )
-}
+        run=_import,
+    ),
+)

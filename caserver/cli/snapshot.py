@@ -118,42 +118,39 @@ def _unopened(source: Path, exc: OSError) -> CommandFailed:
     return CommandFailed(f"Error opening snapshot file: open {source}: {(exc.strerror or str(exc)).lower()}")
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="snapshot save",
-            usage="[options] FILE",
-            description="Save a snapshot of the whole state. It contains roots, configuration, ledger, tokens and policies, and "
-            "is verified before FILE appears. If ACLs are enabled, the command needs a management token.\n\n"
-            "Keys in the snapshot are sealed with the cluster secret. Back up that secret too, in another place: without it "
-            "the snapshot is useless.",
-            example="caserver snapshot save backup.snap",
-            flags=api_flags(),
-            run=_save,
+COMMANDS = (
+    Command(
+        words="snapshot save",
+        usage="[options] FILE",
+        description="Save a snapshot of the whole state. It contains roots, configuration, ledger, tokens and policies, and "
+        "is verified before FILE appears. If ACLs are enabled, the command needs a management token.\n\n"
+        "Keys in the snapshot are sealed with the cluster secret. Back up that secret too, in another place: without it "
+        "the snapshot is useless.",
+        example="caserver snapshot save backup.snap",
+        flags=api_flags(),
+        run=_save,
+    ),
+    Command(
+        words="snapshot inspect",
+        usage="[options] FILE",
+        description="Verify a snapshot file and show its date, trust domain and roots. No server is needed.",
+        example="caserver snapshot inspect backup.snap",
+        flags=(("Options", (format_flag("table", "json"),)),),
+        run=_inspect,
+    ),
+    Command(
+        words="snapshot restore",
+        usage="[options] FILE",
+        description="Replace the state of the whole cluster with a snapshot. This includes roots, configuration, ledger, "
+        "tokens and policies. Nothing changes if the snapshot is damaged or was saved with an unknown cluster secret. If "
+        "ACLs are enabled, the command needs a management token.\n\n"
+        "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
+        "tokens stay away. For a new cluster, use `caserver agent -restore=FILE`.",
+        example="caserver snapshot restore -dry-run backup.snap",
+        flags=(
+            ("Options", (Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING),)),
+            *api_flags(),
         ),
-        Command(
-            words="snapshot inspect",
-            usage="[options] FILE",
-            description="Verify a snapshot file and show its date, trust domain and roots. No server is needed.",
-            example="caserver snapshot inspect backup.snap",
-            flags=(("Options", (format_flag("table", "json"),)),),
-            run=_inspect,
-        ),
-        Command(
-            words="snapshot restore",
-            usage="[options] FILE",
-            description="Replace the state of the whole cluster with a snapshot. This includes roots, configuration, ledger, "
-            "tokens and policies. Nothing changes if the snapshot is damaged or was saved with an unknown cluster secret. If "
-            "ACLs are enabled, the command needs a management token.\n\n"
-            "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
-            "tokens stay away. For a new cluster, use `caserver agent -restore=FILE`.",
-            example="caserver snapshot restore -dry-run backup.snap",
-            flags=(
-                ("Options", (Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING),)),
-                *api_flags(),
-            ),
-            run=_restore,
-        ),
-    )
-}
+        run=_restore,
+    ),
+)

@@ -51,25 +51,22 @@ def _text(document: Any) -> str:
     return "\n".join([table([["Node", "Release", "MaxLevel"], *rows]), *lines])
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="operator upgrade status",
-            usage="[options]",
-            description="Show the release of each server and the cluster level. It also names the next step of an upgrade.",
-            example="caserver operator upgrade status",
-            flags=api_flags(format_flag("table", "json")),
-            run=_status,
-        ),
-        Command(
-            words="operator upgrade finish",
-            usage="[options]",
-            description="Raise the cluster level after every server is upgraded. This enables the features of the new "
-            "release. Afterwards no server can go back to the former release, so save a snapshot first.",
-            example="caserver operator upgrade finish",
-            flags=api_flags(format_flag("table", "json")),
-            run=_finish,
-        ),
-    )
-}
+COMMANDS = (
+    Command(
+        words="operator upgrade status",
+        usage="[options]",
+        description="Show the release of each server and the cluster level. It also names the next step of an upgrade.",
+        example="caserver operator upgrade status",
+        flags=api_flags(format_flag("table", "json")),
+        run=_status,
+    ),
+    Command(
+        words="operator upgrade finish",
+        usage="[options]",
+        description="Raise the cluster level after every server is upgraded. This enables the features of the new "
+        "release. Afterwards no server can go back to the former release, so save a snapshot first.",
+        example="caserver operator upgrade finish",
+        flags=api_flags(format_flag("table", "json")),
+        run=_finish,
+    ),
+)

@@ -86,8 +86,8 @@ def _workload(parsed: Parsed, environ: Mapping[str, str]) -> int:
     return process.run(partial(_read, parsed, environ), environ, once=parsed.switch("once"))
 
 
-COMMANDS = {
-    "workload": Command(
+COMMANDS = (
+    Command(
         words="workload",
         usage="[options]",
         description="Give the services of this host their certificates, and renew them, until it is interrupted. Private keys are "
@@ -95,5 +95,5 @@ COMMANDS = {
         example="caserver workload -http-addr=ca1:8500 -service=web -out=/etc/nginx/tls -exec='nginx -s reload'",
         flags=(("For one service", _SERVICE), ("Options", _AGENT), ("Servers of the certificate authority", _API)),
         run=_workload,
-    )
-}
+    ),
+)

@@ -189,78 +189,75 @@ _FORCE_FLAG = Flag(
     takes=Takes.NOTHING,
 )
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="connect ca set-config",
-            usage="[options]",
-            description="Replace the CA configuration. Settings that the file omits return to their defaults; root and "
-            "secrets stay. If the file contains the ModifyIndex that get-config printed, the change is refused when "
-            "somebody else has changed the configuration since then.",
-            example="caserver connect ca set-config -config-file=ca.json",
-            flags=api_flags(_FILE, _FORCE_FLAG, DRY_RUN, _FORMAT),
-            run=_set_config,
-        ),
-        Command(
-            words="connect ca plan",
-            usage="[options]",
-            description="Show what set-config would do. Nothing changes.",
-            example="caserver connect ca plan -config-file=ca.json",
-            flags=api_flags(_FILE, _FORCE_FLAG, _FORMAT),
-            run=_plan,
-        ),
-        Command(
-            words="connect ca update",
-            usage="[options] <key>=<value>...",
-            description="Change single settings of the CA. KEY=@FILE reads the value from a file, and KEY= returns to the "
-            "default. The change is refused if somebody else changes the configuration at the same time.",
-            example="caserver connect ca update LeafCertTTL=24h",
-            flags=api_flags(DRY_RUN, _FORMAT),
-            run=_update,
-        ),
-        Command(
-            words="connect ca rotate",
-            usage="[options]",
-            description="Replace the root by a new one with the same settings. A root of your own is replaced by a generated "
-            "one. With Vault, the new default issuer at RootPKIPath becomes the root.",
-            example="caserver connect ca rotate -dry-run",
-            flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
-            run=partial(_change, verb="rotate", done="Root rotated!"),
-        ),
-        Command(
-            words="connect ca renew-intermediate",
-            usage="[options]",
-            description="Replace the intermediate in Vault below the same root.",
-            example="caserver connect ca renew-intermediate",
-            flags=api_flags(DRY_RUN, _FORMAT),
-            run=partial(_change, verb="renew-intermediate", done="Intermediate renewed!"),
-        ),
-        Command(
-            words="connect ca undo",
-            usage="[options]",
-            description="Activate the former root again. Other settings stay. A second undo returns to the present root.",
-            example="caserver connect ca undo -dry-run",
-            flags=api_flags(DRY_RUN, _FORMAT),
-            run=partial(_change, verb="undo", done="Returned to the former root!"),
-        ),
-        Command(
-            words="connect ca distrust",
-            usage="[options] [<root>]",
-            description="Erase the compromised key of a root. If it is the active root, as it is without an argument, a new "
-            "root replaces it. Proxies trust the old root until you withdraw it.",
-            example="caserver connect ca distrust -dry-run",
-            flags=api_flags(DRY_RUN, _FORMAT),
-            run=_distrust,
-        ),
-        Command(
-            words="connect ca withdraw",
-            usage="[options] <root>",
-            description="Remove a former root from the trust bundle before its last leaf has expired. -dry-run shows which "
-            "services break.",
-            example="caserver connect ca withdraw -dry-run 5a:1f:09:b2",
-            flags=api_flags(DRY_RUN, _FORMAT),
-            run=_withdraw,
-        ),
-    )
-}
+COMMANDS = (
+    Command(
+        words="connect ca set-config",
+        usage="[options]",
+        description="Replace the CA configuration. Settings that the file omits return to their defaults; root and "
+        "secrets stay. If the file contains the ModifyIndex that get-config printed, the change is refused when "
+        "somebody else has changed the configuration since then.",
+        example="caserver connect ca set-config -config-file=ca.json",
+        flags=api_flags(_FILE, _FORCE_FLAG, DRY_RUN, _FORMAT),
+        run=_set_config,
+    ),
+    Command(
+        words="connect ca plan",
+        usage="[options]",
+        description="Show what set-config would do. Nothing changes.",
+        example="caserver connect ca plan -config-file=ca.json",
+        flags=api_flags(_FILE, _FORCE_FLAG, _FORMAT),
+        run=_plan,
+    ),
+    Command(
+        words="connect ca update",
+        usage="[options] <key>=<value>...",
+        description="Change single settings of the CA. KEY=@FILE reads the value from a file, and KEY= returns to the "
+        "default. The change is refused if somebody else changes the configuration at the same time.",
+        example="caserver connect ca update LeafCertTTL=24h",
+        flags=api_flags(DRY_RUN, _FORMAT),
+        run=_update,
+    ),
+    Command(
+        words="connect ca rotate",
+        usage="[options]",
+        description="Replace the root by a new one with the same settings. A root of your own is replaced by a generated "
+        "one. With Vault, the new default issuer at RootPKIPath becomes the root.",
+        example="caserver connect ca rotate -dry-run",
+        flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
+        run=partial(_change, verb="rotate", done="Root rotated!"),
+    ),
+    Command(
+        words="connect ca renew-intermediate",
+        usage="[options]",
+        description="Replace the intermediate in Vault below the same root.",
+        example="caserver connect ca renew-intermediate",
+        flags=api_flags(DRY_RUN, _FORMAT),
+        run=partial(_change, verb="renew-intermediate", done="Intermediate renewed!"),
+    ),
+    Command(
+        words="connect ca undo",
+        usage="[options]",
+        description="Activate the former root again. Other settings stay. A second undo returns to the present root.",
+        example="caserver connect ca undo -dry-run",
+        flags=api_flags(DRY_RUN, _FORMAT),
+        run=partial(_change, verb="undo", done="Returned to the former root!"),
+    ),
+    Command(
+        words="connect ca distrust",
+        usage="[options] [<root>]",
+        description="Erase the compromised key of a root. If it is the active root, as it is without an argument, a new "
+        "root replaces it. Proxies trust the old root until you withdraw it.",
+        example="caserver connect ca distrust -dry-run",
+        flags=api_flags(DRY_RUN, _FORMAT),
+        run=_distrust,
+    ),
+    Command(
+        words="connect ca withdraw",
+        usage="[options] <root>",
+        description="Remove a former root from the trust bundle before its last leaf has expired. -dry-run shows which "
+        "services break.",
+        example="caserver connect ca withdraw -dry-run 5a:1f:09:b2",
+        flags=api_flags(DRY_RUN, _FORMAT),
+        run=_withdraw,
+    ),
+)

@@ -40,25 +40,22 @@ def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
             say("These leftovers may still exist; remove them yourself:\n\n" + _shown(cleanup))
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="connect ca cleanup list",
-            usage="[options]",
-            description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds.",
-            example="caserver connect ca cleanup list",
-            flags=api_flags(format_flag("text", "json")),
-            run=_list,
-        ),
-        Command(
-            words="connect ca cleanup forget",
-            usage="[options] <id>",
-            description="Abandon a cleanup. Use this if the former provider is gone for good: the leader stops trying, and "
-            "the command prints the leftovers.",
-            example="caserver connect ca cleanup forget 3-5a1f09b2",
-            flags=api_flags(),
-            run=_forget,
-        ),
-    )
-}
+COMMANDS = (
+    Command(
+        words="connect ca cleanup list",
+        usage="[options]",
+        description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds.",
+        example="caserver connect ca cleanup list",
+        flags=api_flags(format_flag("text", "json")),
+        run=_list,
+    ),
+    Command(
+        words="connect ca cleanup forget",
+        usage="[options] <id>",
+        description="Abandon a cleanup. Use this if the former provider is gone for good: the leader stops trying, and "
+        "the command prints the leftovers.",
+        example="caserver connect ca cleanup forget 3-5a1f09b2",
+        flags=api_flags(),
+        run=_forget,
+    ),
+)

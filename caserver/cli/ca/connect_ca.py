@@ -119,48 +119,45 @@ def _ended(pem: str) -> str:
 _FORMAT = format_flag("table", "json", "pem")
 _CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placeholder="file")
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="connect ca get-config",
-            usage="[options]",
-            description="Show the CA configuration. The output is valid input for set-config.",
-            example="caserver connect ca get-config > ca.json",
-            flags=api_flags(),
-            run=_get_config,
+COMMANDS = (
+    Command(
+        words="connect ca get-config",
+        usage="[options]",
+        description="Show the CA configuration. The output is valid input for set-config.",
+        example="caserver connect ca get-config > ca.json",
+        flags=api_flags(),
+        run=_get_config,
+    ),
+    Command(
+        words="connect ca roots",
+        usage="[options]",
+        description="Show the trust bundle. It contains every root certificate whose leaves may be in use.",
+        example="caserver connect ca roots -format=pem > roots.pem",
+        flags=api_flags(_FORMAT),
+        run=_roots,
+    ),
+    Command(
+        words="connect ca leaf",
+        usage="[options] <service>",
+        description="Get the certificate and private key of a service.",
+        example="caserver connect ca leaf -cert-out=web.crt -key-out=web.key web",
+        flags=api_flags(
+            _FORMAT,
+            _CERT_OUT,
+            Flag("key-out", "File for the private key; only its owner can read it.", placeholder="file"),
         ),
-        Command(
-            words="connect ca roots",
-            usage="[options]",
-            description="Show the trust bundle. It contains every root certificate whose leaves may be in use.",
-            example="caserver connect ca roots -format=pem > roots.pem",
-            flags=api_flags(_FORMAT),
-            run=_roots,
+        run=_leaf,
+    ),
+    Command(
+        words="connect ca sign",
+        usage="[options] [FILE]",
+        description="Sign a certificate signing request. The private key stays where it was created.",
+        example="caserver connect ca sign -csr-file=web.csr -cert-out=web.crt",
+        flags=api_flags(
+            Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file"),
+            _FORMAT,
+            _CERT_OUT,
         ),
-        Command(
-            words="connect ca leaf",
-            usage="[options] <service>",
-            description="Get the certificate and private key of a service.",
-            example="caserver connect ca leaf -cert-out=web.crt -key-out=web.key web",
-            flags=api_flags(
-                _FORMAT,
-                _CERT_OUT,
-                Flag("key-out", "File for the private key; only its owner can read it.", placeholder="file"),
-            ),
-            run=_leaf,
-        ),
-        Command(
-            words="connect ca sign",
-            usage="[options] [FILE]",
-            description="Sign a certificate signing request. The private key stays where it was created.",
-            example="caserver connect ca sign -csr-file=web.csr -cert-out=web.crt",
-            flags=api_flags(
-                Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file"),
-                _FORMAT,
-                _CERT_OUT,
-            ),
-            run=_sign,
-        ),
-    )
-}
+        run=_sign,
+    ),
+)

@@ -176,8 +176,8 @@ def _one_line(text: str) -> str:
     return "".join(each if each.isprintable() else "?" for each in text.replace("\n", "; "))
 
 
-COMMANDS = {
-    "connect ca doctor": Command(
+COMMANDS = (
+    Command(
         words="connect ca doctor",
         usage="[options]",
         description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, it checks the whole "
@@ -198,5 +198,5 @@ COMMANDS = {
             format_flag("table", "json"),
         ),
         run=_doctor,
-    )
-}
+    ),
+)

@@ -36,25 +36,22 @@ def _denied(document: Mapping[str, Any], *, planned: bool) -> str:
     return f"{text}{count} leaves stay valid until they expire, the last one at {expires}.\n"
 
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="connect ca deny",
-            usage="[options] <service>",
-            description="Deny a service new leaves. Every server deletes the keys of the service from its cache. Leaves that "
-            "the service has stay valid until they expire.",
-            example="caserver connect ca deny old-web",
-            flags=api_flags(DRY_RUN, format_flag("text", "json")),
-            run=_deny,
-        ),
-        Command(
-            words="connect ca allow",
-            usage="[options] <service>",
-            description="Allow a denied service new leaves again.",
-            example="caserver connect ca allow old-web",
-            flags=api_flags(DRY_RUN, format_flag("text", "json")),
-            run=_allow,
-        ),
-    )
-}
+COMMANDS = (
+    Command(
+        words="connect ca deny",
+        usage="[options] <service>",
+        description="Deny a service new leaves. Every server deletes the keys of the service from its cache. Leaves that "
+        "the service has stay valid until they expire.",
+        example="caserver connect ca deny old-web",
+        flags=api_flags(DRY_RUN, format_flag("text", "json")),
+        run=_deny,
+    ),
+    Command(
+        words="connect ca allow",
+        usage="[options] <service>",
+        description="Allow a denied service new leaves again.",
+        example="caserver connect ca allow old-web",
+        flags=api_flags(DRY_RUN, format_flag("text", "json")),
+        run=_allow,
+    ),
+)

@@ -189,45 +189,40 @@ def _holders(service: Any) -> list[str]:
 
 _FORMAT = format_flag("table", "json")
 
-COMMANDS = {
-    command.words: command
-    for command in (
-        Command(
-            words="connect ca status",
-            usage="[options]",
-            description="Show the roots, the leaves that depend on them, and the progress of a rotation.",
-            example="caserver connect ca status -watch",
-            flags=api_flags(
-                Flag("watch", "Show changes as they happen, until interrupted.", takes=Takes.NOTHING),
-                _FORMAT,
-            ),
-            run=_status,
+COMMANDS = (
+    Command(
+        words="connect ca status",
+        usage="[options]",
+        description="Show the roots, the leaves that depend on them, and the progress of a rotation.",
+        example="caserver connect ca status -watch",
+        flags=api_flags(
+            Flag("watch", "Show changes as they happen, until interrupted.", takes=Takes.NOTHING),
+            _FORMAT,
         ),
-        Command(
-            words="connect ca leaves",
-            usage="[options]",
-            description="List the services with live leaves, and the holders that are behind after a rotation. Root and times "
-            "are those of the newest leaf of a service, or of an old one that may be in use.",
-            example="caserver connect ca leaves -expires-within=2h",
-            flags=api_flags(
-                Flag("search", "Only services whose name contains this text.", placeholder="text"),
-                Flag(
-                    "root",
-                    "Only services that depend on this root: an ID, its beginning, or `former` for all former roots.",
-                    placeholder="id",
-                ),
-                Flag(
-                    "expires-within",
-                    "Only services whose leaf expires within this time.",
-                    placeholder="duration",
-                ),
-                Flag("offset", "Number of services to skip.", placeholder="number"),
-                Flag(
-                    "limit", "Number of services to show. The default is 100, the maximum 1000.", placeholder="number"
-                ),
-                _FORMAT,
+        run=_status,
+    ),
+    Command(
+        words="connect ca leaves",
+        usage="[options]",
+        description="List the services with live leaves, and the holders that are behind after a rotation. Root and times "
+        "are those of the newest leaf of a service, or of an old one that may be in use.",
+        example="caserver connect ca leaves -expires-within=2h",
+        flags=api_flags(
+            Flag("search", "Only services whose name contains this text.", placeholder="text"),
+            Flag(
+                "root",
+                "Only services that depend on this root: an ID, its beginning, or `former` for all former roots.",
+                placeholder="id",
             ),
-            run=_leaves,
+            Flag(
+                "expires-within",
+                "Only services whose leaf expires within this time.",
+                placeholder="duration",
+            ),
+            Flag("offset", "Number of services to skip.", placeholder="number"),
+            Flag("limit", "Number of services to show. The default is 100, the maximum 1000.", placeholder="number"),
+            _FORMAT,
         ),
-    )
-}
+        run=_leaves,
+    ),
+)

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from caserver.cli import main
-from caserver.cli.agent import COMMANDS, load, load_to_run
+from caserver.cli import VERBS, main
+from caserver.cli.agent import load, load_to_run
 from caserver.cli.flags import Parsed
 from caserver.errors import InvalidConfig
 from caserver.internode.keyring import decode_secret
@@ -242,7 +242,7 @@ def test_hcl_flags_override_files_and_flags(tmp_path: Path, capsys: pytest.Captu
     path.write_text('data_dir = "/d"\nconnect {\n  enabled = true\n  ca_config { leaf_cert_ttl = "24h" }\n}\n')
     pieces = ["-hcl", 'log_level = "warn"', '-hcl=connect { ca_config { LeafCertTTL = "48h" } }']
 
-    parsed = COMMANDS["agent"].parse([f"-config-file={path}", "-log-level=debug", *pieces])
+    parsed = VERBS["agent"].parse([f"-config-file={path}", "-log-level=debug", *pieces])
     config = load(parsed, {})
 
     assert (config.log_level, config.connect.enabled) == ("warn", True)
@@ -256,7 +256,7 @@ def test_config_format_overrides_file_names(tmp_path: Path, capsys: pytest.Captu
     path.write_text('data_dir = "/d"\n')
 
     for given in (path, tmp_path):
-        assert load(COMMANDS["agent"].parse([f"-config-dir={given}", "-config-format=hcl"]), {}).data_dir == Path("/d")
+        assert load(VERBS["agent"].parse([f"-config-dir={given}", "-config-format=hcl"]), {}).data_dir == Path("/d")
     assert main(["validate", "-config-format=json", str(path)], {}) == 1
     assert main(["validate", "-config-format=yaml", str(path)], {}) == 1
     err = capsys.readouterr().err
@@ -276,7 +276,7 @@ def test_the_flags_of_consul_agent_are_accepted() -> None:
         log-json non-voting-server server syslog ui"""
     words = [f"-{word}" if "=" in word else f"-{word}=x" for word in valued.split()]
 
-    config = load(COMMANDS["agent"].parse([*words, *(f"-{word}" for word in switches.split())]), {})
+    config = load(VERBS["agent"].parse([*words, *(f"-{word}" for word in switches.split())]), {})
 
     assert config.own_address == "10.0.0.2"
     assert [str(each) for each in config.http.write_from] == ["10.0.0.0/8"]

@@ -9,7 +9,7 @@ from caserver.cli.flags import UsageError
 from caserver.fields import Secret
 from caserver.workload.settings import Settings, Workload
 
-COMMAND = workload.COMMANDS["workload"]
+COMMAND = workload.COMMANDS[0]
 
 
 def read(*arguments: str, **environ: str) -> Settings:
