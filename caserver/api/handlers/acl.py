@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import wraps
+
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -17,6 +19,7 @@ from caserver.api.documents.acl import (
 )
 from caserver.api.documents.ca import decode
 from caserver.api.freshness import block, fresh_state, metadata, reached
+from caserver.api.route import Handler
 from caserver.errors import ACLDisabled, InvalidRequest, PermissionDenied
 from caserver.fields import Secret
 from caserver.operations.acl import (
@@ -46,13 +49,19 @@ def acl_index(state: CAState, _leadership: Leadership) -> int:
     return state.acl.index
 
 
-async def check_acls(node: NodeView, call: Call) -> None:
-    """Raise ACLDisabled while ACLs are off, then check namespace and datacenter."""
-    if not node.gate.mode.enabled:
-        await fresh_state(node, call)  # another server may have turned ACLs on a moment ago
-    if not node.gate.mode.enabled:
-        raise ACLDisabled
-    _check_place(node, call)
+def while_enabled(handler: Handler) -> Handler:
+    """Raise ACLDisabled while ACLs are off, and check namespace and datacenter; then call ``handler``."""
+
+    @wraps(handler)
+    async def checking(node: NodeView, call: Call) -> Reply:
+        if not node.gate.mode.enabled:
+            await fresh_state(node, call)  # another server may have turned ACLs on a moment ago
+        if not node.gate.mode.enabled:
+            raise ACLDisabled
+        _check_place(node, call)
+        return await handler(node, call)
+
+    return checking
 
 
 def _check_place(node: NodeView, call: Call) -> None:
@@ -98,7 +107,6 @@ async def bootstrap(node: NodeView, call: Call) -> Reply:
 
 async def list_tokens(node: NodeView, call: Call) -> Reply:
     """Return all valid tokens without secrets; ``?policy=`` and ``?authmethod=`` select some."""
-    await check_acls(node, call)
     acl = await read_acls(node, call)
     flags, now = call.options.flags, node.clock.now().timestamp()
     wanted = flags.get("policy", "").lower()
@@ -115,7 +123,6 @@ async def list_tokens(node: NodeView, call: Call) -> Reply:
 
 async def create_token(node: NodeView, call: Call) -> Reply:
     """Create a token. Only this answer shows its secret."""
-    await check_acls(node, call)
     fields = decode_token(call.text)
     secret = fields.secret or new_secret(node)
     request = CreateToken(fields.accessor_id or new_id(node.entropy.bytes(16)), secret, fields)
@@ -125,7 +132,6 @@ async def create_token(node: NodeView, call: Call) -> Reply:
 
 async def get_own_token(node: NodeView, call: Call) -> Reply:
     """Return the caller's token."""
-    await check_acls(node, call)
     state = await fresh_state(node, call)
     token = None if call.options.token is None else node.gate.token(call.caller(node))
     if token is None:
@@ -135,7 +141,6 @@ async def get_own_token(node: NodeView, call: Call) -> Reply:
 
 async def get_token(node: NodeView, call: Call) -> Reply:
     """Return one token by its accessor ID, without its secret."""
-    await check_acls(node, call)
     accessor_id = id_of(call.tail, "token ID")
     acl = await read_acls(node, call)
     token = acl.tokens.get(accessor_id)
@@ -146,7 +151,6 @@ async def get_token(node: NodeView, call: Call) -> Reply:
 
 async def put_token(node: NodeView, call: Call) -> Reply:
     """Change a token, or copy it (``.../clone``)."""
-    await check_acls(node, call)
     if call.tail.endswith(_CLONE):
         return await _clone_token(node, call)
     fields = decode_token(call.text)
@@ -172,15 +176,12 @@ async def _clone_token(node: NodeView, call: Call) -> Reply:
 
 async def delete_token(node: NodeView, call: Call) -> Reply:
     """Delete a token."""
-    await check_acls(node, call)
     accessor_id = id_of(call.tail, "token ID")
-    await removed(node, call, RemoveToken(accessor_id))
-    return json_reply(node, call, document=True)
+    return await removed(node, call, RemoveToken(accessor_id))
 
 
 async def list_policies(node: NodeView, call: Call) -> Reply:
     """Return all policies without their rules."""
-    await check_acls(node, call)
     acl = await read_acls(node, call)
     policies = [PolicyAnswer.from_attributes(each) for _, each in sorted(acl.policies.items())]
     return acl_reply(
@@ -190,7 +191,6 @@ async def list_policies(node: NodeView, call: Call) -> Reply:
 
 async def create_policy(node: NodeView, call: Call) -> Reply:
     """Create a policy."""
-    await check_acls(node, call)
     fields = decode_policy(call.text)
     if fields.id:
         raise InvalidRequest("Bad request: Cannot specify the ID when creating a new policy")
@@ -200,7 +200,6 @@ async def create_policy(node: NodeView, call: Call) -> Reply:
 
 async def get_policy(node: NodeView, call: Call) -> Reply:
     """Return one policy by its ID."""
-    await check_acls(node, call)
     policy_id = id_of(call.tail, "policy ID")
     acl = await read_acls(node, call)
     return _policy(node, call, acl, acl.policies.get(policy_id))
@@ -208,7 +207,6 @@ async def get_policy(node: NodeView, call: Call) -> Reply:
 
 async def get_policy_by_name(node: NodeView, call: Call) -> Reply:
     """Return one policy by its name."""
-    await check_acls(node, call)
     name = id_of(call.tail, "policy Name", fold=False)
     acl = await read_acls(node, call)
     return _policy(node, call, acl, acl.policy_named(name))
@@ -222,7 +220,6 @@ def _policy(node: NodeView, call: Call, acl: ACLState, policy: Policy | None) ->
 
 async def put_policy(node: NodeView, call: Call) -> Reply:
     """Change a policy."""
-    await check_acls(node, call)
     policy_id = call.tail.lower()
     fields = decode_policy(call.text)
     if fields.id.lower() not in {"", policy_id}:
@@ -233,10 +230,8 @@ async def put_policy(node: NodeView, call: Call) -> Reply:
 
 async def delete_policy(node: NodeView, call: Call) -> Reply:
     """Delete a policy; tokens lose it."""
-    await check_acls(node, call)
     policy_id = id_of(call.tail, "policy ID")
-    await removed(node, call, RemovePolicy(policy_id))
-    return json_reply(node, call, document=True)
+    return await removed(node, call, RemovePolicy(policy_id))
 
 
 def id_of(tail: str, what: str, *, fold: bool = True) -> str:
@@ -259,7 +254,8 @@ async def _written_policy(node: NodeView, call: Call, request: Request[PolicyWri
     return answer.policy
 
 
-async def removed(node: NodeView, call: Call, request: Request[Removed]) -> None:
-    """Remove a token or policy; return once this server no longer accepts it."""
+async def removed(node: NodeView, call: Call, request: Request[Removed]) -> Reply:
+    """Let the leader remove something; answer once this server no longer accepts it."""
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.index)
+    return json_reply(node, call, document=True)

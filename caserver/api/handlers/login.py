@@ -22,7 +22,7 @@ from caserver.api.documents.login import (
     seconds,
 )
 from caserver.api.freshness import reached
-from caserver.api.handlers.acl import acl_reply, check_acls, id_of, new_secret, read_acls, removed, written_token
+from caserver.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
 from caserver.errors import InvalidRequest
 from caserver.fields import Secret
 from caserver.operations.acl import TokenWritten
@@ -47,7 +47,6 @@ _DECODING = "Bad request: Failed to decode request body: "
 
 async def log_in(node: NodeView, call: Call) -> Reply:
     """Create a token for the holder of a JWT. Only this answer shows its secret."""
-    await check_acls(node, call)
     given = decode(call.text, LoginRequest, _DECODING)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     request = LogIn(given.auth_method, Secret(given.bearer_token), dict(given.meta), accessor_id, secret)
@@ -56,14 +55,11 @@ async def log_in(node: NodeView, call: Call) -> Reply:
 
 async def log_out(node: NodeView, call: Call) -> Reply:
     """Delete the caller's token, which came from a login."""
-    await check_acls(node, call)
-    await removed(node, call, LogOut())
-    return json_reply(node, call, document=True)
+    return await removed(node, call, LogOut())
 
 
 async def join(node: NodeView, call: Call) -> Reply:
     """Create a token for a host that proves that it has its key. Only this answer shows its secret."""
-    await check_acls(node, call)
     given = decode(call.text, JoinRequest, _DECODING)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     join_token = Secret(given.join_token) if given.join_token else None
@@ -80,7 +76,6 @@ async def _with_token(node: NodeView, call: Call, request: Request[TokenWritten]
 
 async def list_auth_methods(node: NodeView, call: Call) -> Reply:
     """Return all auth methods without their configuration."""
-    await check_acls(node, call)
     acl = await read_acls(node, call)
     methods = [AuthMethodAnswer.of(each, listed=True) for _, each in sorted(acl.auth_methods.items())]
     return acl_reply(node, call, methods, acl)
@@ -88,7 +83,6 @@ async def list_auth_methods(node: NodeView, call: Call) -> Reply:
 
 async def get_auth_method(node: NodeView, call: Call) -> Reply:
     """Return one auth method by its name."""
-    await check_acls(node, call)
     name = id_of(call.tail, "auth method name", fold=False)
     acl = await read_acls(node, call)
     method = acl.auth_method(name)
@@ -99,7 +93,6 @@ async def get_auth_method(node: NodeView, call: Call) -> Reply:
 
 async def put_auth_method(node: NodeView, call: Call) -> Reply:
     """Create or replace an auth method."""
-    await check_acls(node, call)
     method, kind = decode_auth_method(call.text)
     if call.tail and method.name not in {"", call.tail}:
         raise InvalidRequest("Bad request: AuthMethod Name in URL and payload do not match")
@@ -111,9 +104,7 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
 
 async def delete_auth_method(node: NodeView, call: Call) -> Reply:
     """Delete an auth method with its binding rules and all tokens that it gave."""
-    await check_acls(node, call)
-    await removed(node, call, RemoveAuthMethod(id_of(call.tail, "auth method name", fold=False)))
-    return json_reply(node, call, document=True)
+    return await removed(node, call, RemoveAuthMethod(id_of(call.tail, "auth method name", fold=False)))
 
 
 # Binding rules --------------------------------------------------------------------------------------------------------
@@ -121,7 +112,6 @@ async def delete_auth_method(node: NodeView, call: Call) -> Reply:
 
 async def list_binding_rules(node: NodeView, call: Call) -> Reply:
     """Return all binding rules; ``?authmethod=`` selects those of one auth method."""
-    await check_acls(node, call)
     acl = await read_acls(node, call)
     method = call.options.flags.get("authmethod", "")
     rules = acl.rules_of(method) if method else [each for _, each in sorted(acl.binding_rules.items())]
@@ -130,7 +120,6 @@ async def list_binding_rules(node: NodeView, call: Call) -> Reply:
 
 async def create_binding_rule(node: NodeView, call: Call) -> Reply:
     """Create a binding rule."""
-    await check_acls(node, call)
     rule = decode_binding_rule(call.text)
     if rule.id:
         raise InvalidRequest("Bad request: BindingRule ID in URL and payload do not match")
@@ -139,7 +128,6 @@ async def create_binding_rule(node: NodeView, call: Call) -> Reply:
 
 async def get_binding_rule(node: NodeView, call: Call) -> Reply:
     """Return one binding rule by its ID."""
-    await check_acls(node, call)
     rule_id = _rule_id(call)
     acl = await read_acls(node, call)
     rule = acl.binding_rules.get(rule_id)
@@ -150,7 +138,6 @@ async def get_binding_rule(node: NodeView, call: Call) -> Reply:
 
 async def put_binding_rule(node: NodeView, call: Call) -> Reply:
     """Replace a binding rule."""
-    await check_acls(node, call)
     rule_id, rule = _rule_id(call), decode_binding_rule(call.text)
     if rule.id not in {"", rule_id}:
         raise InvalidRequest("Bad request: BindingRule ID in URL and payload do not match")
@@ -159,9 +146,7 @@ async def put_binding_rule(node: NodeView, call: Call) -> Reply:
 
 async def delete_binding_rule(node: NodeView, call: Call) -> Reply:
     """Delete a binding rule; tokens that it gave stay."""
-    await check_acls(node, call)
-    await removed(node, call, RemoveBindingRule(_rule_id(call)))
-    return json_reply(node, call, document=True)
+    return await removed(node, call, RemoveBindingRule(_rule_id(call)))
 
 
 def _rule_id(call: Call) -> str:
@@ -182,7 +167,6 @@ async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule |
 
 async def create_join_token(node: NodeView, call: Call) -> Reply:
     """Create a token with which one host can join. Only this answer shows it."""
-    await check_acls(node, call)
     heading = "Bad request: join token decoding failed: "
     given = decode(call.text, JoinTokenRequest, heading)
     host_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
@@ -194,7 +178,6 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
 
 async def list_hosts(node: NodeView, call: Call) -> Reply:
     """Return the hosts, and the join tokens that were not used yet."""
-    await check_acls(node, call)
     acl = await read_acls(node, call)
     hosts = sorted(acl.hosts.values(), key=lambda each: each.id)
     return acl_reply(node, call, [HostAnswer.of(each) for each in hosts], acl)
@@ -202,6 +185,4 @@ async def list_hosts(node: NodeView, call: Call) -> Reply:
 
 async def delete_host(node: NodeView, call: Call) -> Reply:
     """Delete a host with its tokens, or an unused join token."""
-    await check_acls(node, call)
-    await removed(node, call, RemoveHost(id_of(call.tail, "host ID")))
-    return json_reply(node, call, document=True)
+    return await removed(node, call, RemoveHost(id_of(call.tail, "host ID")))

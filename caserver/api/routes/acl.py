@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from caserver.acl.permissions import ACL_READ, MANAGEMENT
 from caserver.api.documents.acl import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
 from caserver.api.documents.login import (
@@ -35,16 +37,11 @@ from caserver.operations.login import (
     UpdateBindingRule,
 )
 
-ACL_ROUTES: tuple[Route, ...] = (
-    Route(
-        "PUT",
-        "/v1/acl/bootstrap",
-        acl.bootstrap,
-        answer=TokenAnswer,
-        body_max=KIB,  # the body is ignored
-        protected=True,
-    ),
-    Route("PUT", "/v1/acl/mode", acl.put_mode, needs(ChangeACLMode), answer=Mode, takes=ModeChange, protected=True),
+_ALWAYS = (
+    Route("PUT", "/v1/acl/bootstrap", acl.bootstrap, answer=TokenAnswer, body_max=KIB),  # the body is ignored
+    Route("PUT", "/v1/acl/mode", acl.put_mode, needs(ChangeACLMode), answer=Mode, takes=ModeChange),
+)
+_WHILE_ENABLED = (
     Route(
         "GET",
         "/v1/acl/tokens",
@@ -57,27 +54,11 @@ ACL_ROUTES: tuple[Route, ...] = (
             Parameter("role", "Of Consul; no token has a role."),
             Parameter("authmethod", "Only tokens from a login with this auth method."),
         ),
-        protected=True,
     ),
+    Route("PUT", "/v1/acl/token", acl.create_token, needs(CreateToken), answer=TokenAnswer, takes=TokenChange),
+    Route("GET", "/v1/acl/token/self", acl.get_own_token, answer=TokenAnswer, parameters=FRESHNESS),
     Route(
-        "PUT",
-        "/v1/acl/token",
-        acl.create_token,
-        needs(CreateToken),
-        answer=TokenAnswer,
-        takes=TokenChange,
-        protected=True,
-    ),
-    Route("GET", "/v1/acl/token/self", acl.get_own_token, answer=TokenAnswer, parameters=FRESHNESS, protected=True),
-    Route(
-        "GET",
-        "/v1/acl/token/",
-        acl.get_token,
-        MANAGEMENT,
-        answer=TokenAnswer,
-        variable="accessor_id",
-        parameters=READ,
-        protected=True,
+        "GET", "/v1/acl/token/", acl.get_token, MANAGEMENT, answer=TokenAnswer, variable="accessor_id", parameters=READ
     ),
     Route(
         "PUT",
@@ -87,26 +68,9 @@ ACL_ROUTES: tuple[Route, ...] = (
         answer=TokenAnswer,
         takes=TokenChange,
         variable="accessor_id",
-        protected=True,
     ),
-    Route(
-        "DELETE",
-        "/v1/acl/token/",
-        acl.delete_token,
-        needs(RemoveToken),
-        answer=bool,
-        variable="accessor_id",
-        protected=True,
-    ),
-    Route(
-        "GET",
-        "/v1/acl/policies",
-        acl.list_policies,
-        MANAGEMENT,
-        answer=tuple[PolicyAnswer, ...],
-        parameters=READ,
-        protected=True,
-    ),
+    Route("DELETE", "/v1/acl/token/", acl.delete_token, needs(RemoveToken), answer=bool, variable="accessor_id"),
+    Route("GET", "/v1/acl/policies", acl.list_policies, MANAGEMENT, answer=tuple[PolicyAnswer, ...], parameters=READ),
     Route(
         "PUT",
         "/v1/acl/policy",
@@ -115,7 +79,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         answer=PolicyAnswer,
         takes=PolicyChange,
         body_max=LARGE_BODY_MAX,
-        protected=True,
     ),
     Route(
         "GET",
@@ -125,18 +88,8 @@ ACL_ROUTES: tuple[Route, ...] = (
         answer=PolicyAnswer,
         variable="name",
         parameters=READ,
-        protected=True,
     ),
-    Route(
-        "GET",
-        "/v1/acl/policy/",
-        acl.get_policy,
-        MANAGEMENT,
-        answer=PolicyAnswer,
-        variable="id",
-        parameters=READ,
-        protected=True,
-    ),
+    Route("GET", "/v1/acl/policy/", acl.get_policy, MANAGEMENT, answer=PolicyAnswer, variable="id", parameters=READ),
     Route(
         "PUT",
         "/v1/acl/policy/",
@@ -146,14 +99,11 @@ ACL_ROUTES: tuple[Route, ...] = (
         takes=PolicyChange,
         variable="id",
         body_max=LARGE_BODY_MAX,
-        protected=True,
     ),
-    Route(
-        "DELETE", "/v1/acl/policy/", acl.delete_policy, needs(RemovePolicy), answer=bool, variable="id", protected=True
-    ),
+    Route("DELETE", "/v1/acl/policy/", acl.delete_policy, needs(RemovePolicy), answer=bool, variable="id"),
     # Logins
-    Route("POST", "/v1/acl/login", login.log_in, answer=TokenAnswer, takes=LoginRequest, protected=True),
-    Route("POST", "/v1/acl/logout", login.log_out, answer=bool, body_max=KIB, protected=True),
+    Route("POST", "/v1/acl/login", login.log_in, answer=TokenAnswer, takes=LoginRequest),
+    Route("POST", "/v1/acl/logout", login.log_out, answer=bool, body_max=KIB),
     Route(
         "GET",
         "/v1/acl/auth-methods",
@@ -161,7 +111,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         ACL_READ,
         answer=tuple[AuthMethodAnswer, ...],
         parameters=READ,
-        protected=True,
     ),
     Route(
         "GET",
@@ -171,7 +120,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         answer=AuthMethodAnswer,
         variable="name",
         parameters=READ,
-        protected=True,
     ),
     *(
         Route(
@@ -182,7 +130,6 @@ ACL_ROUTES: tuple[Route, ...] = (
             answer=AuthMethodAnswer,
             takes=AuthMethodChange,
             variable=variable,
-            protected=True,
         )
         for path, variable in (("/v1/acl/auth-method", ""), ("/v1/acl/auth-method/", "name"))
     ),
@@ -193,7 +140,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         needs(RemoveAuthMethod),
         answer=bool,
         variable="name",
-        protected=True,
     ),
     Route(
         "GET",
@@ -202,7 +148,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         ACL_READ,
         answer=tuple[BindingRuleAnswer, ...],
         parameters=(*READ, Parameter("authmethod", "Only rules of this auth method.")),
-        protected=True,
     ),
     Route(
         "PUT",
@@ -211,7 +156,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         needs(CreateBindingRule),
         answer=BindingRuleAnswer,
         takes=BindingRuleChange,
-        protected=True,
     ),
     Route(
         "GET",
@@ -221,7 +165,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         answer=BindingRuleAnswer,
         variable="id",
         parameters=READ,
-        protected=True,
     ),
     Route(
         "PUT",
@@ -231,7 +174,6 @@ ACL_ROUTES: tuple[Route, ...] = (
         answer=BindingRuleAnswer,
         takes=BindingRuleChange,
         variable="id",
-        protected=True,
     ),
     Route(
         "DELETE",
@@ -240,9 +182,8 @@ ACL_ROUTES: tuple[Route, ...] = (
         needs(RemoveBindingRule),
         answer=bool,
         variable="id",
-        protected=True,
     ),
-    Route("POST", "/v1/acl/join", login.join, answer=TokenAnswer, takes=JoinRequest, protected=True),
+    Route("POST", "/v1/acl/join", login.join, answer=TokenAnswer, takes=JoinRequest),
     Route(
         "PUT",
         "/v1/acl/join-token",
@@ -250,16 +191,11 @@ ACL_ROUTES: tuple[Route, ...] = (
         needs(CreateJoinToken),
         answer=HostAnswer,
         takes=JoinTokenRequest,
-        protected=True,
     ),
-    Route(
-        "GET",
-        "/v1/acl/hosts",
-        login.list_hosts,
-        ACL_READ,
-        answer=tuple[HostAnswer, ...],
-        parameters=READ,
-        protected=True,
-    ),
-    Route("DELETE", "/v1/acl/host/", login.delete_host, needs(RemoveHost), answer=bool, variable="id", protected=True),
+    Route("GET", "/v1/acl/hosts", login.list_hosts, ACL_READ, answer=tuple[HostAnswer, ...], parameters=READ),
+    Route("DELETE", "/v1/acl/host/", login.delete_host, needs(RemoveHost), answer=bool, variable="id"),
+)
+ACL_ROUTES = (
+    *(replace(each, protected=True) for each in _ALWAYS),
+    *(replace(each, protected=True, handler=acl.while_enabled(each.handler)) for each in _WHILE_ENABLED),
 )
