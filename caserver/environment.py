@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Protocol, TypeVar
@@ -154,7 +154,6 @@ class InlineWorkers:
         return function(*args)
 
 
-@cache
 @cache  # an upgrade may replace the installed files while this process runs
 def release() -> str:
     """Return the installed version of caserver; ``unknown`` if it runs from source without installation."""
@@ -193,3 +192,14 @@ async def within(clock: Clock, seconds: float, awaitable: Awaitable[T]) -> T:
     """Await with a timeout on ``clock``; TimeoutError once it passes, and ``awaitable`` is cancelled."""
     async with clock.timeout(seconds):
         return await awaitable
+
+
+async def wait_at_most(clock: Clock, seconds: float, awaitable: Awaitable[object]) -> None:
+    """Like ``within``, but return when the time is over."""
+    with suppress(TimeoutError):
+        await within(clock, seconds, awaitable)
+
+
+def epoch_seconds(clock: Clock) -> int:
+    """Return the present time as the state and certificates have it: in whole seconds since 1970."""
+    return int(clock.now().timestamp())

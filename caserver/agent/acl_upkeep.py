@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -18,7 +17,7 @@ import structlog
 from caserver.acl.bootstrap_secret import FILE, BootstrapSecret
 from caserver.acl.permissions import Caller
 from caserver.config.acl_settings import ACLSettings
-from caserver.environment import Clock, Workers, within
+from caserver.environment import Clock, Workers, wait_at_most
 from caserver.errors import CaserverError
 from caserver.fields import Secret
 from caserver.node.to_leader import LeaderClient
@@ -125,8 +124,7 @@ class ACLUpkeep:
                 logged = problems
                 for _, reason in problems:
                     _log.warning(reason)
-            with contextlib.suppress(TimeoutError):
-                await within(self._clock, RETRY_AFTER, self._log.changed(relevant, seen))
+            await wait_at_most(self._clock, RETRY_AFTER, self._log.changed(relevant, seen))
 
     async def _offer(self) -> None:
         settings = self._settings()

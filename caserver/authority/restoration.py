@@ -15,7 +15,7 @@ import structlog
 from caserver.acl.permissions import Caller
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.barred_roots import checked_restore
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidArchive
 from caserver.internode.keyring import Keyring
 from caserver.operations.cluster import (
@@ -68,7 +68,7 @@ class Restoration:
 
     def _admit(self) -> RestoreProgress:
         state = self._log.state
-        if state.restoring is not None and not is_idle(state.restoring, self._now()):
+        if state.restoring is not None and not is_idle(state.restoring, epoch_seconds(self._clock)):
             raise Conflict(_BUSY)
         return RestoreProgress(state.index)
 
@@ -78,7 +78,7 @@ class Restoration:
             _log.info("restore started", source=caller.source, request_id=caller.request_id)
         command = RestoreChunk(
             request_id=caller.request_id,
-            at=self._now(),
+            at=epoch_seconds(self._clock),
             number=request.number,
             piece=request.piece.reveal(),
             key_ids=request.key_ids,
@@ -92,9 +92,9 @@ class Restoration:
         if state.restoring is not None and state.restoring.request_id == caller.request_id:
             require_keys(state.restoring.key_ids, self._log.leadership, self._keyring)
             # Again, because a root may have been distrusted while the pieces arrived.
-            checked_restore(state, state.restoring.state, self._log.leadership, self._now())
+            checked_restore(state, state.restoring.state, self._log.leadership, epoch_seconds(self._clock))
         command = RestoreCommit(
-            request_id=caller.request_id, at=self._now(), pieces=request.pieces, digest=request.digest
+            request_id=caller.request_id, at=epoch_seconds(self._clock), pieces=request.pieces, digest=request.digest
         )
         progress = self._progress(caller, await submit(self._log, command))
         before, after = state.acl.tokens.keys(), self._log.state.acl.tokens.keys()
@@ -109,7 +109,7 @@ class Restoration:
         return RestoreProgress(progress.index, done=True)
 
     async def _abort(self, caller: Caller) -> RestoreProgress:
-        result = await submit(self._log, RestoreAbort(request_id=caller.request_id, at=self._now()))
+        result = await submit(self._log, RestoreAbort(request_id=caller.request_id, at=epoch_seconds(self._clock)))
         if isinstance(result, Refused):  # the restore is done, or never began
             return _present_progress(self._log.state, caller.request_id)
         return RestoreProgress(result.index)
@@ -126,9 +126,6 @@ class Restoration:
                 raise Conflict("the restore was given up before it was complete, nothing has changed; start it again")
             case Refused(detail=detail):
                 raise InvalidArchive(f"the snapshot cannot be restored, nothing has changed: {detail}")
-
-    def _now(self) -> int:
-        return int(self._clock.now().timestamp())
 
 
 def require_keys(key_ids: tuple[str, ...], leadership: Leadership, keyring: Keyring) -> None:

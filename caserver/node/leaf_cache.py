@@ -11,7 +11,6 @@ if nobody read it for a whole lifetime, or if the token of its last reader has e
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import heapq
 from collections import OrderedDict
@@ -22,7 +21,7 @@ import structlog
 from immutables import Map
 
 from caserver.acl.permissions import SERVICE_WRITE, Caller, Permission
-from caserver.environment import Clock, Entropy, within
+from caserver.environment import Clock, Entropy, wait_at_most
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
 from caserver.node.gate import NodeGate
 from caserver.node.inventory import Inventory
@@ -232,8 +231,7 @@ class LeafCache:
         return CachedLeaf(held.leaf, held.key_pem, age, hit, max(0.0, entry.renew_at - now), held.memo)
 
     async def _wait_for_newer(self, entry: _Entry, after: int, wait: float) -> _Held:
-        with contextlib.suppress(TimeoutError):
-            await within(self._clock, wait, self._newer_leaf_arrives(entry, after))
+        await wait_at_most(self._clock, wait, self._newer_leaf_arrives(entry, after))
         held, now = entry.held, self._clock.now().timestamp()
         return await self._new_leaf(entry) if held is None or self._is_invalid(held, now) else held
 
@@ -432,8 +430,7 @@ class LeafCache:
                 self._schedule(entry, now + self._entropy.uniform(0.0, min(2 * (now - at), self._window)))
             pause = min(_SLEEP_MAX, self._due[0][0] - now) if self._due and not is_wrong else _SLEEP_MAX
             self._kick.clear()
-            with contextlib.suppress(TimeoutError):
-                await within(self._clock, pause, self._kick.wait())
+            await wait_at_most(self._clock, pause, self._kick.wait())
 
 
 def _denied(state: CAState, _leadership: Leadership) -> Map[str, int]:

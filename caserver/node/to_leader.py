@@ -10,7 +10,6 @@ the outcome of a write stays unknown, the caller gets ``CommitUnknown``, whateve
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
@@ -18,7 +17,7 @@ import msgspec
 
 from caserver.acl.permissions import Caller
 from caserver.backoff import Backoff
-from caserver.environment import Clock, Entropy, first, within
+from caserver.environment import Clock, Entropy, first, wait_at_most, within
 from caserver.errors import (
     CaserverError,
     CommitFailed,
@@ -224,8 +223,8 @@ class LeaderClient:
         frame = self._encode(leader, caller, request)
         send = asyncio.ensure_future(self._hop.send(leader, frame, operation_of(request).timeout))
         try:
-            with contextlib.suppress(TimeoutError):  # most answers arrive before it is necessary to watch the log
-                await within(self._clock, _REROUTE_AFTER, asyncio.shield(send))
+            # most answers arrive before it is necessary to watch the log
+            await wait_at_most(self._clock, _REROUTE_AFTER, asyncio.shield(send))
             if not send.done() and await first(send, self._log.changed(route, seen)) is not send:
                 raise CommitUnknown(f"{leader} lost the leadership before it answered")
             return self._decode(leader, frame, send.result())
@@ -275,8 +274,7 @@ class LeaderClient:
         if leadership.is_leader or leadership.leader not in {None, leadership.node}:
             await self._clock.sleep(backoff.next(at_most=left))
             return
-        with contextlib.suppress(TimeoutError):
-            await within(self._clock, left, self._log.changed(route, route(self._log.state, leadership)))
+        await wait_at_most(self._clock, left, self._log.changed(route, route(self._log.state, leadership)))
 
 
 def _checked(request: Request[AnswerT], answer: Answer) -> AnswerT:

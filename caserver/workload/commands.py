@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 import structlog
 
 from caserver.backoff import Backoff
-from caserver.environment import Clock, SystemClock, within
+from caserver.environment import Clock, SystemClock, wait_at_most, within
 
 Command = tuple[str, ...]
 
@@ -74,8 +74,7 @@ class Commands:
             if command is None:
                 await self._added.wait()
             elif (pause := self._due(command) - self._clock.monotonic()) > 0:
-                with contextlib.suppress(TimeoutError):
-                    await within(self._clock, pause, self._added.wait())
+                await wait_at_most(self._clock, pause, self._added.wait())
             else:
                 await self.run_one(command)
 

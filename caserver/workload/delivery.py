@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
@@ -13,7 +12,7 @@ from msgspec import Struct
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
 from caserver.client.trust import fingerprint
-from caserver.environment import Clock, Workers, within
+from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.certificates import format_time
 from caserver.workload.attestation import Source
 from caserver.workload.commands import Commands
@@ -61,8 +60,7 @@ class Delivery:
                     self.complete.clear()
                 else:
                     self.complete.set()
-                with contextlib.suppress(TimeoutError):
-                    await within(self._clock, CHECK, self._source.changed(identities.version))
+                await wait_at_most(self._clock, CHECK, self._source.changed(identities.version))
         finally:
             for task in self._tasks.values():
                 task.cancel()
@@ -96,8 +94,7 @@ class Delivery:
         started = {each: asyncio.create_task(self._deliver(each, identities)) for each in idle}
         self._tasks |= {each.service: task for each, task in started.items()}
         if started:
-            with contextlib.suppress(TimeoutError):
-                await within(self._clock, HANGS_AFTER, asyncio.wait(started.values()))
+            await wait_at_most(self._clock, HANGS_AFTER, asyncio.wait(started.values()))
         held = {each: task.result() for each, task in started.items() if task.done()}
         for each in started.keys() - held.keys():
             _log.error("cannot write the files", service=each.service, directory=each.directory, error=_HANGS)

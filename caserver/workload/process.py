@@ -7,7 +7,6 @@ Envoy's SDS. Without any server of the CA, everything goes on with what is there
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import signal
 import socket
@@ -20,7 +19,7 @@ from caserver.client.client import Answer
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
 from caserver.client.servers import Credentials, Servers
-from caserver.environment import DetachedWorkers, SystemClock, first, within
+from caserver.environment import DetachedWorkers, SystemClock, first, wait_at_most
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify
 from caserver.net.unix_socket import UnixSocket
@@ -143,8 +142,7 @@ class _Agent:
         self._start_feed(settings, found, renew=True)
         delivering = asyncio.create_task(self._delivery.run())
         try:
-            with contextlib.suppress(TimeoutError):
-                await within(self._clock, ONCE_WITHIN, self._delivery.complete.wait())
+            await wait_at_most(self._clock, ONCE_WITHIN, self._delivery.complete.wait())
             if missing := ", ".join(self._delivery.missing()):
                 _log.error("services have no new certificate yet", services=missing, waited_seconds=ONCE_WITHIN)
             await self._save_state()
@@ -158,8 +156,7 @@ class _Agent:
         while True:
             version = self._newest.identities.version
             await self._save_state()
-            with contextlib.suppress(TimeoutError):
-                await within(self._clock, CHECK, self._newest.changed(version))
+            await wait_at_most(self._clock, CHECK, self._newest.changed(version))
 
     async def _save_state(self) -> None:
         async with self._saving:
@@ -174,8 +171,7 @@ class _Agent:
 
     async def _notify_ready(self) -> None:
         """Tell the service manager when services can start."""
-        with contextlib.suppress(TimeoutError):
-            await within(self._clock, READY_WITHIN, self._delivery.complete.wait())
+        await wait_at_most(self._clock, READY_WITHIN, self._delivery.complete.wait())
         await self._save_state()
         notify(self._environ, "READY=1")
         await self._stopping.wait()

@@ -7,7 +7,6 @@ JWT with an unknown key ID causes another fetch, but at most one every ``PAUSE``
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 
@@ -16,7 +15,7 @@ from immutables import Map
 from msgspec import Struct
 
 from caserver import untrusted_json
-from caserver.environment import Clock, first, within
+from caserver.environment import Clock, first, wait_at_most
 from caserver.pki import tls
 from caserver.pki.jws import VerifyingKey, keys_of_set
 from caserver.raft.ports import Leadership
@@ -105,8 +104,7 @@ class KeySets:
         known = self._known.setdefault(source, _Known())
         is_known = any(key_id in {"", each.id} for each in known.keys)
         if not is_known and (known.fetching is not None or self._age(known) >= PAUSE):
-            with contextlib.suppress(TimeoutError):
-                await within(self._clock, LOGIN_WAIT, self._refreshed(source, known))
+            await wait_at_most(self._clock, LOGIN_WAIT, self._refreshed(source, known))
 
     def _age(self, known: _Known) -> float:
         return self._clock.monotonic() - known.fetched_at

@@ -10,7 +10,7 @@ from __future__ import annotations
 import structlog
 
 from caserver.acl.permissions import Caller
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, NotFound
 from caserver.operations.ca import ChangeDenial, DenialChanged
 from caserver.pki.spiffe import check_service_name
@@ -44,7 +44,7 @@ class Denials:
         if request.dry_run:
             return self._answer(request, state.index)
         command = SetDenied(
-            request_id=caller.request_id, at=self._now(), service=request.service, denied=request.denied
+            request_id=caller.request_id, at=epoch_seconds(self._clock), service=request.service, denied=request.denied
         )
         match await submit(self._log, command):
             case Applied(index=index):
@@ -57,11 +57,8 @@ class Denials:
                 raise Conflict(f"the service was not changed: {reason}")
 
     def _answer(self, request: ChangeDenial, index: int) -> DenialChanged:
-        left = remaining(self._log.state.ledger, request.service, self._now())
+        left = remaining(self._log.state.ledger, request.service, epoch_seconds(self._clock))
         return DenialChanged(index, left.leaves, left.last_expires_at)
-
-    def _now(self) -> int:
-        return int(self._clock.now().timestamp())
 
 
 def _denied(state: CAState) -> str:

@@ -15,7 +15,7 @@ from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, cross_signed
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
 from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
-from caserver.environment import Clock, Entropy, Workers
+from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe, load_certificate, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, unexpired
@@ -60,17 +60,19 @@ class Preparation:
         self, state: CAState, change: Change, configuration: CAConfiguration, new: NewIssuer
     ) -> PreparedChange:
         prepared = new.prepared
-        require_not_barred(state, prepared.root_pem, self._now())  # the provider may have changed since the plan
+        require_not_barred(
+            state, prepared.root_pem, epoch_seconds(self._clock)
+        )  # the provider may have changed since the plan
         old = self._cross_signer(state, configuration, prepared.root_pem)
         crossed = None if old is None else await self._cross_sign(state, old, prepared, configuration)
         chain = await self._proof.of_rotation(state, old, new, crossed)
         _require_proof(change, chain.failures)
         command = ActivateRoot(
             request_id=change.request_id,
-            at=self._now(),
+            at=epoch_seconds(self._clock),
             expect_epoch=state.ca_epoch,
             root=self._new_root(configuration, new, (*prepared.intermediates, *chain.cross_signed)),
-            cleanup_not_before=None if state.active_root is None else self._now() + CLEANUP_AFTER,
+            cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
         notes = (*_unreachable_warning(state, chain.unreachable), *_name_warning(prepared.root_pem, crossed))
         return PreparedChange(command, (*prepared.warnings, *chain.failures, *notes))
@@ -90,19 +92,19 @@ class Preparation:
         _require_proof(change, failures)
         command = SetIntermediate(
             request_id=change.request_id,
-            at=self._now(),
+            at=epoch_seconds(self._clock),
             expect_epoch=state.ca_epoch,
             root_id=root.id,
             intermediates=chain,
             signing_key_id=describe(new.pem).signing_key_id,
-            cleanup_not_before=self._now() + CLEANUP_AFTER,
+            cleanup_not_before=epoch_seconds(self._clock) + CLEANUP_AFTER,
             backend=tuple(sorted(prepared.backend.items())),
         )
         return PreparedChange(command, (*prepared.warnings, *failures))
 
     def _cross_signer(self, state: CAState, wanted: CAConfiguration, root_pem: str) -> Issuer | None:
         """Return the issuer in force if it must cross-sign the new root; otherwise its provider is not called at all."""
-        if not cross_signs(state.active_root, describe(root_pem).id, wanted, self._now()):
+        if not cross_signs(state.active_root, describe(root_pem).id, wanted, epoch_seconds(self._clock)):
             return None
         try:
             return self._keys.issuer(state)
@@ -147,9 +149,6 @@ class Preparation:
             backend=tuple(sorted(prepared.backend.items())),
             own=configuration.private_key is not None,
         )
-
-    def _now(self) -> int:
-        return int(self._clock.now().timestamp())
 
 
 def _require_proof(change: Change, failures: tuple[str, ...]) -> None:

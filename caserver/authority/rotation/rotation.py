@@ -27,7 +27,7 @@ from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change
 from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
 from caserver.authority.rotation.root_change import completed_root_change, cross_signs
-from caserver.environment import Clock, Entropy
+from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import (
     CaserverError,
     CommitFailed,
@@ -178,8 +178,8 @@ class Rotation:
             if active is None or intent.at_least is not Effect.NOTHING or not same_meaning(like, wanted):
                 raise
             inspection = Inspection(root_id=active.id, root_pem=active.pem, warnings=(exc.detail,))
-        planned = plan_change(state, intent, stored=stored, inspection=inspection, now=self._now())
-        if planned.plan.rotated and cross_signs(active, inspection.root_id, wanted, self._now()):
+        planned = plan_change(state, intent, stored=stored, inspection=inspection, now=epoch_seconds(self._clock))
+        if planned.plan.rotated and cross_signs(active, inspection.root_id, wanted, epoch_seconds(self._clock)):
             await self._require_signer(state, stored)
         return planned
 
@@ -201,7 +201,7 @@ class Rotation:
     async def _store(self, planned: PlannedChange, request_id: str) -> Plan:
         command = SetConfiguration(
             request_id=request_id,
-            at=self._now(),
+            at=epoch_seconds(self._clock),
             expect_index=planned.expect_index,
             expect_epoch=planned.expect_epoch,
             configuration=self._sealed(planned),
@@ -215,7 +215,7 @@ class Rotation:
         _log.info("CA change planned", request_id=request_id, effect=plan.effect, warnings=plan.warnings)
         begin = BeginChange(
             request_id=request_id,
-            at=self._now(),
+            at=epoch_seconds(self._clock),
             expect_index=planned.expect_index,
             expect_epoch=planned.expect_epoch,
             configuration=self._sealed(planned),
@@ -245,7 +245,9 @@ class Rotation:
             plan,
             index=index,
             modify_index=state.configuration_index,
-            rotation=completed_root_change(state, plan.rotation, self._now()) if plan.effect is Effect.ROTATE else None,
+            rotation=completed_root_change(state, plan.rotation, epoch_seconds(self._clock))
+            if plan.effect is Effect.ROTATE
+            else None,
         )
 
     def _earlier_result(self, state: CAState, request_id: str) -> Plan | None:
@@ -286,10 +288,10 @@ class Rotation:
         has_cleanup = self._keys.cleanup(change.configuration) is not None
         command = AbortChange(
             request_id=change.request_id,
-            at=self._now(),
+            at=epoch_seconds(self._clock),
             reason=reason.encode(errors="replace").decode(),  # a provider may answer with invalid Unicode
             kind=kind,
-            cleanup_not_before=self._now() + ABORTED_CLEANUP_AFTER if has_cleanup else None,
+            cleanup_not_before=epoch_seconds(self._clock) + ABORTED_CLEANUP_AFTER if has_cleanup else None,
         )
         try:
             await submit(self._log, command)
@@ -332,9 +334,6 @@ class Rotation:
 
     def _new_id(self) -> str:
         return self._entropy.bytes(16).hex()
-
-    def _now(self) -> int:
-        return int(self._clock.now().timestamp())
 
 
 def _completed(state: CAState, request_id: str) -> RequestRecord | None:

@@ -18,7 +18,7 @@ from caserver.acl.permissions import Caller
 from caserver.authority.ca_keys import CAKeys
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.backoff import RetryTimer
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
 from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from caserver.providers.ports import Leftovers
@@ -91,7 +91,7 @@ class Cleanups:
             _log.warning("cleanup failed, it will be retried", id=cleanup.id, error=str(exc))
             return False
         self._backoffs.pop(cleanup.id, None)
-        await commit(self._log, EndCleanup(at=self._now(), root_id=cleanup.root_id, epoch=cleanup.epoch))
+        await commit(self._log, EndCleanup(at=epoch_seconds(self._clock), root_id=cleanup.root_id, epoch=cleanup.epoch))
         _log.info("cleanup done", id=cleanup.id)
         return True
 
@@ -131,7 +131,9 @@ class Cleanups:
                 "`caserver connect ca cleanup list` shows the pending ones"
             )
         described = self._described(state, cleanup)
-        command = EndCleanup(at=self._now(), root_id=cleanup.root_id, epoch=cleanup.epoch, request_id=caller.request_id)
+        command = EndCleanup(
+            at=epoch_seconds(self._clock), root_id=cleanup.root_id, epoch=cleanup.epoch, request_id=caller.request_id
+        )
         match await submit(self._log, command):
             case Applied(index=index):
                 _log.warning("cleanup abandoned", **structs.asdict(described), source=caller.source, index=index)
@@ -166,6 +168,3 @@ class Cleanups:
     def _error(self, cleanup: PendingCleanup) -> str:
         backoff = self._backoffs.get(cleanup.id)
         return "" if backoff is None else backoff.error
-
-    def _now(self) -> int:
-        return int(self._clock.now().timestamp())

@@ -7,7 +7,6 @@ decided from the present state. So an interrupted task is simply due again, and 
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Awaitable, Callable
 from typing import assert_never
 
@@ -22,7 +21,7 @@ from caserver.authority.upkeep.cleanups import Cleanups
 from caserver.authority.upkeep.provider_health import ProviderHealth
 from caserver.authority.upkeep.resealing import Resealing
 from caserver.backoff import Backoff, RetryTimer
-from caserver.environment import Clock, first, within
+from caserver.environment import Clock, epoch_seconds, first, wait_at_most
 from caserver.errors import CaserverError, Corrupt
 from caserver.operations.ca import RenewIntermediate, RotateRoot
 from caserver.pki.certificates import describe, format_time
@@ -156,7 +155,7 @@ class Maintenance:
             return True
         if not self._guard.is_proven():
             return False
-        state, now = self._log.state, self._now()
+        state, now = self._log.state, epoch_seconds(self._clock)
         step = due(self._without_paused(state), now)
         return await (self._rotate(state) if step is None else self._take(step, state, now))
 
@@ -223,7 +222,7 @@ class Maintenance:
         fate: Callable[[], str],
     ) -> bool:
         """Replace a certificate if ``at`` has come. A failure is shown as a problem until an attempt succeeds."""
-        if at is None or self._now() < at:
+        if at is None or epoch_seconds(self._clock) < at:
             backoff.reset()
             return False
         if backoff.remaining > 0:
@@ -240,7 +239,11 @@ class Maintenance:
             issuer = self._keys.issuer(state)
         except (CaserverError, Corrupt):
             return None  # shown as CATrouble
-        return self._now() if self._issuer_missing.is_set() else renewal_at(issuer.root, issuer.effective.leaf_ttl)
+        return (
+            epoch_seconds(self._clock)
+            if self._issuer_missing.is_set()
+            else renewal_at(issuer.root, issuer.effective.leaf_ttl)
+        )
 
     def _without_paused(self, state: CAState) -> CAState:
         """Return the state without the cleanups that failed lately, so that they do not delay the other steps."""
@@ -249,7 +252,7 @@ class Maintenance:
 
     async def _wait(self) -> None:
         """Wait until a step is due, or until the state or the provider gives a reason to look."""
-        state, now = self._log.state, self._now()
+        state, now = self._log.state, epoch_seconds(self._clock)
         blocked = state.change is not None or not self._guard.is_proven() or self._resealing.is_due(state)
         pauses = [CHECK_AGAIN if blocked else next_due(self._without_paused(state), now)]
         pauses += self._cleanups.pauses(state).values()
@@ -260,8 +263,4 @@ class Maintenance:
         events: list[Awaitable[object]] = [self._log.changed(agenda, agenda(state, self._log.leadership))]
         if not self._issuer_missing.is_set():
             events.append(self._issuer_missing.wait())
-        with contextlib.suppress(TimeoutError):
-            await within(self._clock, max(PAUSE_MIN, min(pauses)), first(*events))
-
-    def _now(self) -> int:
-        return int(self._clock.now().timestamp())
+        await wait_at_most(self._clock, max(PAUSE_MIN, min(pauses)), first(*events))

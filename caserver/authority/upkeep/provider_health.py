@@ -6,13 +6,12 @@ The provider says when the next check is due. Its problems are shown to operator
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 import structlog
 from msgspec.structs import replace
 
 from caserver.authority.ca_keys import CAKeys, Issuer
-from caserver.environment import Clock, first, within
+from caserver.environment import Clock, first, wait_at_most, within
 from caserver.errors import CaserverError, Corrupt, NotInitialized
 from caserver.providers.ports import Health
 from caserver.raft.ports import Leadership
@@ -55,10 +54,9 @@ class ProviderHealth:
                 version = _version(self._log.state, self._log.leadership)
                 self._signing_failed.clear()
                 pause = await self._check()
-                with contextlib.suppress(TimeoutError):
-                    await within(
-                        self._clock, pause, first(self._log.changed(_version, version), self._wait_for_failure())
-                    )
+                await wait_at_most(
+                    self._clock, pause, first(self._log.changed(_version, version), self._wait_for_failure())
+                )
         finally:
             self._update(Health(PAUSE_MAX))
 
