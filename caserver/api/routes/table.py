@@ -9,6 +9,7 @@ from http import HTTPStatus
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from caserver.acl.permissions import (
     AGENT_READ,
@@ -62,11 +63,12 @@ from caserver.api.handlers import (
 )
 from caserver.api.handlers.ca_status import CAStatus, LiveLeaves
 from caserver.api.metrics import Metrics
-from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Parameter, Present, Route, needs
+from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Handler, Parameter, Present, Route, needs
 from caserver.api.routes import openapi
 from caserver.api.routes.acl import ACL_ROUTES
 from caserver.node.archive import ARCHIVE_MAX
 from caserver.operations import ca, cluster
+from caserver.operations.request import Request
 from caserver.state.lifecycle import roots_index
 
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
@@ -81,6 +83,21 @@ _CHANGE = (
 )
 _ROOT = Parameter("root", "ID of the root.")
 _PLAN = Parameter("plan", "Answers what would happen, and changes nothing.", _Flag)
+_PATCH = Parameter("patch", "Only the named settings would change.", _Flag)
+_WITHOUT_CROSS_SIGNING = Parameter(
+    "without-cross-signing", "Proxies reject new leaves until they know the new root.", _Flag
+)
+
+
+def _change(name: str, handler: Handler, request: type[Request[ca.Plan]], *parameters: Parameter) -> Route:
+    """Return the route of a change of the CA, which answers with its plan."""
+    path = f"/v1/connect/ca/{name}"
+    return Route("PUT", path, handler, needs(request), answer=Plan, parameters=parameters, protected=True)
+
+
+def _configure(method: str, name: str, handler: Handler, body: object, option: Parameter) -> Route:
+    return replace(_change(name, handler, ca.ChangeConfiguration, *_CHANGE, option), method=method, takes=body)
+
 
 ROUTES: tuple[Route, ...] = (
     # Certificate authority
@@ -105,63 +122,14 @@ ROUTES: tuple[Route, ...] = (
         parameters=FRESHNESS,
         protected=True,
     ),
-    Route(
-        "PUT",
-        "/v1/connect/ca/configuration",
-        connect_ca.put_configuration,
-        needs(ca.ChangeConfiguration),
-        answer=Plan,
-        takes=ConfigurationChange,
-        parameters=(*_CHANGE, _PLAN),
-        protected=True,
-    ),
-    Route(
-        "PATCH",
-        "/v1/connect/ca/configuration",
-        connect_ca.patch_configuration,
-        needs(ca.ChangeConfiguration),
-        answer=Plan,
-        takes=ConfigurationPatch,
-        parameters=(*_CHANGE, _PLAN),
-        protected=True,
-    ),
-    Route(
-        "PUT",
-        "/v1/connect/ca/plan",
-        connect_ca.plan_configuration,
-        needs(ca.ChangeConfiguration),
-        answer=Plan,
-        takes=ConfigurationPatch,
-        parameters=(*_CHANGE, Parameter("patch", "Only the named settings would change.", _Flag)),
-        protected=True,
-    ),
-    Route(
-        "PUT",
-        "/v1/connect/ca/rotate",
-        connect_ca.rotate_root,
-        needs(ca.RotateRoot),
-        answer=Plan,
-        parameters=(
-            *_CHANGE,
-            _PLAN,
-            Parameter("without-cross-signing", "Proxies reject new leaves until they know the new root.", _Flag),
-        ),
-        protected=True,
-    ),
-    *(
-        Route("PUT", path, handler, needs(request), answer=Plan, parameters=parameters, protected=True)
-        for path, handler, request, parameters in (
-            (
-                "/v1/connect/ca/renew-intermediate",
-                connect_ca.renew_intermediate,
-                ca.RenewIntermediate,
-                (*_CHANGE, _PLAN),
-            ),
-            ("/v1/connect/ca/undo", connect_ca.undo_rotation, ca.UndoRotation, (*_CHANGE, _PLAN)),
-            ("/v1/connect/ca/distrust", connect_ca.distrust_root, ca.DistrustRoot, (*_CHANGE, _PLAN, _ROOT)),
-            ("/v1/connect/ca/withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, (_PLAN, _ROOT)),
-        )
-    ),
+    _configure("PUT", "configuration", connect_ca.put_configuration, ConfigurationChange, _PLAN),
+    _configure("PATCH", "configuration", connect_ca.patch_configuration, ConfigurationPatch, _PLAN),
+    _configure("PUT", "plan", connect_ca.plan_configuration, ConfigurationPatch, _PATCH),
+    _change("rotate", connect_ca.rotate_root, ca.RotateRoot, *_CHANGE, _PLAN, _WITHOUT_CROSS_SIGNING),
+    _change("renew-intermediate", connect_ca.renew_intermediate, ca.RenewIntermediate, *_CHANGE, _PLAN),
+    _change("undo", connect_ca.undo_rotation, ca.UndoRotation, *_CHANGE, _PLAN),
+    _change("distrust", connect_ca.distrust_root, ca.DistrustRoot, *_CHANGE, _PLAN, _ROOT),
+    _change("withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, _PLAN, _ROOT),
     Route(
         "PUT",
         "/v1/connect/ca/sign",
