@@ -112,7 +112,16 @@ def test_every_code_of_ready_is_described_and_has_a_remedy() -> None:
         if isinstance(node.elts[0].value, str) and CODE.fullmatch(node.elts[0].value)
     }
 
+    written -= set(FORMATS["vault"].keys)  # settings look like codes
+
     assert names("operations", "Codes") == sorted(written) == sorted(REMEDIES)
+
+
+def test_the_manual_and_the_doctor_give_the_same_remedies() -> None:
+    def plain(text: str) -> str:
+        return re.sub(r"\[(.+?)\]\(#.+?\)", r"\1 (caserver help operations)", text).replace("`", "")
+
+    assert {plain(code): plain(remedy) for code, _, remedy in rows("operations", "Codes")} == REMEDIES
 
 
 def test_every_room_of_the_code_is_described() -> None:
