@@ -46,6 +46,7 @@ class Limits(Struct, frozen=True):
     # A client at its limit replaces its own new connections, but only after this time.
     grace_seconds: float = GRACE_SECONDS
     newcomers: int = 0  # unauthenticated connections without a request; 0 = no limit
+    dual_stack: bool = False  # an IPv6 socket accepts IPv4 clients, too
 
 
 Address = tuple[str, int] | UnixSocket
@@ -116,8 +117,9 @@ class Listening:
         loop = asyncio.get_running_loop()
         found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, _, _, _, address in dict.fromkeys(found):
+            both = self._limits.dual_stack and family == socket.AF_INET6 and socket.has_dualstack_ipv6()
             try:
-                self._accept(socket.create_server(address, family=family, backlog=_BACKLOG))
+                self._accept(socket.create_server(address, family=family, backlog=_BACKLOG, dualstack_ipv6=both))
             except OSError as exc:
                 if exc.errno != errno.EAFNOSUPPORT or len(found) == 1:  # "localhost" on a machine without IPv6
                     raise

@@ -150,7 +150,9 @@ class Channel:
     async def start(self, serve: Serve) -> None:
         """Bind the listener and answer requests with ``serve``; OSError if the address cannot be bound."""
         connections = self._per_peer * len(self._peers) + _NEWCOMERS
-        limits = Limits(connections, per_client=0, newcomers=_NEWCOMERS, opening_seconds=_CONNECT_TIMEOUT)
+        limits = Limits(
+            connections, per_client=0, newcomers=_NEWCOMERS, opening_seconds=_CONNECT_TIMEOUT, dual_stack=True
+        )
         tls = self._identity.server_context()
         http = WebServer(partial(self._handle, serve), self._bind, limits=limits, tls=tls, logger=_aiohttp_log)
         await http.listening.start()

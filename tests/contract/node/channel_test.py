@@ -1,4 +1,5 @@
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -79,6 +80,17 @@ async def pair(
         ) as calling,
     ):
         yield calling, authority
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
+async def test_an_ipv6_listener_answers_peers_with_ipv4_addresses() -> None:
+    """As with ``bind_addr = "::"``, but on loopback."""
+    others = dict.fromkeys(NODES, ("127.0.0.1", 1))
+    async with (
+        channel("n2", others, Authority(), bind=("::ffff:127.0.0.1", 0)) as serving,
+        channel("n1", others | {"n2": ("127.0.0.1", serving.address[1])}, Authority()) as calling,
+    ):
+        assert decode_answer(await calling.send("n2", encode_request(CALLER, ReadIndex()), TIMEOUT)) == ReadAt(7)
 
 
 async def test_a_frame_is_delivered_and_answered() -> None:
