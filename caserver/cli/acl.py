@@ -84,6 +84,11 @@ class ACL:
                 return str(each.get("ID", ""))
         raise CommandFailed(f"{failure}: No such policy with name {name}")
 
+    def delete(self, kind: str, name: str) -> None:
+        """Delete the object of a kind, such as ``auth method``, by its ID or name."""
+        self.call(f'Error deleting {kind} "{name}"', "DELETE", kind.replace(" ", "-"), name)
+        say(f'{kind.capitalize()} "{name}" deleted successfully')
+
     def show(self, document: Any, as_text: Callable[[Any, bool], str], *, done: str = "") -> None:
         """Print a document; text output begins with the line ``done``."""
         if done and self.parsed.text("format") != "json":
@@ -238,9 +243,7 @@ def _clone_token(acl: ACL) -> None:
 
 
 def _delete_token(acl: ACL) -> None:
-    accessor_id = acl.token_id("Must specify the -id parameter")
-    acl.call(f'Error deleting token "{accessor_id}"', "DELETE", "token", accessor_id)
-    say(f'Token "{accessor_id}" deleted successfully')
+    acl.delete("token", acl.token_id("Must specify the -id parameter"))
 
 
 def _list_tokens(acl: ACL) -> None:
@@ -304,9 +307,7 @@ def _update_policy(acl: ACL) -> None:
 
 
 def _delete_policy(acl: ACL) -> None:
-    policy_id = acl.policy_id()
-    acl.call(f'Error deleting policy "{policy_id}"', "DELETE", "policy", policy_id)
-    say(f'Policy "{policy_id}" deleted successfully')
+    acl.delete("policy", acl.policy_id())
 
 
 def _list_policies(acl: ACL) -> None:

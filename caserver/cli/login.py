@@ -9,7 +9,7 @@ from pathlib import Path
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents, go_time
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain
 from caserver.client.files import replacing
 
 
@@ -116,9 +116,7 @@ def _update_method(acl: ACL) -> None:
 
 
 def _delete_method(acl: ACL) -> None:
-    name = _name(acl)
-    acl.call(f'Error deleting auth method "{name}"', "DELETE", "auth-method", name)
-    say(f'Auth method "{name}" deleted successfully')
+    acl.delete("auth method", _name(acl))
 
 
 def _list_methods(acl: ACL) -> None:
@@ -180,9 +178,7 @@ def _update_rule(acl: ACL) -> None:
 
 
 def _delete_rule(acl: ACL) -> None:
-    rule_id = _rule_id(acl)
-    acl.call(f'Error deleting binding rule "{rule_id}"', "DELETE", "binding-rule", rule_id)
-    say(f'Binding rule "{rule_id}" deleted successfully')
+    acl.delete("binding rule", _rule_id(acl))
 
 
 def _list_rules(acl: ACL) -> None:
@@ -238,9 +234,7 @@ def _create_join_token(acl: ACL) -> None:
 
 
 def _delete_host(acl: ACL) -> None:
-    host_id = _id(acl, "host")
-    acl.call(f'Error deleting host "{host_id}"', "DELETE", "host", host_id)
-    say(f'Host "{host_id}" deleted successfully')
+    acl.delete("host", _id(acl, "host"))
 
 
 def _list_hosts(acl: ACL) -> None:
