@@ -464,7 +464,7 @@ async def test_a_token_that_cannot_be_renewed_is_a_warning(vault: VaultLab) -> N
 
 async def test_equal_settings_share_a_session_until_the_last_provider_is_gone(vault: VaultLab) -> None:
     sessions = Sessions(VaultLocal(), clock=SystemClock(), workers=vault.workers, pool_size=1)
-    settings = vault.configuration().vault
+    settings = vault.configuration().settings
     assert settings is not None
     one, other = sessions.get(settings), sessions.get(replace(settings))
     assert one is other
