@@ -361,7 +361,6 @@ def acl_command(words: str, description: str, example: str, work: Callable[[ACL]
     """Return a command of the group ``acl``."""
     return Command(
         words=f"acl {words}",
-        usage="[options]",
         description=description,
         example=f"caserver acl {example}",
         flags=api_flags(*flags),

@@ -264,7 +264,6 @@ def _version(_: Parsed, __: Mapping[str, str]) -> None:
 COMMANDS = (
     Command(
         words="agent",
-        usage="[options]",
         description="Run a server of the certificate authority until it is interrupted.",
         example="caserver agent -config-file=/etc/caserver/node1.hcl",
         flags=_AGENT_FLAGS,
@@ -287,12 +286,10 @@ COMMANDS = (
         usage="",
         description="Generate a cluster secret. Every server of the cluster needs it; nobody else may have it.",
         example="caserver keygen",
-        flags=(),
         run=_keygen,
     ),
     Command(
         words="reload",
-        usage="[options]",
         description="Reload the configuration and TLS files of a running agent, as SIGHUP does. The output names the changed "
         "settings and those that need a restart. If anything has a fault, nothing changes.",
         example="caserver reload",
@@ -304,7 +301,6 @@ COMMANDS = (
         usage="",
         description="Print the version.",
         example="caserver version",
-        flags=(),
         run=_version,
     ),
 )

@@ -82,6 +82,5 @@ def command(verbs: Mapping[str, Command]) -> Command:
         usage="bash|zsh|fish",
         description="Print the completion script of a shell. The script also fits later versions of caserver.",
         example="caserver completion bash > /etc/bash_completion.d/caserver",
-        flags=(),
         run=partial(_completion, verbs=verbs),
     )

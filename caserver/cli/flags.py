@@ -12,6 +12,7 @@ from enum import Enum, auto
 from caserver.quoting import printable
 
 _WIDTH = 74
+_ONLY_FLAGS = "[options]"
 # Last words of the commands that only warn of an argument without a meaning: scripts pass one, as in `-stale true`.
 _HARMLESS = {"get-config", "info", "keygen", "list", "list-peers", "members", "read", "reload", "roots", "status"}
 
@@ -76,11 +77,11 @@ class Command:
     """One command."""
 
     words: str  # "connect ca roots"
-    usage: str  # arguments after the words
     description: str  # the first sentence says what the command does
     example: str
-    flags: Sequence[tuple[str, Sequence[Flag]]]  # titled groups
     run: Callable[[Parsed, Mapping[str, str]], int | None]  # parsed flags, environment -> exit code; None is 0
+    flags: Sequence[tuple[str, Sequence[Flag]]] = ()  # titled groups
+    usage: str = _ONLY_FLAGS  # arguments after the words
 
     @property
     def summary(self) -> str:
@@ -90,7 +91,7 @@ class Command:
     def parse(self, arguments: Sequence[str]) -> Parsed:
         """Parse the words after the command; UsageError with Go's message, or for arguments that the usage does not name."""
         parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
-        if parsed.arguments and self.usage == "[options]":  # perhaps a flag without its dash: `rotate dry-run`
+        if parsed.arguments and self.usage == _ONLY_FLAGS:  # perhaps a flag without its dash: `rotate dry-run`
             fault = f'unexpected argument "{parsed.arguments[0]}"; flags begin with a dash'
             if self.words.split()[-1] not in _HARMLESS and set(parsed.arguments) != {"true"}:  # as in `-local true`
                 raise UsageError(fault)

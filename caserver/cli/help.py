@@ -127,7 +127,6 @@ COMMANDS = (
         usage="[PAGE]",
         description="Show a page of the manual, or the list of pages. The page `commands` lists all commands.",
         example="caserver help operations",
-        flags=(),
         run=_help,
     ),
 )

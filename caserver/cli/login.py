@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents, go_time
@@ -276,30 +276,28 @@ _RULE_CONTENT = (
 _NO_MERGE = Flag("no-merge", "Clear all fields without a flag.", takes=Takes.NOTHING)
 
 
-def _command(
-    words: str, description: str, example: str, run: Callable[[Parsed, Mapping[str, str]], None], *flags: Flag
-) -> Command:
-    return Command(words, "[options]", description, f"caserver {example}", api_flags(*flags), run)
-
-
 COMMANDS = (
-    _command(
-        "login",
-        "Exchange a JWT for a token, and write its secret to a file. The token expires after an hour, unless the auth "
+    Command(
+        words="login",
+        description="Exchange a JWT for a token, and write its secret to a file. The token expires after an hour, unless the auth "
         "method has another MaxTokenTTL. Log in again before.",
-        "login -method=kubernetes -bearer-token-file=/var/run/secrets/caserver/token -token-sink-file=/run/caserver/token",
-        _log_in,
-        Flag("method", "Auth method that accepts the JWT."),
-        Flag("bearer-token-file", "File with the JWT."),
-        Flag("token-sink-file", "File for the token. It is replaced, with mode 0600."),
-        Flag("meta", "KEY=VALUE for the description of the token.", Takes.VALUES),
-        Flag("type", "Ignored. The auth method decides."),
+        example="caserver login -method=kubernetes -bearer-token-file=/var/run/secrets/caserver/token "
+        "-token-sink-file=/run/caserver/token",
+        flags=api_flags(
+            Flag("method", "Auth method that accepts the JWT."),
+            Flag("bearer-token-file", "File with the JWT."),
+            Flag("token-sink-file", "File for the token. It is replaced, with mode 0600."),
+            Flag("meta", "KEY=VALUE for the description of the token.", Takes.VALUES),
+            Flag("type", "Ignored. The auth method decides."),
+        ),
+        run=_log_in,
     ),
-    _command(
-        "logout",
-        "Delete the token that a login has written.",
-        "logout -token-file=/run/caserver/token",
-        _log_out,
+    Command(
+        words="logout",
+        description="Delete the token that a login has written.",
+        example="caserver logout -token-file=/run/caserver/token",
+        flags=api_flags(),
+        run=_log_out,
     ),
     acl_command(
         "auth-method create",

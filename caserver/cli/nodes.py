@@ -89,7 +89,6 @@ def _sections(stats: Mapping[str, Mapping[str, object]]) -> str:
 COMMANDS = (
     Command(
         words="members",
-        usage="[options]",
         description="List the servers of the cluster with their status. During an upgrade, and with -detailed, "
         "it also shows releases and the cluster level.",
         example="caserver members",
@@ -104,7 +103,6 @@ COMMANDS = (
     ),
     Command(
         words="info",
-        usage="[options]",
         description="Show build, Raft and runtime information of an agent.",
         example="caserver info",
         flags=api_flags(format_flag("table", "json")),

@@ -97,7 +97,6 @@ def _keyring(document: Any) -> str:
 COMMANDS = (
     Command(
         words="operator autopilot get-config",
-        usage="[options]",
         description="Show the limits that decide whether a server is healthy. They follow from the configuration files.",
         example="caserver operator autopilot get-config",
         flags=api_flags(_FORMAT),
@@ -105,7 +104,6 @@ COMMANDS = (
     ),
     Command(
         words="operator keyring status",
-        usage="[options]",
         description="Show the keys of the cluster secret. The output tells which server holds which key, and which keys can be removed.",
         example="caserver operator keyring status",
         flags=api_flags(_FORMAT),
@@ -113,7 +111,6 @@ COMMANDS = (
     ),
     Command(
         words="operator raft list-peers",
-        usage="[options]",
         description="List the servers and the leader.",
         example="caserver operator raft list-peers",
         flags=api_flags(_FORMAT),
@@ -121,7 +118,6 @@ COMMANDS = (
     ),
     Command(
         words="operator raft remove-peer",
-        usage="[options]",
         description="Explain how to remove a server. Servers are removed from the peer blocks of the configuration files "
         "while all servers are stopped, so the cluster refuses this command and says what to do.",
         example="caserver operator raft remove-peer -id=ca3",
@@ -133,7 +129,6 @@ COMMANDS = (
     ),
     Command(
         words="operator raft transfer-leader",
-        usage="[options]",
         description="Transfer leadership to another server. The default is the one with the most recent log.",
         example="caserver operator raft transfer-leader -id=ca2",
         flags=api_flags(Flag("id", "ID of the new leader, as list-peers shows it.")),

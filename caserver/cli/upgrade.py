@@ -54,7 +54,6 @@ def _text(document: Any) -> str:
 COMMANDS = (
     Command(
         words="operator upgrade status",
-        usage="[options]",
         description="Show the release of each server and the cluster level. It also names the next step of an upgrade.",
         example="caserver operator upgrade status",
         flags=api_flags(format_flag("table", "json")),
@@ -62,7 +61,6 @@ COMMANDS = (
     ),
     Command(
         words="operator upgrade finish",
-        usage="[options]",
         description="Raise the cluster level after every server is upgraded. This enables the features of the new "
         "release. Afterwards no server can go back to the former release, so save a snapshot first.",
         example="caserver operator upgrade finish",

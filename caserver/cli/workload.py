@@ -89,7 +89,6 @@ def _workload(parsed: Parsed, environ: Mapping[str, str]) -> int:
 COMMANDS = (
     Command(
         words="workload",
-        usage="[options]",
         description="Give the services of this host their certificates, and renew them, until it is interrupted. Private keys are "
         "made on this host. `caserver help workload` explains the files, the sockets and the configuration.",
         example="caserver workload -http-addr=ca1:8500 -service=web -out=/etc/nginx/tls -exec='nginx -s reload'",

@@ -192,7 +192,6 @@ _FORCE_FLAG = Flag(
 COMMANDS = (
     Command(
         words="connect ca set-config",
-        usage="[options]",
         description="Replace the CA configuration. Settings that the file omits return to their defaults; root and "
         "secrets stay. If the file contains the ModifyIndex that get-config printed, the change is refused when "
         "somebody else has changed the configuration since then.",
@@ -202,7 +201,6 @@ COMMANDS = (
     ),
     Command(
         words="connect ca plan",
-        usage="[options]",
         description="Show what set-config would do. Nothing changes.",
         example="caserver connect ca plan -config-file=ca.json",
         flags=api_flags(_FILE, _FORCE_FLAG, _FORMAT),
@@ -219,7 +217,6 @@ COMMANDS = (
     ),
     Command(
         words="connect ca rotate",
-        usage="[options]",
         description="Replace the root by a new one with the same settings. A root of your own is replaced by a generated "
         "one. With Vault, the new default issuer at RootPKIPath becomes the root.",
         example="caserver connect ca rotate -dry-run",
@@ -228,7 +225,6 @@ COMMANDS = (
     ),
     Command(
         words="connect ca renew-intermediate",
-        usage="[options]",
         description="Replace the intermediate in Vault below the same root.",
         example="caserver connect ca renew-intermediate",
         flags=api_flags(DRY_RUN, _FORMAT),
@@ -236,7 +232,6 @@ COMMANDS = (
     ),
     Command(
         words="connect ca undo",
-        usage="[options]",
         description="Activate the former root again. Other settings stay. A second undo returns to the present root.",
         example="caserver connect ca undo -dry-run",
         flags=api_flags(DRY_RUN, _FORMAT),

@@ -43,7 +43,6 @@ def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
 COMMANDS = (
     Command(
         words="connect ca cleanup list",
-        usage="[options]",
         description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds.",
         example="caserver connect ca cleanup list",
         flags=api_flags(format_flag("text", "json")),

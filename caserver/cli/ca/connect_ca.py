@@ -122,7 +122,6 @@ _CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placehol
 COMMANDS = (
     Command(
         words="connect ca get-config",
-        usage="[options]",
         description="Show the CA configuration. The output is valid input for set-config.",
         example="caserver connect ca get-config > ca.json",
         flags=api_flags(),
@@ -130,7 +129,6 @@ COMMANDS = (
     ),
     Command(
         words="connect ca roots",
-        usage="[options]",
         description="Show the trust bundle. It contains every root certificate whose leaves may be in use.",
         example="caserver connect ca roots -format=pem > roots.pem",
         flags=api_flags(_FORMAT),

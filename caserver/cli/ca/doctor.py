@@ -179,7 +179,6 @@ def _one_line(text: str) -> str:
 COMMANDS = (
     Command(
         words="connect ca doctor",
-        usage="[options]",
         description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, it checks the whole "
         "CA: servers, provider, chains, clocks and expiry. The exit code is 1 if something is wrong.",
         example="caserver connect ca doctor -tls=payments.internal:8443",

@@ -34,7 +34,6 @@ def _shown(document: Any, now: datetime | None) -> str:
 COMMANDS = (
     Command(
         words="connect ca forecast",
-        usage="[options]",
         description="Show everything that expires: what caserver replaces by itself, and what you must replace until when.",
         example="caserver connect ca forecast",
         flags=api_flags(format_flag("table", "json")),

@@ -192,7 +192,6 @@ _FORMAT = format_flag("table", "json")
 COMMANDS = (
     Command(
         words="connect ca status",
-        usage="[options]",
         description="Show the roots, the leaves that depend on them, and the progress of a rotation.",
         example="caserver connect ca status -watch",
         flags=api_flags(
@@ -203,7 +202,6 @@ COMMANDS = (
     ),
     Command(
         words="connect ca leaves",
-        usage="[options]",
         description="List the services with live leaves, and the holders that are behind after a rotation. Root and times "
         "are those of the newest leaf of a service, or of an old one that may be in use.",
         example="caserver connect ca leaves -expires-within=2h",
