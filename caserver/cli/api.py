@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.fields import Secret
@@ -40,8 +40,7 @@ _NO_LEADER = "(No cluster leader)"
 
 def api_flags(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
     """Return the flag groups of a command that calls the API: its own ``flags``, then ``API_FLAGS``."""
-    own = [("Options", flags)] if flags else []
-    return (*own, ("API options (each CONSUL_ variable also exists as CASERVER_, which wins)", API_FLAGS))
+    return (*options(*flags), ("API options (each CONSUL_ variable also exists as CASERVER_, which wins)", API_FLAGS))
 
 
 class API:
@@ -70,9 +69,9 @@ class API:
         into: BinaryIO | None = None,
     ) -> Answer:
         """Send one request; CommandFailed with ``failure`` in front if it does not succeed."""
-        options = {**self._query, **(self._stale if method == "GET" else {}), **(query or {})}
+        merged = {**self._query, **(self._stale if method == "GET" else {}), **(query or {})}
         try:
-            return self._client.call(method, path, query=options, body=body, into=into)
+            return self._client.call(method, path, query=merged, body=body, into=into)
         except ClientError as exc:
             raise CommandFailed(described(exc, failure)) from exc
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES
-from caserver.cli.flags import Command, CommandFailed, Parsed, UsageError
+from caserver.cli.flags import Command, CommandFailed, Parsed, UsageError, options
 from caserver.cli.output import complain, say
 from caserver.errors import Corrupt
 
@@ -91,7 +91,7 @@ COMMANDS = (
         "compressed (*.gz) ones included, in any order. The exit code is 1 if anything is wrong.\n\nThe command needs the "
         "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",
         example="caserver audit verify -config-dir=/etc/caserver/conf.d /var/log/caserver/audit.log*",
-        flags=(("Options", SOURCES[:2]),),
+        flags=options(*SOURCES[:2]),
         run=_verify,
     ),
 )

@@ -108,6 +108,11 @@ class Command:
         return "\n\n".join(parts) + "\n"
 
 
+def options(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
+    """Return the own flags of a command as its only group; no group without flags."""
+    return [("Options", flags)] if flags else []
+
+
 def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
     """Separate flags from other arguments; after ``--`` there are no flags."""
     known = {flag.name: flag for flag in flags}

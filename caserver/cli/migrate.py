@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from caserver.cli.agent import SOURCES
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, options
 from caserver.cli.output import say
 from caserver.cli.recover import DATA_DIR, WITHOUT_ACLS, acl_settings, opened_disk, stopped_server, stored_keyring
 from caserver.errors import Corrupt
@@ -55,7 +55,7 @@ COMMANDS = (
         "Those files have no MACs, so the command trusts their content. Do not run it on a server that already ran a later "
         "release, unless you went back yourself.",
         example="caserver operator migrate -config-dir=/etc/caserver/conf.d",
-        flags=(("Options", (*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS)),),
+        flags=options(*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS),
         run=_migrate,
     ),
 )

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES, load
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say
 from caserver.client.files import replacing
 from caserver.errors import Corrupt
@@ -200,15 +200,10 @@ COMMANDS = (
         description="Write the state of a stopped server to a file. `caserver operator recover import` reads it on the "
         "servers of the new list. The file is authenticated with the cluster secret, and keys in it stay sealed.",
         example="caserver operator recover export -config-dir=/etc/caserver/conf.d -out=ca1.export",
-        flags=(
-            (
-                "Options",
-                (
-                    *SOURCES,
-                    DATA_DIR,
-                    Flag("out", "File to write; it must not exist. The default is NODE.export.", placeholder="path"),
-                ),
-            ),
+        flags=options(
+            *SOURCES,
+            DATA_DIR,
+            Flag("out", "File to write; it must not exist. The default is NODE.export.", placeholder="path"),
         ),
         run=_export,
     ),
@@ -218,25 +213,20 @@ COMMANDS = (
         description="Make this stopped server a member of the new list in its configuration. Give the exports of a majority "
         "of the old servers, the same ones on every new server. The most recent state is used.",
         example="caserver operator recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",
-        flags=(
-            (
-                "Options",
-                (
-                    *SOURCES,
-                    Flag(
-                        "survivor",
-                        "Continue with less than a majority because the other old servers are lost for good. Changes "
-                        "that only they acknowledged are lost.",
-                        takes=Takes.NOTHING,
-                    ),
-                    Flag(
-                        "unauthenticated",
-                        "Accept exports of release 8dec811. They have no MAC, so nothing shows whether they were edited.",
-                        takes=Takes.NOTHING,
-                    ),
-                    WITHOUT_ACLS,
-                ),
+        flags=options(
+            *SOURCES,
+            Flag(
+                "survivor",
+                "Continue with less than a majority because the other old servers are lost for good. Changes "
+                "that only they acknowledged are lost.",
+                takes=Takes.NOTHING,
             ),
+            Flag(
+                "unauthenticated",
+                "Accept exports of release 8dec811. They have no MAC, so nothing shows whether they were edited.",
+                takes=Takes.NOTHING,
+            ),
+            WITHOUT_ACLS,
         ),
         run=_import,
     ),

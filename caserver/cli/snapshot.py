@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, options
 from caserver.cli.output import complain, format_flag, say, show, table
 from caserver.client.files import replacing
 from caserver.errors import InvalidArchive
@@ -135,7 +135,7 @@ COMMANDS = (
         usage="[options] FILE",
         description="Verify a snapshot file and show its date, trust domain and roots. No server is needed.",
         example="caserver snapshot inspect backup.snap",
-        flags=(("Options", (format_flag("table", "json"),)),),
+        flags=options(format_flag("table", "json")),
         run=_inspect,
     ),
     Command(
@@ -147,10 +147,7 @@ COMMANDS = (
         "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
         "tokens stay away. For a new cluster, use `caserver agent -restore=FILE`.",
         example="caserver snapshot restore -dry-run backup.snap",
-        flags=(
-            ("Options", (Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING),)),
-            *api_flags(),
-        ),
+        flags=api_flags(Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING)),
         run=_restore,
     ),
 )
