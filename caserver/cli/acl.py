@@ -41,13 +41,13 @@ class ACL:
         body = None if method == "GET" else b"" if document is None else json.dumps(document).encode()
         return self._api.call(failure, method, target, body=body).json()
 
-    def read(self, failure: str, missing: str, *path: str) -> Document:
-        """Return one object; CommandFailed with the text ``missing`` if it does not exist."""
+    def read(self, kind: str, name: str, *, by: str) -> Document:
+        """Return the object of a kind, such as ``auth method``; ``by`` says whether ``name`` is its ID or name."""
         try:
-            found: Document = self.call(failure, "GET", *path)
+            found: Document = self.call(f'Error reading {kind} "{name}"', "GET", kind.replace(" ", "-"), name)
         except CommandFailed as exc:
             if isinstance(exc.__cause__, UnexpectedResponse) and exc.__cause__.status == HTTPStatus.NOT_FOUND:
-                raise CommandFailed(missing) from exc
+                raise CommandFailed(f'{kind.capitalize()} not found with {by} "{name}"') from exc
             raise
         return found
 

@@ -98,15 +98,12 @@ def _create_method(acl: ACL) -> None:
 
 
 def _read_method(acl: ACL) -> None:
-    name = _name(acl)
-    missing = f'Auth method not found with name "{name}"'
-    acl.show(acl.read(f'Error reading auth method "{name}"', missing, "auth-method", name), _method_text)
+    acl.show(acl.read("auth method", _name(acl), by="name"), _method_text)
 
 
 def _update_method(acl: ACL) -> None:
     name = _name(acl)
-    missing = f'Auth method not found with name "{name}"'
-    known = acl.read(f'Error reading auth method "{name}"', missing, "auth-method", name)
+    known = acl.read("auth method", name, by="name")
     if acl.parsed.switch("no-merge"):
         known = {"Name": known["Name"], "Type": known["Type"]}
     document = _method_document(acl, known)
@@ -164,12 +161,12 @@ def _create_rule(acl: ACL) -> None:
 
 
 def _read_rule(acl: ACL) -> None:
-    acl.show(_rule(acl, _rule_id(acl)), _rule_text)
+    acl.show(acl.read("binding rule", _rule_id(acl), by="ID"), _rule_text)
 
 
 def _update_rule(acl: ACL) -> None:
     rule_id = _rule_id(acl)
-    known = _rule(acl, rule_id)
+    known = acl.read("binding rule", rule_id, by="ID")
     if acl.parsed.switch("no-merge"):
         _required(acl.parsed, "bind-name")
         known = {"AuthMethod": known["AuthMethod"]}
@@ -187,11 +184,6 @@ def _list_rules(acl: ACL) -> None:
         acl.parsed.text("method"),
     )
     acl.show([each for each in rules if method.lower() in {"", each["AuthMethod"].lower()}], _rules_text)
-
-
-def _rule(acl: ACL, rule_id: str) -> Document:
-    missing = f'Binding rule not found with ID "{rule_id}"'
-    return acl.read(f'Error reading binding rule "{rule_id}"', missing, "binding-rule", rule_id)
 
 
 def _rule_id(acl: ACL) -> str:
