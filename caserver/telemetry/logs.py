@@ -14,6 +14,7 @@ import sys
 import traceback
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, TextIO
 
 import structlog
@@ -57,7 +58,7 @@ def configure(
     """
     target = stream or sys.stderr
     hidden = tuple(each.reveal() for each in secrets if len(each.reveal()) >= _SECRET_MIN)
-    render = _json_line if as_json else _text_line(colours=target.isatty())
+    render: Processor = _json_line if as_json else partial(_text_line, colours=target.isatty())
 
     def stamp(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
         event["timestamp"] = clock.now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -78,26 +79,17 @@ def configure(
     structlog.configure(
         processors=processors,
         wrapper_class=structlog.make_filtering_bound_logger(max(LEVELS[level], logging.DEBUG)),
-        logger_factory=_Factory(target),
+        logger_factory=partial(_Writer, target),
         cache_logger_on_first_use=False,  # tests and reloads configure again
     )
     _bridge_logging(LEVELS[level])
 
 
-class _Factory:
-    """Creates the writer of each logger; the name given to ``get_logger`` becomes part of every line."""
-
-    def __init__(self, target: TextIO) -> None:
-        self._target = target
-
-    def __call__(self, *names: Any) -> _Writer:
-        return _Writer(self._target, str(names[0]) if names else "agent")
-
-
 class _Writer:
     """Writes finished lines. structlog needs a method for every level."""
 
-    def __init__(self, target: TextIO, name: str) -> None:
+    def __init__(self, target: TextIO, name: str = "agent") -> None:
+        """``name`` is the one given to ``get_logger``; it becomes part of every line."""
         self._target = target
         self.name = name
 
@@ -161,19 +153,16 @@ def _json_line(_: WrappedLogger, __: str, event: EventDict) -> str:
     return printable(json.dumps({**named, **event}, ensure_ascii=False, default=str))
 
 
-def _text_line(*, colours: bool) -> Processor:
-    def render(_: WrappedLogger, __: str, event: EventDict) -> str:
-        label, message = event.pop("level"), event.pop("event")
-        stamp, logger, trace = event.pop("timestamp"), event.pop("logger"), event.pop("traceback", "")
-        event.pop("@node")  # only JSON lines are collected from several servers
-        data = " ".join(f"{key}={_shown(value)}" for key, value in event.items())
-        tag = f"[{label}]".ljust(_LABEL_WIDTH)
-        if colours and label in _COLOURS:
-            tag = f"{_COLOURS[label]}{tag}{_RESET}"
-        line = f"{stamp} {tag} {logger}: {printable(message)}" + (f": {printable(data)}" if data else "")
-        return "\n  ".join([line, *map(printable, trace.splitlines())])
-
-    return render
+def _text_line(_: WrappedLogger, __: str, event: EventDict, *, colours: bool) -> str:
+    label, message = event.pop("level"), event.pop("event")
+    stamp, logger, trace = event.pop("timestamp"), event.pop("logger"), event.pop("traceback", "")
+    event.pop("@node")  # only JSON lines are collected from several servers
+    data = " ".join(f"{key}={_shown(value)}" for key, value in event.items())
+    tag = f"[{label}]".ljust(_LABEL_WIDTH)
+    if colours and label in _COLOURS:
+        tag = f"{_COLOURS[label]}{tag}{_RESET}"
+    line = f"{stamp} {tag} {logger}: {printable(message)}" + (f": {printable(data)}" if data else "")
+    return "\n  ".join([line, *map(printable, trace.splitlines())])
 
 
 def _shown(value: Any) -> str:
