@@ -178,9 +178,8 @@ class Completion(Struct, frozen=True):
         if auth is None:
             return wanted
         kept = self._kept(wanted)
-        former = {} if kept is None or kept.auth_method is None else dict(kept.auth_method.params)
-        if kept is None or kept.auth_method is None or not _same_login(kept.auth_method, auth):
-            former = {}
+        login = None if kept is None else kept.auth_method
+        former = dict(login.params) if login is not None and _same_login(login, auth) else {}
         secret = {name for name, value in former.items() if isinstance(value, Secret)}
         params = dict(auth.params)
         for name, value in auth.params:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime
 
 import structlog
@@ -20,31 +21,20 @@ _RENEW_AT = 1 / 3  # of the token's life, which leaves time for several attempts
 _log = structlog.get_logger(__name__)
 
 
+@dataclass(slots=True)
 class HealthCheck:
     """Checks one provider repeatedly."""
 
-    def __init__(
-        self,
-        session: VaultSession,
-        *,
-        clock: Clock,
-        root: PKIEngine,
-        root_pem: str,
-        intermediate: PKIEngine,
-        issuer_id: str,
-        intermediate_pem: str,
-        leaf_ttl: int,
-    ) -> None:
-        self._session = session
-        self._clock = clock
-        self._root = root
-        self._root_pem = root_pem
-        self._intermediate = intermediate
-        self._issuer_id = issuer_id
-        self._intermediate_pem = intermediate_pem
-        self._leaf_ttl = leaf_ttl
-        self._token_life = 0.0  # seconds after the latest renewal; 0 before the first one
-        self._renewal_error = ""
+    session: VaultSession
+    clock: Clock
+    root: PKIEngine
+    root_pem: str
+    intermediate: PKIEngine
+    issuer_id: str
+    intermediate_pem: str
+    leaf_ttl: int
+    _token_life: float = 0.0  # seconds after the latest renewal; 0 before the first one
+    _renewal_error: str = ""
 
     async def check(self, now: datetime) -> Health:
         """Run one check."""
@@ -60,7 +50,7 @@ class HealthCheck:
         except CaserverError as exc:
             problems = [("VaultRefused", exc.detail)]
         problems = [*file_problems, *problems]
-        lease = self._session.lease
+        lease = self.session.lease
         expires = None if lease is None else self._expiry(lease, now)
         needs_person = any(code in {"VaultTokenExpiring", "VaultTokenRejected"} for code, _ in problems)
         return Health(
@@ -73,23 +63,23 @@ class HealthCheck:
 
     async def _reload_certificates(self) -> list[Problem]:
         try:
-            await self._session.reload_certificates()
+            await self.session.reload_certificates()
         except InvalidConfig as exc:
             return [("VaultFilesRejected", f"the changed TLS files for Vault are not used: {exc.detail}")]
         return []
 
     async def _check_token(self, now: datetime) -> list[Problem]:
         try:
-            answer = await self._session.look_up_token()
+            answer = await self.session.look_up_token()
         except ProviderRefused as exc:  # the login
             return [("VaultTokenRejected", exc.detail)]
         if not answer.ok:
             reason = (
-                f"Vault at {self._session.endpoint.address} refuses the token ({answer.reason}), so no leaf can be signed: "
+                f"Vault at {self.session.endpoint.address} refuses the token ({answer.reason}), so no leaf can be signed: "
                 "set the configuration with a new Token"
             )
             return [("VaultTokenRejected", reason)]
-        lease = self._session.lease
+        lease = self.session.lease
         if lease is None:
             return []
         if self._token_life == 0.0 or self._needs_renewal(lease):
@@ -102,24 +92,24 @@ class HealthCheck:
     async def _renew_token(self, lease: Lease) -> None:
         """Renew the token, or log in again if that does not prolong its life."""
         if lease.renewable:
-            answer = await self._session.renew_token()
+            answer = await self.session.renew_token()
             self._renewal_error = "" if answer.ok else answer.reason
             if not answer.ok:
                 _log.warning("cannot renew the Vault token", error=answer.reason)
-        if self._needs_renewal(lease) and not self._is_prolonged(lease) and self._session.can_log_in:
-            await self._session.log_in()
-            await self._session.look_up_token()
-        life = 0.0 if self._session.lease is None else float(self._session.lease.ttl)
+        if self._needs_renewal(lease) and not self._is_prolonged(lease) and self.session.can_log_in:
+            await self.session.log_in()
+            await self.session.look_up_token()
+        life = 0.0 if self.session.lease is None else float(self.session.lease.ttl)
         self._token_life = life if self._is_prolonged(lease) else max(self._token_life, life)
 
     def _is_prolonged(self, before: Lease) -> bool:
-        lease = self._session.lease
+        lease = self.session.lease
         return lease is None or lease.ttl > before.ttl + 1  # one second for rounding
 
     def _expiry_problems(self, now: datetime) -> list[Problem]:
         """Warn about a token that will expire, if it can be neither renewed nor replaced."""
-        lease = self._session.lease
-        if lease is None or self._session.can_log_in:
+        lease = self.session.lease
+        if lease is None or self.session.can_log_in:
             return []
         if lease.renewable and not self._renewal_error and not self._needs_renewal(lease):
             return []
@@ -133,21 +123,21 @@ class HealthCheck:
         return [("VaultTokenExpiring", reason)]
 
     async def _check_root(self) -> list[Problem]:
-        path, refused = self._root.path, None
+        path, refused = self.root.path, None
         try:
-            pem = await self._root.default_pem()
+            pem = await self.root.default_pem()
         except ProviderRefused as exc:
             pem, refused = None, exc
-        if pem is not None and pem.split() == self._root_pem.split():
+        if pem is not None and pem.split() == self.root_pem.split():
             return []
-        active = describe(self._root_pem).id
+        active = describe(self.root_pem).id
         if pem is not None:
             reason = (
                 f"the default issuer of {path} is not the active root {active}: run `caserver connect ca rotate` to use the "
                 "new default, or make the active root the default"
             )
             return [("VaultRootChanged", reason)]
-        problem = (await self._root.mount()).problem
+        problem = (await self.root.mount()).problem
         if not problem and refused is not None:
             return [("VaultRefused", refused.detail)]
         reason = (
@@ -158,37 +148,37 @@ class HealthCheck:
         return [("VaultRootChanged", reason)]
 
     async def _check_intermediate(self, now: datetime) -> list[Problem]:
-        path, refused = self._intermediate.path, None
+        path, refused = self.intermediate.path, None
         try:
-            pem = await self._intermediate.issuer_pem(self._issuer_id)
+            pem = await self.intermediate.issuer_pem(self.issuer_id)
         except ProviderRefused as exc:
             pem, refused = None, exc
         if pem is None:
             return [await self._missing_issuer(refused)]
-        expires = describe(self._intermediate_pem).not_after
-        if expires - now.timestamp() > self._leaf_ttl:
+        expires = describe(self.intermediate_pem).not_after
+        if expires - now.timestamp() > self.leaf_ttl:
             return []
         return [("VaultIntermediateExpiring", f"the intermediate at {path} expires at {format_time(expires)}")]
 
     async def _missing_issuer(self, refused: ProviderRefused | None) -> Problem:
         """Report the missing issuer; the authority creates a new intermediate for ``VaultIssuerMissing``."""
-        mount = await self._intermediate.mount()
+        mount = await self.intermediate.mount()
         if mount.problem and mount.presence is not Presence.FREE:
             remedy = "free the path, and a new intermediate is created; or set another IntermediatePKIPath"
             return "VaultMountChanged", f"{mount.problem}, so no leaf can be signed: {remedy}"
         if not mount.problem and refused is not None:
             return "VaultRefused", refused.detail
-        problem = mount.problem or f"{mount.path} has no issuer {self._issuer_id}"
+        problem = mount.problem or f"{mount.path} has no issuer {self.issuer_id}"
         return (
             "VaultIssuerMissing",
             f"{problem}; no leaf can be signed until a new intermediate is created, which is in progress",
         )
 
     def _expiry(self, lease: Lease, now: datetime) -> float:
-        return now.timestamp() + lease.left(self._clock.monotonic())
+        return now.timestamp() + lease.left(self.clock.monotonic())
 
     def _interval(self, lease: Lease | None) -> float:
         if lease is None:
             return HEALTHY_INTERVAL
-        until_renewal = lease.left(self._clock.monotonic()) - self._token_life * _RENEW_AT
+        until_renewal = lease.left(self.clock.monotonic()) - self._token_life * _RENEW_AT
         return min(HEALTHY_INTERVAL, max(1.0, until_renewal))

@@ -14,6 +14,7 @@ import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 
 from cryptography import x509
 from msgspec import Struct
@@ -76,7 +77,6 @@ class VaultProvider:
         self._sessions = sessions
         self._clock = clock
         self._vault = vault
-        self._opened: VaultSession | None = None
         self._issuers = None if root is None else _issuers_of(root)
         self._health: HealthCheck | None = None
 
@@ -158,11 +158,9 @@ class VaultProvider:
             )
         return await self._health.check(now)
 
-    @property
+    @cached_property
     def _session(self) -> VaultSession:
-        if self._opened is None:
-            self._opened = self._sessions.get(self._vault)
-        return self._opened
+        return self._sessions.get(self._vault)
 
     @property
     def _root_engine(self) -> PKIEngine:

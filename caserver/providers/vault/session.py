@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from weakref import WeakValueDictionary
@@ -162,10 +163,7 @@ class VaultSession:
     ) -> Answer:
         connection = await self._connect()
         namespace = self.endpoint.namespace if namespace is None else namespace
-
-        def send() -> Answer:
-            return connection.send(method, path, body, namespace=namespace, token=token, ends=ends + _SLACK)
-
+        send = partial(connection.send, method, path, body, namespace=namespace, token=token, ends=ends + _SLACK)
         return await self._workers.run(send)
 
     async def _connect(self) -> Connection:
@@ -173,10 +171,7 @@ class VaultSession:
             return self._connection
         async with self._connecting:
             if self._connection is None:
-
-                def connect() -> Connection:
-                    return Connection.open(self.endpoint, clock=self._clock, pool_size=self._pool_size)
-
+                connect = partial(Connection.open, self.endpoint, clock=self._clock, pool_size=self._pool_size)
                 self._connection = await self._workers.run(connect)
             return self._connection
 
