@@ -12,13 +12,13 @@ from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, Secret, fault_text
 from caserver.pki.certificates import extension
+from caserver.pki.keys import public_key_der
 from caserver.pki.tls import TLS12, TLS13, server_context
 
 _VERSIONS = {"tls12": TLS12, "tls13": TLS13}
@@ -103,7 +103,7 @@ def _pair_faults(files: TLSFiles, chain: str, key: str) -> list[Fault]:
         problem = f"{files.cert_file} contains no readable certificate"
         faults.append(Fault("cert_file", problem, "give the certificate of the server in PEM, then its chain"))
     try:
-        held = _public_der(load_pem_private_key(key.encode(), password=None).public_key())
+        held = public_key_der(load_pem_private_key(key.encode(), password=None).public_key())
     except TypeError:  # an encrypted key
         remedy = f"decrypt it with `openssl pkey -in {shlex.quote(str(files.key_file))} -out FILE`"
         return [*faults, Fault("key_file", f"the key in {files.key_file} is encrypted", remedy)]
@@ -120,10 +120,6 @@ def _pair_faults(files: TLSFiles, chain: str, key: str) -> list[Fault]:
 def _first_public_key(pem: str) -> bytes | None:
     """Return the key of the first certificate as DER; None if a certificate is not readable or there is none."""
     try:
-        return _public_der(x509.load_pem_x509_certificates(pem.encode())[0].public_key())
+        return public_key_der(x509.load_pem_x509_certificates(pem.encode())[0].public_key())
     except (ValueError, UnsupportedAlgorithm):
         return None
-
-
-def _public_der(key: PublicKeyTypes) -> bytes:
-    return key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)

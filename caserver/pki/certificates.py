@@ -16,7 +16,7 @@ from typing import TypeVar
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_public_key
+from cryptography.hazmat.primitives.serialization import Encoding, load_der_public_key
 from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 from msgspec import Struct
@@ -134,7 +134,7 @@ def key_id(certificate: x509.Certificate) -> bytes | None:
 
 def public_key_der(holder: x509.Certificate | x509.CertificateSigningRequest) -> bytes:
     """Return the SubjectPublicKeyInfo of a certificate or CSR as DER."""
-    return holder.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return keys.public_key_der(holder.public_key())
 
 
 def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:

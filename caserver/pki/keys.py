@@ -13,6 +13,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
+from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -156,7 +157,7 @@ def key_info(public_key: object) -> tuple[str, int]:
     raise InvalidConfig("error extracting root key info: unsupported key type")
 
 
-def public_key_der(public_key: PublicKey) -> bytes:
+def public_key_der(public_key: PublicKeyTypes) -> bytes:
     """Encode the key as SubjectPublicKeyInfo in DER."""
     return public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 

@@ -80,16 +80,12 @@ def backend_context(
     Without ``ca_pems``, the certificate store of the system applies. ``verify=False`` accepts any server. ssl.SSLError or
     ValueError if certificate and key do not match.
     """
-    context = _with_minimum(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), TLS12)
     authorities = "\n".join(ca_pems)
-    if authorities:
-        context.load_verify_locations(cadata=authorities)
-    else:
+    context = client_context(cert_chain_pem, key_pem, ca_pems=[authorities], check_hostname=verify, minimum=TLS12)
+    if not authorities:
         context.load_default_certs()
-    context.check_hostname = verify
-    context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
-    if cert_chain_pem is not None and key_pem is not None:
-        _load_identity(context, cert_chain_pem, key_pem)
+    if not verify:
+        context.verify_mode = ssl.CERT_NONE
     return context
 
 

@@ -92,7 +92,7 @@ def check_certificates(found: Sequence[tuple[str, set[bytes]]], roots: set[str])
     for pem, keys in found:
         leaf = x509.load_pem_x509_certificate(pem.encode())
         serials.add(leaf.serial_number)
-        if public_key_der(leaf.public_key()) not in keys:  # type: ignore[arg-type]
+        if public_key_der(leaf.public_key()) not in keys:
             raise Failed(f"a certificate has another key: {pem}")
         if not verifies(pem, roots):
             raise Failed(f"a certificate does not lead to a root: {pem}")
@@ -155,7 +155,7 @@ class Mesh:
     def _check_leaves(self, answers: Sequence[str]) -> None:
         leaves = [json.loads(answer) for answer in answers]
         keys = [load_pem_private_key(leaf["PrivateKeyPEM"].encode(), None).public_key() for leaf in leaves]
-        found = [(leaf["CertPEM"], {public_key_der(key)}) for leaf, key in zip(leaves, keys, strict=True)]  # type: ignore[arg-type]
+        found = [(leaf["CertPEM"], {public_key_der(key)}) for leaf, key in zip(leaves, keys, strict=True)]
         check_certificates(found, self._roots)
 
     def _check_roots(self, answers: Sequence[str]) -> None:

@@ -193,7 +193,7 @@ class FakeVaultProvider:
             raise ProviderRefused("there is no request to sign")
         wanted = certificates.load_certificate(certificate_pem).public_key()
         asked = x509.load_pem_x509_csr(csr_pem.encode()).public_key()
-        assert public_key_der(wanted) == public_key_der(asked)  # type: ignore[arg-type]  # of one kind, or unequal
+        assert public_key_der(wanted) == public_key_der(asked)
         return self._certified(certificate_pem, self._root, until=not_after)
 
     async def check_health(self, now: datetime) -> Health:
@@ -243,7 +243,7 @@ class FakeVaultProvider:
         serial = self._server.serial()
         template = LeafTemplate(
             spiffe_uri=order.spiffe_uri,
-            public_key=public_key_der(request.public_key()),  # type: ignore[arg-type]  # of one of our own kinds
+            public_key=public_key_der(request.public_key()),
             serial=serial,
             not_before=int(self._server.clock.now().timestamp()) - BACKDATED,
             not_after=order.not_after,
