@@ -6,7 +6,7 @@ fault counts as its default, so that reading goes on and every fault is reported
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec import Struct, field
 
@@ -41,11 +41,14 @@ class ConfigReader(Struct):
         self.faults.extend(
             Fault(key, "not supported", remedy) for key, remedy in REFUSED.items() if given.get(key) is not None
         )
-        return self._fields("", given, skipped={*JOIN_KEYS, *REFUSED})
+        return self.section("", given, skipped={*JOIN_KEYS, *REFUSED})
 
-    def section(self, name: str, given: Mapping[str, object]) -> Fields:
+    def section(self, name: str, given: Mapping[str, object], *, skipped: Collection[str] = ()) -> Fields:
         """Return the keys of one table by its dotted name. Call ``done`` when all of them are read."""
-        return self._fields(name, given, skipped=set())
+        ignored = IGNORED.get(name, frozenset()).intersection(given)
+        self.ignored.extend(f"{name}.{key}" if name else key for key in ignored)
+        kept = {key: each for key, each in given.items() if key not in ignored and key not in skipped}
+        return Fields(kept, where=name, exact=True)
 
     def done(self, fields: Fields, *, strict: bool = True) -> None:
         """Take over the faults of ``fields`` and report its remaining keys as unknown: only as warnings unless ``strict``."""
@@ -60,9 +63,3 @@ class ConfigReader(Struct):
         for line in exc.detail.splitlines():
             name, _, problem = line.partition(": ")
             self.faults.append(Fault(name, problem))
-
-    def _fields(self, name: str, given: Mapping[str, object], *, skipped: set[str]) -> Fields:
-        ignored = IGNORED.get(name, frozenset()).intersection(given)
-        self.ignored.extend(f"{name}.{key}" if name else key for key in ignored)
-        kept = {key: each for key, each in given.items() if key not in ignored and key not in skipped}
-        return Fields(kept, where=name, exact=True)

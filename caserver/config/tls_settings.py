@@ -65,8 +65,7 @@ class _Layers:
 
     def of(self, key: str) -> Fields:
         """Return the first table that sets ``key``, or the top level."""
-        found = [fields for fields in self._layers if fields.has(key)]
-        self._layers[-1].raw(key)  # marks the key as known
+        found = [fields for fields in self._layers if fields.has(key)]  # also marks the key as known
         return found[0] if found else self._layers[-1]
 
 
