@@ -285,14 +285,12 @@ COMMANDS = (
         words="keygen",
         usage="",
         description="Generate a cluster secret. Every server of the cluster needs it; nobody else may have it.",
-        example="caserver keygen",
         run=_keygen,
     ),
     Command(
         words="reload",
         description="Reload the configuration and TLS files of a running agent, as SIGHUP does. The output names the changed "
         "settings and those that need a restart. If anything has a fault, nothing changes.",
-        example="caserver reload",
         flags=api_flags(),
         run=_reload,
     ),
@@ -300,7 +298,6 @@ COMMANDS = (
         words="version",
         usage="",
         description="Print the version.",
-        example="caserver version",
         run=_version,
     ),
 )

@@ -78,8 +78,8 @@ class Command:
 
     words: str  # "connect ca roots"
     description: str  # the first sentence says what the command does
-    example: str
     run: Callable[[Parsed, Mapping[str, str]], int | None]  # parsed flags, environment -> exit code; None is 0
+    example: str = ""  # empty: the command without arguments
     flags: Sequence[tuple[str, Sequence[Flag]]] = ()  # titled groups
     usage: str = _ONLY_FLAGS  # arguments after the words
 
@@ -101,7 +101,8 @@ class Command:
     def help(self) -> str:
         """Return the text of ``-h``."""
         parts = [_wrapped(self.description), f"Usage: caserver {self.words} {self.usage}".rstrip()]
-        parts.append(f"Example:\n\n      $ {self.example}")
+        example = self.example or f"caserver {self.words}"
+        parts.append(f"Example:\n\n      $ {example}")
         for title, group in self.flags:
             parts.append(title)
             parts.extend(_flag_help(flag) for flag in group)

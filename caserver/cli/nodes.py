@@ -91,7 +91,6 @@ COMMANDS = (
         words="members",
         description="List the servers of the cluster with their status. During an upgrade, and with -detailed, "
         "it also shows releases and the cluster level.",
-        example="caserver members",
         flags=api_flags(
             Flag("detailed", "Show all tags of each server.", takes=Takes.NOTHING),
             format_flag("table", "json"),
@@ -104,7 +103,6 @@ COMMANDS = (
     Command(
         words="info",
         description="Show build, Raft and runtime information of an agent.",
-        example="caserver info",
         flags=api_flags(format_flag("table", "json")),
         run=_info,
     ),

@@ -98,21 +98,18 @@ COMMANDS = (
     Command(
         words="operator autopilot get-config",
         description="Show the limits that decide whether a server is healthy. They follow from the configuration files.",
-        example="caserver operator autopilot get-config",
         flags=api_flags(_FORMAT),
         run=_autopilot,
     ),
     Command(
         words="operator keyring status",
         description="Show the keys of the cluster secret. The output tells which server holds which key, and which keys can be removed.",
-        example="caserver operator keyring status",
         flags=api_flags(_FORMAT),
         run=_keyring_status,
     ),
     Command(
         words="operator raft list-peers",
         description="List the servers and the leader.",
-        example="caserver operator raft list-peers",
         flags=api_flags(_FORMAT),
         run=_list_peers,
     ),

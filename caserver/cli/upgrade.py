@@ -55,7 +55,6 @@ COMMANDS = (
     Command(
         words="operator upgrade status",
         description="Show the release of each server and the cluster level. It also names the next step of an upgrade.",
-        example="caserver operator upgrade status",
         flags=api_flags(format_flag("table", "json")),
         run=_status,
     ),
@@ -63,7 +62,6 @@ COMMANDS = (
         words="operator upgrade finish",
         description="Raise the cluster level after every server is upgraded. This enables the features of the new "
         "release. Afterwards no server can go back to the former release, so save a snapshot first.",
-        example="caserver operator upgrade finish",
         flags=api_flags(format_flag("table", "json")),
         run=_finish,
     ),

@@ -226,7 +226,6 @@ COMMANDS = (
     Command(
         words="connect ca renew-intermediate",
         description="Replace the intermediate in Vault below the same root.",
-        example="caserver connect ca renew-intermediate",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=partial(_change, verb="renew-intermediate", done="Intermediate renewed!"),
     ),

@@ -44,7 +44,6 @@ COMMANDS = (
     Command(
         words="connect ca cleanup list",
         description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds.",
-        example="caserver connect ca cleanup list",
         flags=api_flags(format_flag("text", "json")),
         run=_list,
     ),

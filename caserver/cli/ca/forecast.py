@@ -35,7 +35,6 @@ COMMANDS = (
     Command(
         words="connect ca forecast",
         description="Show everything that expires: what caserver replaces by itself, and what you must replace until when.",
-        example="caserver connect ca forecast",
         flags=api_flags(format_flag("table", "json")),
         run=_forecast,
     ),
