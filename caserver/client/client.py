@@ -134,7 +134,8 @@ class Client:
         if settings.address.startswith(_UNIX):
             self._over_socket(settings.address.removeprefix(_UNIX))
             return
-        address = settings.address if "://" in settings.address else f"{_scheme(settings)}://{settings.address}"
+        scheme = "https" if settings.https else "http"
+        address = settings.address if "://" in settings.address else f"{scheme}://{settings.address}"
         try:
             parts = urlsplit(address)
             host, port = parts.hostname, parts.port
@@ -336,10 +337,6 @@ def _invalid(settings: ClientSettings) -> ClientError:
     if settings.tls_server_name:
         remedy += "; check -tls-server-name, too"
     return ClientError(f'invalid address "{settings.address}"', remedy)
-
-
-def _scheme(settings: ClientSettings) -> str:
-    return "https" if settings.https else "http"
 
 
 def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
