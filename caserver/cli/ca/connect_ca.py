@@ -1,4 +1,4 @@
-"""``caserver connect ca``: the CA configuration, roots and leaves. ``ca_change`` has the commands that change the CA."""
+"""``caserver connect ca``: the CA configuration, roots and leaves. ``change`` has the commands that change the CA."""
 
 from __future__ import annotations
 
