@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import replace
 
-from caserver.acl.permissions import ACL_READ, MANAGEMENT
+from caserver.acl.permissions import ACL_READ, MANAGEMENT, Permission
 from caserver.api.documents.acl import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
 from caserver.api.documents.login import (
     AuthMethodAnswer,
@@ -17,7 +19,7 @@ from caserver.api.documents.login import (
     LoginRequest,
 )
 from caserver.api.handlers import acl, login
-from caserver.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Parameter, Route, needs
+from caserver.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Handler, Parameter, Route, needs
 from caserver.operations.acl import (
     ChangeACLMode,
     CreatePolicy,
@@ -27,6 +29,7 @@ from caserver.operations.acl import (
     UpdatePolicy,
     UpdateToken,
 )
+from caserver.operations.ca import Removed
 from caserver.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
@@ -36,164 +39,83 @@ from caserver.operations.login import (
     RemoveHost,
     UpdateBindingRule,
 )
+from caserver.operations.request import Request
+
+
+def _route(method: str, template: str, handler: Handler, permission: Permission | None, answer: object) -> Route:
+    """Return a route; ``template`` may end with the name of its variable in braces, as in the OpenAPI document."""
+    path, _, variable = template.removesuffix("}").partition("{")
+    return Route(method, path, handler, permission, answer=answer, variable=variable)
+
+
+def _get(template: str, handler: Handler, permission: Permission, answer: object, *filters: Parameter) -> Route:
+    """Return the route of a read, which may be a blocking query."""
+    return replace(_route("GET", template, handler, permission, answer), parameters=(*READ, *filters))
+
+
+def _put(template: str, handler: Handler, request: type[Request[Any]], takes: object, answer: object) -> Route:
+    """Return the route that sends ``request`` to the leader, and answers with what was written."""
+    return replace(_route("PUT", template, handler, needs(request), answer), takes=takes)
+
+
+def _delete(template: str, handler: Handler, request: type[Request[Removed]]) -> Route:
+    """Return the route that sends ``request`` to the leader, and answers true."""
+    return _route("DELETE", template, handler, needs(request), bool)
+
+
+def _with_rules(route: Route) -> Route:
+    """Allow a body with the longest rules of a policy."""
+    return replace(route, body_max=LARGE_BODY_MAX)
+
 
 _ALWAYS = (
     Route("PUT", "/v1/acl/bootstrap", acl.bootstrap, answer=TokenAnswer, body_max=KIB),  # the body is ignored
-    Route("PUT", "/v1/acl/mode", acl.put_mode, needs(ChangeACLMode), answer=Mode, takes=ModeChange),
+    _put("/v1/acl/mode", acl.put_mode, ChangeACLMode, ModeChange, Mode),
 )
 _WHILE_ENABLED = (
-    Route(
-        "GET",
+    _get(
         "/v1/acl/tokens",
         acl.list_tokens,
         MANAGEMENT,
-        answer=tuple[TokenAnswer, ...],
-        parameters=(
-            *READ,
-            Parameter("policy", "Only tokens with this policy, by ID."),
-            Parameter("role", "Of Consul; no token has a role."),
-            Parameter("authmethod", "Only tokens from a login with this auth method."),
-        ),
+        tuple[TokenAnswer, ...],
+        Parameter("policy", "Only tokens with this policy, by ID."),
+        Parameter("role", "Of Consul; no token has a role."),
+        Parameter("authmethod", "Only tokens from a login with this auth method."),
     ),
-    Route("PUT", "/v1/acl/token", acl.create_token, needs(CreateToken), answer=TokenAnswer, takes=TokenChange),
+    _put("/v1/acl/token", acl.create_token, CreateToken, TokenChange, TokenAnswer),
     Route("GET", "/v1/acl/token/self", acl.get_own_token, answer=TokenAnswer, parameters=FRESHNESS),
-    Route(
-        "GET", "/v1/acl/token/", acl.get_token, MANAGEMENT, answer=TokenAnswer, variable="accessor_id", parameters=READ
-    ),
-    Route(
-        "PUT",
-        "/v1/acl/token/",
-        acl.put_token,
-        needs(UpdateToken),
-        answer=TokenAnswer,
-        takes=TokenChange,
-        variable="accessor_id",
-    ),
-    Route("DELETE", "/v1/acl/token/", acl.delete_token, needs(RemoveToken), answer=bool, variable="accessor_id"),
-    Route("GET", "/v1/acl/policies", acl.list_policies, MANAGEMENT, answer=tuple[PolicyAnswer, ...], parameters=READ),
-    Route(
-        "PUT",
-        "/v1/acl/policy",
-        acl.create_policy,
-        needs(CreatePolicy),
-        answer=PolicyAnswer,
-        takes=PolicyChange,
-        body_max=LARGE_BODY_MAX,
-    ),
-    Route(
-        "GET",
-        "/v1/acl/policy/name/",
-        acl.get_policy_by_name,
-        MANAGEMENT,
-        answer=PolicyAnswer,
-        variable="name",
-        parameters=READ,
-    ),
-    Route("GET", "/v1/acl/policy/", acl.get_policy, MANAGEMENT, answer=PolicyAnswer, variable="id", parameters=READ),
-    Route(
-        "PUT",
-        "/v1/acl/policy/",
-        acl.put_policy,
-        needs(UpdatePolicy),
-        answer=PolicyAnswer,
-        takes=PolicyChange,
-        variable="id",
-        body_max=LARGE_BODY_MAX,
-    ),
-    Route("DELETE", "/v1/acl/policy/", acl.delete_policy, needs(RemovePolicy), answer=bool, variable="id"),
+    _get("/v1/acl/token/{accessor_id}", acl.get_token, MANAGEMENT, TokenAnswer),
+    _put("/v1/acl/token/{accessor_id}", acl.put_token, UpdateToken, TokenChange, TokenAnswer),
+    _delete("/v1/acl/token/{accessor_id}", acl.delete_token, RemoveToken),
+    _get("/v1/acl/policies", acl.list_policies, MANAGEMENT, tuple[PolicyAnswer, ...]),
+    _with_rules(_put("/v1/acl/policy", acl.create_policy, CreatePolicy, PolicyChange, PolicyAnswer)),
+    _get("/v1/acl/policy/name/{name}", acl.get_policy_by_name, MANAGEMENT, PolicyAnswer),
+    _get("/v1/acl/policy/{id}", acl.get_policy, MANAGEMENT, PolicyAnswer),
+    _with_rules(_put("/v1/acl/policy/{id}", acl.put_policy, UpdatePolicy, PolicyChange, PolicyAnswer)),
+    _delete("/v1/acl/policy/{id}", acl.delete_policy, RemovePolicy),
     # Logins
     Route("POST", "/v1/acl/login", login.log_in, answer=TokenAnswer, takes=LoginRequest),
     Route("POST", "/v1/acl/logout", login.log_out, answer=bool, body_max=KIB),
-    Route(
-        "GET",
-        "/v1/acl/auth-methods",
-        login.list_auth_methods,
-        ACL_READ,
-        answer=tuple[AuthMethodAnswer, ...],
-        parameters=READ,
-    ),
-    Route(
-        "GET",
-        "/v1/acl/auth-method/",
-        login.get_auth_method,
-        ACL_READ,
-        answer=AuthMethodAnswer,
-        variable="name",
-        parameters=READ,
-    ),
-    *(
-        Route(
-            "PUT",
-            path,
-            login.put_auth_method,
-            needs(PutAuthMethod),
-            answer=AuthMethodAnswer,
-            takes=AuthMethodChange,
-            variable=variable,
-        )
-        for path, variable in (("/v1/acl/auth-method", ""), ("/v1/acl/auth-method/", "name"))
-    ),
-    Route(
-        "DELETE",
-        "/v1/acl/auth-method/",
-        login.delete_auth_method,
-        needs(RemoveAuthMethod),
-        answer=bool,
-        variable="name",
-    ),
-    Route(
-        "GET",
+    _get("/v1/acl/auth-methods", login.list_auth_methods, ACL_READ, tuple[AuthMethodAnswer, ...]),
+    _get("/v1/acl/auth-method/{name}", login.get_auth_method, ACL_READ, AuthMethodAnswer),
+    _put("/v1/acl/auth-method", login.put_auth_method, PutAuthMethod, AuthMethodChange, AuthMethodAnswer),
+    _put("/v1/acl/auth-method/{name}", login.put_auth_method, PutAuthMethod, AuthMethodChange, AuthMethodAnswer),
+    _delete("/v1/acl/auth-method/{name}", login.delete_auth_method, RemoveAuthMethod),
+    _get(
         "/v1/acl/binding-rules",
         login.list_binding_rules,
         ACL_READ,
-        answer=tuple[BindingRuleAnswer, ...],
-        parameters=(*READ, Parameter("authmethod", "Only rules of this auth method.")),
+        tuple[BindingRuleAnswer, ...],
+        Parameter("authmethod", "Only rules of this auth method."),
     ),
-    Route(
-        "PUT",
-        "/v1/acl/binding-rule",
-        login.create_binding_rule,
-        needs(CreateBindingRule),
-        answer=BindingRuleAnswer,
-        takes=BindingRuleChange,
-    ),
-    Route(
-        "GET",
-        "/v1/acl/binding-rule/",
-        login.get_binding_rule,
-        ACL_READ,
-        answer=BindingRuleAnswer,
-        variable="id",
-        parameters=READ,
-    ),
-    Route(
-        "PUT",
-        "/v1/acl/binding-rule/",
-        login.put_binding_rule,
-        needs(UpdateBindingRule),
-        answer=BindingRuleAnswer,
-        takes=BindingRuleChange,
-        variable="id",
-    ),
-    Route(
-        "DELETE",
-        "/v1/acl/binding-rule/",
-        login.delete_binding_rule,
-        needs(RemoveBindingRule),
-        answer=bool,
-        variable="id",
-    ),
+    _put("/v1/acl/binding-rule", login.create_binding_rule, CreateBindingRule, BindingRuleChange, BindingRuleAnswer),
+    _get("/v1/acl/binding-rule/{id}", login.get_binding_rule, ACL_READ, BindingRuleAnswer),
+    _put("/v1/acl/binding-rule/{id}", login.put_binding_rule, UpdateBindingRule, BindingRuleChange, BindingRuleAnswer),
+    _delete("/v1/acl/binding-rule/{id}", login.delete_binding_rule, RemoveBindingRule),
     Route("POST", "/v1/acl/join", login.join, answer=TokenAnswer, takes=JoinRequest),
-    Route(
-        "PUT",
-        "/v1/acl/join-token",
-        login.create_join_token,
-        needs(CreateJoinToken),
-        answer=HostAnswer,
-        takes=JoinTokenRequest,
-    ),
-    Route("GET", "/v1/acl/hosts", login.list_hosts, ACL_READ, answer=tuple[HostAnswer, ...], parameters=READ),
-    Route("DELETE", "/v1/acl/host/", login.delete_host, needs(RemoveHost), answer=bool, variable="id"),
+    _put("/v1/acl/join-token", login.create_join_token, CreateJoinToken, JoinTokenRequest, HostAnswer),
+    _get("/v1/acl/hosts", login.list_hosts, ACL_READ, tuple[HostAnswer, ...]),
+    _delete("/v1/acl/host/{id}", login.delete_host, RemoveHost),
 )
 ACL_ROUTES = (
     *(replace(each, protected=True) for each in _ALWAYS),
