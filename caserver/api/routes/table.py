@@ -82,6 +82,8 @@ _CHANGE = (
     Parameter("force", "Rotates even if the handshake proof of the new chain failed.", _Flag),
 )
 _ROOT = Parameter("root", "ID of the root.")
+_SERVICE = Parameter("service", "Name of the service.")
+_CLEANUP = Parameter("id", "ID of the cleanup.")
 _PLAN = Parameter("plan", "Answers what would happen, and changes nothing.", _Flag)
 _PATCH = Parameter("patch", "Only the named settings would change.", _Flag)
 _WITHOUT_CROSS_SIGNING = Parameter(
@@ -89,10 +91,19 @@ _WITHOUT_CROSS_SIGNING = Parameter(
 )
 
 
+def _report(path: str, handler: Handler, answer: object, *parameters: Parameter) -> Route:
+    """Return the route of a read for operators."""
+    return Route("GET", path, handler, OPERATOR_READ, answer=answer, parameters=parameters)
+
+
+def _action(path: str, handler: Handler, request: type[Request[Any]], answer: object, *parameters: Parameter) -> Route:
+    """Return the route of a write: it is protected, and needs the permission of ``request``."""
+    return Route("PUT", path, handler, needs(request), answer=answer, parameters=parameters, protected=True)
+
+
 def _change(name: str, handler: Handler, request: type[Request[ca.Plan]], *parameters: Parameter) -> Route:
     """Return the route of a change of the CA, which answers with its plan."""
-    path = f"/v1/connect/ca/{name}"
-    return Route("PUT", path, handler, needs(request), answer=Plan, parameters=parameters, protected=True)
+    return _action(f"/v1/connect/ca/{name}", handler, request, Plan, *parameters)
 
 
 def _configure(method: str, name: str, handler: Handler, body: object, option: Parameter) -> Route:
@@ -150,46 +161,22 @@ ROUTES: tuple[Route, ...] = (
         parameters=READ,
         metadata=True,
     ),
-    Route(
-        "GET",
+    _report(
         "/v1/connect/ca/leaves",
         ca_status.get_leaves,
-        OPERATOR_READ,
-        answer=LiveLeaves,
-        parameters=(
-            *FRESHNESS,
-            Parameter("search", "Only services whose name contains this."),
-            Parameter("root", "Only services whose newest leaf is under this root: an ID, its beginning, or `former`."),
-            Parameter("expires-within", "Only services whose newest leaf expires within this time.", Duration),
-            Parameter("offset", "Services to skip.", Count),
-            Parameter("limit", "Services in the answer: 100 by default, 1000 at most.", Count),
-        ),
+        LiveLeaves,
+        *FRESHNESS,
+        Parameter("search", "Only services whose name contains this."),
+        Parameter("root", "Only services whose newest leaf is under this root: an ID, its beginning, or `former`."),
+        Parameter("expires-within", "Only services whose newest leaf expires within this time.", Duration),
+        Parameter("offset", "Services to skip.", Count),
+        Parameter("limit", "Services in the answer: 100 by default, 1000 at most.", Count),
     ),
-    Route(
-        "GET", "/v1/connect/ca/forecast", connect_ca.get_forecast, OPERATOR_READ, answer=Forecast, parameters=FRESHNESS
-    ),
-    Route("GET", "/v1/connect/ca/cleanup", connect_ca.get_cleanups, OPERATOR_READ, answer=Cleanups),
-    Route(
-        "PUT",
-        "/v1/connect/ca/cleanup/forget",
-        connect_ca.forget_cleanup,
-        needs(ca.AbandonCleanup),
-        answer=Success,
-        parameters=(Parameter("id", "ID of the cleanup."),),
-        protected=True,
-    ),
-    *(
-        Route(
-            "PUT",
-            path,
-            handler,
-            needs(ca.ChangeDenial),
-            answer=denials.Denial,
-            parameters=(Parameter("service", "Name of the service."), _PLAN),
-            protected=True,
-        )
-        for path, handler in (("/v1/connect/ca/deny", denials.deny), ("/v1/connect/ca/allow", denials.allow))
-    ),
+    _report("/v1/connect/ca/forecast", connect_ca.get_forecast, Forecast, *FRESHNESS),
+    _report("/v1/connect/ca/cleanup", connect_ca.get_cleanups, Cleanups),
+    _action("/v1/connect/ca/cleanup/forget", connect_ca.forget_cleanup, ca.AbandonCleanup, Success, _CLEANUP),
+    _action("/v1/connect/ca/deny", denials.deny, ca.ChangeDenial, denials.Denial, _SERVICE, _PLAN),
+    _action("/v1/connect/ca/allow", denials.allow, ca.ChangeDenial, denials.Denial, _SERVICE, _PLAN),
     # Agent
     Route(
         "GET",
@@ -272,14 +259,7 @@ ROUTES: tuple[Route, ...] = (
         answer=Readiness,
         other_statuses={HTTPStatus.SERVICE_UNAVAILABLE: "The server cannot serve; the body says why."},
     ),
-    Route(
-        "GET",
-        "/v1/operator/raft/configuration",
-        operator.get_raft_configuration,
-        OPERATOR_READ,
-        answer=RaftConfiguration,
-        parameters=FRESHNESS,
-    ),
+    _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
     Route(
         "DELETE",
         "/v1/operator/raft/peer",
@@ -299,30 +279,14 @@ ROUTES: tuple[Route, ...] = (
         )
         for method in ("PUT", "POST")
     ),
-    Route(
-        "GET",
-        "/v1/operator/upgrade",
-        upgrade.get_upgrade,
-        OPERATOR_READ,
-        answer=upgrade.UpgradeStatus,
-        parameters=FRESHNESS,
-    ),
-    Route(
-        "PUT",
-        "/v1/operator/upgrade/finish",
-        upgrade.finish_upgrade,
-        needs(cluster.FinishUpgrade),
-        answer=upgrade.UpgradeStatus,
-        protected=True,
-    ),
-    Route("GET", "/v1/operator/keyring", operator.get_keyring, OPERATOR_READ, answer=Keyring, parameters=FRESHNESS),
-    Route(
-        "GET",
+    _report("/v1/operator/upgrade", upgrade.get_upgrade, upgrade.UpgradeStatus, *FRESHNESS),
+    _action("/v1/operator/upgrade/finish", upgrade.finish_upgrade, cluster.FinishUpgrade, upgrade.UpgradeStatus),
+    _report("/v1/operator/keyring", operator.get_keyring, Keyring, *FRESHNESS),
+    _report(
         "/v1/operator/audit",
         operator.get_audit,
-        OPERATOR_READ,
-        answer=AuditEntries,
-        parameters=(Parameter("limit", "Maximum of entries: 20 by default.", Count),),
+        AuditEntries,
+        Parameter("limit", "Maximum of entries: 20 by default.", Count),
     ),
     Route(
         "GET",
@@ -333,13 +297,7 @@ ROUTES: tuple[Route, ...] = (
         parameters=FRESHNESS,
         other_statuses={HTTPStatus.TOO_MANY_REQUESTS: "A server is unhealthy; the body says which."},
     ),
-    Route(
-        "GET",
-        "/v1/operator/autopilot/configuration",
-        operator.get_autopilot_configuration,
-        OPERATOR_READ,
-        answer=Autopilot,
-    ),
+    _report("/v1/operator/autopilot/configuration", operator.get_autopilot_configuration, Autopilot),
     Route(
         "GET",
         "/v1/snapshot",
