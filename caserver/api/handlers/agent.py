@@ -15,7 +15,15 @@ from caserver.api.documents import ca as documents
 from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest
 from caserver.api.documents.debug_config import debug_config
 from caserver.api.freshness import CONTACT_MAX, initialized, metadata, wait_time
-from caserver.api.handlers.connect_ca import check_enabled, renew_after, roots_body, roots_key, roots_now, same_roots
+from caserver.api.handlers.connect_ca import (
+    check_ca,
+    check_enabled,
+    renew_after,
+    roots_body,
+    roots_key,
+    roots_now,
+    same_roots,
+)
 from caserver.authority.cluster_servers import servers
 from caserver.errors import InvalidCSR, InvalidQuery, InvalidRequest
 from caserver.node.leaf_cache import CachedLeaf
@@ -29,8 +37,7 @@ _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 async def get_roots(node: NodeView, call: Call) -> Reply:
     """Return the trust bundle from this server's state; ``Age`` is the time since the last contact with the leader."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     return _roots_reply(node, call, await initialized(node, call))
 
 
@@ -116,8 +123,7 @@ async def reload(node: NodeView, call: Call) -> Reply:
 async def get_leaf(node: NodeView, call: Call) -> Reply:
     """Return the leaf of the service in the path, with its private key."""
     call.check_namespace()
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     options = call.options
     with node.blocked.slot() if options.index else nullcontext():
         cached = await node.leaf_cache.leaf(
@@ -129,8 +135,7 @@ async def get_leaf(node: NodeView, call: Call) -> Reply:
 def ready_leaf(node: NodeView, call: Call) -> Reply | None:
     """Return the reply of ``get_leaf`` if the leaf is in the cache and the call does not wait for another one."""
     call.check_namespace()
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     may_wait = call.options.index or call.options.revalidate
     cached = None if may_wait else node.leaf_cache.cached(call.caller(node), call.tail)
     if cached is None:

@@ -17,7 +17,7 @@ from msgspec import Meta
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document, instant
 from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_time
-from caserver.api.handlers.connect_ca import check_enabled, same_roots
+from caserver.api.handlers.connect_ca import check_ca, same_roots
 from caserver.api.options import Options
 from caserver.environment import first, release, within
 from caserver.errors import InvalidQuery
@@ -223,8 +223,7 @@ def _is_truncated(state: CAState) -> bool:
 
 async def get_status(node: NodeView, call: Call) -> Reply:
     """Return the roots with their live leaves, and the progress of a rotation."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     await fresh_state(node, call)
     if call.options.index:
         await _news(node, call.options)
@@ -265,8 +264,7 @@ def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], 
 
 async def get_leaves(node: NodeView, call: Call) -> Reply:
     """Return the services with live leaves by name, some at a time."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     flags = call.options.flags
     search, root_id = flags.get("search", ""), flags.get("root", "")
     offset, limit = call.options.number("offset", 0), min(call.options.number("limit", 0) or PAGE, PAGE_MAX)

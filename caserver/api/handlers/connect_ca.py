@@ -52,6 +52,12 @@ def check_enabled(node: NodeView) -> None:
         raise ConnectDisabled
 
 
+def check_ca(node: NodeView, call: Call) -> None:
+    """Refuse the call if this server runs without Connect, or if the call names another datacenter."""
+    check_enabled(node)
+    call.check_datacenter(node)
+
+
 def roots_key(state: CAState, *, pretty: bool) -> tuple[object, ...]:
     """Return the cache key of the roots document."""
     return (state.cluster_id, state.roots_index, pretty, *(root.id for root in state.roots))
@@ -65,8 +71,7 @@ def roots_body(node: NodeView, state: CAState, *, pretty: bool) -> Body:
 
 async def get_roots(node: NodeView, call: Call) -> Reply:
     """Return the trust bundle, as JSON or with ``?pem=true`` as one PEM file."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     call.options.flag("pem")
     return _roots_reply(node, call, await initialized(node, call))
 
@@ -84,8 +89,7 @@ def ready_roots(node: NodeView, call: Call) -> Reply | None:
 
 def roots_now(node: NodeView, call: Call) -> CAState | None:
     """Return this server's state if it has a root; fails if the CA is disabled or the call names another datacenter."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     state = node.log.state
     return None if state.active_root is None else state
 
@@ -127,8 +131,7 @@ def _fingerprints(roots: tuple[BarredRoot, ...]) -> str:
 
 async def get_configuration(node: NodeView, call: Call) -> Reply:
     """Return the configuration in force; secrets read ``<redacted>``."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     state = await fresh_state(node, call)
     if state.configuration is None:  # it exists before the first root does
         state = await initialized(node, call)
@@ -208,8 +211,7 @@ def _common_options(call: Call) -> dict[str, Any]:
 
 async def _planned(node: NodeView, call: Call, request: PlannedRequest | WithdrawRoot) -> Reply:
     """Execute a planned change and answer with its plan."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     return json_reply(node, call, Plan.from_attributes(await node.leader.execute(call.caller(node), request)))
 
 
@@ -224,8 +226,7 @@ def _cas(call: Call) -> int | None:
 
 async def put_sign(node: NodeView, call: Call) -> Reply:
     """Sign one CSR, or each CSR of a list independently."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     try:
         body = documents.decode_sign(call.body.decode("utf-8"))
     except UnicodeDecodeError as exc:
@@ -277,8 +278,7 @@ async def get_forecast(node: NodeView, call: Call) -> Reply:
     With ``?stale``, a follower leaves out what only the leader knows: the provider's token, and failures of automatic
     actions.
     """
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     if call.options.stale:
         found = list(node.expiries())
     else:
@@ -303,16 +303,14 @@ async def _certificates(node: NodeView, server: str) -> Sequence[Expiry] | None:
 
 async def get_cleanups(node: NodeView, call: Call) -> Reply:
     """Return the pending cleanups at former CA providers, as the leader knows them."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     answer = await node.leader.execute(call.caller(node), ReadCleanups())
     return json_reply(node, call, Cleanups.from_attributes(answer))
 
 
 async def forget_cleanup(node: NodeView, call: Call) -> Reply:
     """Abandon the cleanup in ``?id=``; its leftovers stay at the provider."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     cleanup_id = call.options.flags.get("id", "")
     if not cleanup_id:
         raise InvalidRequest("Must specify the cleanup with ?id=; GET /v1/connect/ca/cleanup lists them")

@@ -7,7 +7,7 @@ from datetime import datetime
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document, instant
 from caserver.api.freshness import reached
-from caserver.api.handlers.connect_ca import check_enabled
+from caserver.api.handlers.connect_ca import check_ca
 from caserver.errors import InvalidRequest
 from caserver.operations.ca import ChangeDenial
 
@@ -32,8 +32,7 @@ async def allow(node: NodeView, call: Call) -> Reply:
 
 
 async def _change(node: NodeView, call: Call, *, denied: bool) -> Reply:
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     call.options.only("plan", "service")
     service = call.options.flags.get("service", "")
     if not service:

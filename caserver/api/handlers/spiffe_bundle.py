@@ -17,7 +17,7 @@ from caserver.api.call import Call, NodeView, Reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import Count, Document
 from caserver.api.freshness import initialized
-from caserver.api.handlers.connect_ca import check_enabled, roots_key, roots_now, same_roots
+from caserver.api.handlers.connect_ca import check_ca, roots_key, roots_now, same_roots
 from caserver.pki.certificates import load_certificate
 from caserver.state.model import CAState
 
@@ -69,8 +69,7 @@ class SpiffeBundle(Document, frozen=True, rename=None):
 
 async def get_bundle(node: NodeView, call: Call) -> Reply:
     """Return the roots as this server knows them, as a SPIFFE bundle."""
-    check_enabled(node)
-    call.check_datacenter(node)
+    check_ca(node, call)
     return _reply(node, call, await initialized(node, call))
 
 
