@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from caserver.acl.gate import UNKNOWN_TOKEN
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.acl import (
+    HIDDEN,
     Mode,
     ModeChange,
     PolicyAnswer,
@@ -38,7 +39,7 @@ from caserver.operations.acl import (
 from caserver.operations.ca import Removed
 from caserver.operations.request import Request
 from caserver.raft.ports import Leadership
-from caserver.state.acl import ACLState, Policy, Token, new_id
+from caserver.state.acl import ACLState, Policy, new_id
 from caserver.state.model import CAState
 
 _CLONE = "/clone"
@@ -101,8 +102,7 @@ async def bootstrap(node: NodeView, call: Call) -> Reply:
     _check_place(node, call)
     secret = new_secret(node)
     request = BootstrapACL(accessor_id=new_id(node.entropy.bytes(16)), secret=secret)
-    token, acl = await written_token(node, call, request)
-    return json_reply(node, call, TokenAnswer.of(token, acl, secret=secret.reveal(), bootstrap=True))
+    return await written_token(node, call, request, secret)
 
 
 async def list_tokens(node: NodeView, call: Call) -> Reply:
@@ -126,8 +126,7 @@ async def create_token(node: NodeView, call: Call) -> Reply:
     fields = decode_token(call.text)
     secret = fields.secret or new_secret(node)
     request = CreateToken(fields.accessor_id or new_id(node.entropy.bytes(16)), secret, fields)
-    token, acl = await written_token(node, call, request)
-    return json_reply(node, call, TokenAnswer.of(token, acl, secret=secret.reveal()))
+    return await written_token(node, call, request, secret)
 
 
 async def get_own_token(node: NodeView, call: Call) -> Reply:
@@ -157,8 +156,7 @@ async def put_token(node: NodeView, call: Call) -> Reply:
     accessor_id = call.tail.lower()
     if fields.accessor_id not in {"", accessor_id}:
         raise InvalidRequest("Bad request: Token Accessor ID in URL and payload do not match")
-    token, acl = await written_token(node, call, UpdateToken(accessor_id, fields))
-    return json_reply(node, call, TokenAnswer.of(token, acl))
+    return await written_token(node, call, UpdateToken(accessor_id, fields), secret=None)
 
 
 async def _clone_token(node: NodeView, call: Call) -> Reply:
@@ -170,8 +168,7 @@ async def _clone_token(node: NodeView, call: Call) -> Reply:
         secret=secret,
         description=description,
     )
-    token, acl = await written_token(node, call, request)
-    return json_reply(node, call, TokenAnswer.of(token, acl, secret=secret.reveal()))
+    return await written_token(node, call, request, secret)
 
 
 async def delete_token(node: NodeView, call: Call) -> Reply:
@@ -194,8 +191,7 @@ async def create_policy(node: NodeView, call: Call) -> Reply:
     fields = decode_policy(call.text)
     if fields.id:
         raise InvalidRequest("Bad request: Cannot specify the ID when creating a new policy")
-    request = CreatePolicy(new_id(node.entropy.bytes(16)), fields)
-    return json_reply(node, call, PolicyAnswer.from_attributes(await _written_policy(node, call, request)))
+    return await _written_policy(node, call, CreatePolicy(new_id(node.entropy.bytes(16)), fields))
 
 
 async def get_policy(node: NodeView, call: Call) -> Reply:
@@ -224,8 +220,7 @@ async def put_policy(node: NodeView, call: Call) -> Reply:
     fields = decode_policy(call.text)
     if fields.id.lower() not in {"", policy_id}:
         raise InvalidRequest("Bad request: Policy ID in URL and payload do not match")
-    request = UpdatePolicy(policy_id, fields)
-    return json_reply(node, call, PolicyAnswer.from_attributes(await _written_policy(node, call, request)))
+    return await _written_policy(node, call, UpdatePolicy(policy_id, fields))
 
 
 async def delete_policy(node: NodeView, call: Call) -> Reply:
@@ -241,17 +236,21 @@ def id_of(tail: str, what: str, *, fold: bool = True) -> str:
     return tail.lower() if fold else tail
 
 
-async def written_token(node: NodeView, call: Call, request: Request[TokenWritten]) -> tuple[Token, ACLState]:
-    """Let the leader write a token; return it once this server accepts it."""
+async def written_token(node: NodeView, call: Call, request: Request[TokenWritten], secret: Secret | None) -> Reply:
+    """Let the leader write a token; answer once this server accepts it. The answer shows ``secret``, if there is one."""
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.token.modify_index)
-    return answer.token, node.log.state.acl
+    shown = HIDDEN if secret is None else secret.reveal()
+    document = TokenAnswer.of(
+        answer.token, node.log.state.acl, secret=shown, bootstrap=isinstance(request, BootstrapACL)
+    )
+    return json_reply(node, call, document)
 
 
-async def _written_policy(node: NodeView, call: Call, request: Request[PolicyWritten]) -> Policy:
+async def _written_policy(node: NodeView, call: Call, request: Request[PolicyWritten]) -> Reply:
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.policy.modify_index)
-    return answer.policy
+    return json_reply(node, call, PolicyAnswer.from_attributes(answer.policy))
 
 
 async def removed(node: NodeView, call: Call, request: Request[Removed]) -> Reply:

@@ -8,7 +8,6 @@ from http import HTTPStatus
 from msgspec.structs import replace
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
-from caserver.api.documents.acl import TokenAnswer
 from caserver.api.documents.ca import decode
 from caserver.api.documents.login import (
     AuthMethodAnswer,
@@ -25,7 +24,6 @@ from caserver.api.freshness import reached
 from caserver.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
 from caserver.errors import InvalidRequest
 from caserver.fields import Secret
-from caserver.operations.acl import TokenWritten
 from caserver.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
@@ -38,7 +36,6 @@ from caserver.operations.login import (
     RemoveHost,
     UpdateBindingRule,
 )
-from caserver.operations.request import Request
 from caserver.state.acl import new_id
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -50,7 +47,7 @@ async def log_in(node: NodeView, call: Call) -> Reply:
     given = decode(call.text, LoginRequest, _DECODING)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     request = LogIn(given.auth_method, Secret(given.bearer_token), dict(given.meta), accessor_id, secret)
-    return await _with_token(node, call, request, secret)
+    return await written_token(node, call, request, secret)
 
 
 async def log_out(node: NodeView, call: Call) -> Reply:
@@ -63,12 +60,7 @@ async def join(node: NodeView, call: Call) -> Reply:
     given = decode(call.text, JoinRequest, _DECODING)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     join_token = Secret(given.join_token) if given.join_token else None
-    return await _with_token(node, call, Join(Secret(given.proof), join_token, accessor_id, secret), secret)
-
-
-async def _with_token(node: NodeView, call: Call, request: Request[TokenWritten], secret: Secret) -> Reply:
-    token, acl = await written_token(node, call, request)
-    return json_reply(node, call, TokenAnswer.of(token, acl, secret=secret.reveal()))
+    return await written_token(node, call, Join(Secret(given.proof), join_token, accessor_id, secret), secret)
 
 
 # Auth methods ---------------------------------------------------------------------------------------------------------
