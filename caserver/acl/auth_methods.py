@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 import msgspec
 from cryptography import x509
 
 from caserver.acl.selector import Values
+from caserver.config.addresses import is_loopback
 from caserver.errors import InvalidRequest
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set
 from caserver.state.login import JWTConfig
@@ -100,14 +100,7 @@ def _is_safe(url: str) -> bool:
         return False
     if not host or "@" in parts.netloc or not url.isprintable() or " " in url:
         return False
-    return parts.scheme == "https" or (parts.scheme == "http" and (host == "localhost" or _is_loopback(host)))
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return False
+    return parts.scheme == "https" or (parts.scheme == "http" and is_loopback(host))
 
 
 # Claims ---------------------------------------------------------------------------------------------------------------
