@@ -72,15 +72,19 @@ class PolicyChange(Document, frozen=True):
     datacenters: tuple[str, ...] = ()
 
 
+def duration_seconds(duration: str | float, heading: str) -> float:
+    """Return the seconds of a text such as ``30s``, or of a number of nanoseconds; InvalidRequest."""
+    try:
+        return go_duration(duration) if isinstance(duration, str) else duration * _NANOSECOND
+    except ValueError as exc:
+        raise InvalidRequest(f"{heading}{exc}") from exc
+
+
 def decode_token(body: str) -> TokenFields:
     """Decode the body of a token; InvalidRequest."""
     heading = "Bad request: Token decoding failed: "
     given = decode(body, TokenChange, heading, ignored=_READ_ONLY, unsupported=_UNSUPPORTED)
-    lifetime = given.expiration_ttl
-    try:
-        seconds = go_duration(lifetime) if isinstance(lifetime, str) else lifetime * _NANOSECOND
-    except ValueError as exc:
-        raise InvalidRequest(f"{heading}{exc}") from exc
+    seconds = duration_seconds(given.expiration_ttl, heading)
     expires_at = 0 if given.expiration_time is None else int(given.expiration_time.timestamp())
     return TokenFields(
         accessor_id=given.accessor_id.lower(),

@@ -10,13 +10,13 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from caserver.acl.auth_methods import ONLY_JWT
+from caserver.api.documents.acl import duration_seconds
 from caserver.api.documents.ca import UUID, Count, Document, Duration, decode, instant
 from caserver.errors import InvalidRequest
-from caserver.fields import format_go_duration, go_duration
+from caserver.fields import format_go_duration
 from caserver.state.login import AuthMethod, BindingRule, Host, JWTConfig
 
 LIFETIME = 3600  # seconds; of tokens without MaxTokenTTL, and of join tokens without TTL
-_NANOSECOND = 1e-9  # seconds
 _READ_ONLY = ("CreateIndex", "ModifyIndex")
 _DISCOVERY = (
     "Invalid Auth Method: OIDCDiscoveryURL is not supported; set JWKSURL to the `jwks_uri` in the document at "
@@ -202,8 +202,4 @@ def decode_binding_rule(body: str) -> BindingRule:
 
 def seconds(lifetime: str | float, heading: str) -> int:
     """Return the seconds of a duration, by default ``LIFETIME``; InvalidRequest."""
-    try:
-        found = go_duration(lifetime) if isinstance(lifetime, str) else lifetime * _NANOSECOND
-    except ValueError as exc:
-        raise InvalidRequest(f"{heading}{exc}") from exc
-    return int(found) or LIFETIME
+    return int(duration_seconds(lifetime, heading)) or LIFETIME
