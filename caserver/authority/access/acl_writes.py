@@ -24,7 +24,7 @@ from caserver.state.acl import ACLState, Policy
 from caserver.state.commands import ACLCommand, Applied, Reason
 from caserver.state.log import Log, submit
 from caserver.state.login import AuthMethod, BindingRule, Host
-from caserver.state.model import CAState, RequestRecord
+from caserver.state.model import CAState
 
 ROUNDS = 3  # decisions on one request while other writes change the same thing
 
@@ -76,8 +76,8 @@ class ACLWrites:
     async def _commit(self, decide: Decide, caller: Caller, request: Request[Any]) -> Answer:
         for _ in range(ROUNDS):
             state = self._log.state
-            if (record := state.requests.get(caller.request_id)) is not None:
-                return _answer_of(state, record, request)
+            if caller.request_id in state.requests:
+                return _answer_of(state, caller, request)
             decision = decide(state, caller, request)
             if isinstance(decision, Removed):
                 await self._log.barrier()  # without a commit, only this proves that the state is not stale
@@ -90,19 +90,16 @@ class ACLWrites:
                 await self._log.barrier()
                 if caller.request_id not in self._log.state.requests:
                     raise
-                return self._done(caller, request)
+                return _answer_of(self._log.state, caller, request)
             if isinstance(result, Applied) or result.reason is Reason.DUPLICATE_REQUEST:
-                return self._done(caller, request)
+                return _answer_of(self._log.state, caller, request)
             _log.debug("ACL write decided again", reason=result.reason, detail=result.detail)
         raise Conflict("other requests changed the same token or policy several times; read it and try again")
 
-    def _done(self, caller: Caller, request: Request[Any]) -> Answer:
-        state = self._log.state
-        return _answer_of(state, state.requests[caller.request_id], request)
 
-
-def _answer_of(state: CAState, record: RequestRecord, request: Request[Any]) -> Answer:
+def _answer_of(state: CAState, caller: Caller, request: Request[Any]) -> Answer:
     """Answer to an already applied request, with the token or policy as it is now."""
+    record = state.requests[caller.request_id]
     kind: Any = operation_of(request).answer
     if kind is Removed:
         return Removed(record.index)
