@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import structlog
@@ -150,8 +151,5 @@ class ACLUpkeep:
 
 
 def _write(data_dir: Path, secret: Secret) -> None:
-    disk = PosixDisk(data_dir)
-    try:
+    with closing(PosixDisk(data_dir)) as disk:
         disk.replace(FILE, f"{secret.reveal()}\n".encode())
-    finally:
-        disk.close()

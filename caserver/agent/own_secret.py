@@ -7,6 +7,7 @@ it.
 from __future__ import annotations
 
 import base64
+from contextlib import closing
 from pathlib import Path
 
 from caserver.config.agent_config import AgentConfig
@@ -43,13 +44,10 @@ def own_secret(data_dir: Path, entropy: Entropy) -> bytes:
 
     Corrupt if the secret is invalid, or missing beside data; OSError if another process uses the directory.
     """
-    disk = PosixDisk(data_dir)
-    try:
+    with closing(PosixDisk(data_dir)) as disk:
         disk.lock()  # before the first look: another start may be making the secret
         found = _read(data_dir)
         return _make(data_dir, disk, entropy) if found is None else found
-    finally:
-        disk.close()
 
 
 def _read(data_dir: Path) -> bytes | None:

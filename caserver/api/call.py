@@ -7,7 +7,7 @@ import gzip
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import cached_property, partial
 
 from msgspec import Struct, field
 
@@ -76,18 +76,13 @@ class BlockedQueries:
 class Body:
     """Bytes of an answer; compressed at most once."""
 
-    __slots__ = ("_gzipped", "plain")
-
     def __init__(self, plain: bytes) -> None:
         self.plain = plain
-        self._gzipped: bytes | None = None
 
-    @property
+    @cached_property
     def gzipped(self) -> bytes:
         """The same bytes as one gzip member without a time stamp."""
-        if self._gzipped is None:
-            self._gzipped = gzip.compress(self.plain, _GZIP_LEVEL, mtime=0)
-        return self._gzipped
+        return gzip.compress(self.plain, _GZIP_LEVEL, mtime=0)
 
 
 class BodyCache:

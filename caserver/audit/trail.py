@@ -37,7 +37,7 @@ class Trail:
         self._records: list[bytes] = []
         self._lost = 0
         self._given = asyncio.Event()
-        self._written = self._result()
+        self._written = asyncio.Future[str | None]()
         self._writing: asyncio.Future[None] | None = None
         self._batch: list[bytes] = []  # being written; the thread removes the written records
 
@@ -90,7 +90,7 @@ class Trail:
         """Write all records. After a failure they come first in the next attempt."""
         self._given.clear()
         self._batch, self._records = self._records, []
-        written, self._written = self._written, self._result()
+        written, self._written = self._written, asyncio.Future[str | None]()
         writing = self._writing = asyncio.ensure_future(self._workers.run(self._file.write, self._batch))
         with contextlib.suppress(OSError):  # TimeoutError is one, too
             await within(self._clock, STALLED, asyncio.shield(writing))
@@ -123,7 +123,3 @@ class Trail:
         if self.fault is not None:
             self.fault = None
             _log.info("the audit trail is written again")
-
-    @staticmethod
-    def _result() -> asyncio.Future[str | None]:
-        return asyncio.get_running_loop().create_future()

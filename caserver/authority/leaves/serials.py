@@ -35,14 +35,13 @@ class SerialRecorder:
     def __init__(self, log: Log, clock: Clock) -> None:
         self._log = log
         self._clock = clock
-        self._waiting: deque[tuple[Index, _Serial]] = deque()  # with the index of the latest restore before it
+        # Each with the index of the latest restore before it.
+        self._waiting: deque[tuple[Index, _Serial]] = deque(maxlen=WAITING_MAX)
         self._task: asyncio.Task[None] | None = None
 
     def add(self, place: Place, serial: int) -> None:
         """Add the serial of a leaf in the present ledger."""
         self._waiting.append((self._log.state.restored_index, (place, serial)))
-        if len(self._waiting) > WAITING_MAX:
-            self._waiting.popleft()
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._run())
 
