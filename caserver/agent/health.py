@@ -13,7 +13,7 @@ import structlog
 from caserver.api.documents import ca as documents
 from caserver.api.documents.servers import Degradation, Readiness
 from caserver.authority.upkeep.forecast import in_order, notice
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time
 from caserver.state.lifecycle import leader_of
@@ -73,14 +73,14 @@ class Health:
 
     def expiring(self) -> tuple[Expiry, ...]:
         """Return what a person must replace soon."""
-        now = int(self._clock.now().timestamp())
+        now = epoch_seconds(self._clock)
         return in_order(each for each in self._expiries() if notice(each, now) is not None)
 
     async def watch_expiry(self) -> None:
         """Warn once at each of ``NOTICES`` before a person must have acted; until cancelled."""
         warned: dict[tuple[str, int], int] = {}  # subject and its expiry -> latest notice
         while True:
-            now = int(self._clock.now().timestamp())
+            now = epoch_seconds(self._clock)
             for each in self.expiring():
                 key, at = (each.subject, each.expires_at), notice(each, now) or 0
                 if at < warned.get(key, at + 1):
@@ -115,7 +115,7 @@ class Health:
         found += self._problems()
         if (validity := self._certificate()) is not None:
             found += certificate_problems(validity, self._clock.now())
-        now = int(self._clock.now().timestamp())
+        now = epoch_seconds(self._clock)
         expiring = tuple(documents.Expiry.of(each, now) for each in self.expiring())
         return Readiness(ready, tuple(Degradation(code, reason) for code, reason in found), expiring)
 

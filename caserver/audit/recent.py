@@ -12,7 +12,7 @@ from itertools import islice
 
 from caserver.acl.permissions import Caller
 from caserver.acl.refusals import Refusal
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.operations.cluster import AuditRead, ReadAudit, RecentEvent
 from caserver.operations.table import Handlers
 
@@ -59,7 +59,7 @@ class RecentEvents:
         self._refusals.appendleft(self._event(refusal.accessor, address, action, needs=refusal.needs))
 
     def _event(self, accessor: str, address: str, action: str, *, needs: str = "") -> RecentEvent:
-        return RecentEvent(int(self._clock.now().timestamp()), accessor, address, action, needs)
+        return RecentEvent(epoch_seconds(self._clock), accessor, address, action, needs)
 
     async def _read(self, _caller: Caller, request: ReadAudit) -> AuditRead:
         events = sorted((*self._changes, *self._refusals), key=lambda each: -each.at)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.state.live_services import LiveServices
 from caserver.state.log import Log
 from caserver.state.model import CAState
@@ -28,7 +28,7 @@ class Inventory:
             # A caller that is cancelled leaves half of the work behind: then the next one begins anew.
             services, self._services = self._services or LiveServices(), None
             state = self._log.state
-            for _ in services.follow(state, int(self._clock.now().timestamp())):
+            for _ in services.follow(state, epoch_seconds(self._clock)):
                 await self._clock.sleep(0)
             self._services = services
         if self._timer is not None:

@@ -17,7 +17,7 @@ from sys import intern
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.environment import Clock, Entropy
+from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import CaserverError
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import IssuedLeaf
@@ -92,7 +92,7 @@ class Receipts:
         """
         found = Census()
         if always or len(state.roots) > 1:
-            heard, now = await self._exchange_with_all(), int(self._clock.now().timestamp())
+            heard, now = await self._exchange_with_all(), epoch_seconds(self._clock)
             floor, (_, restored_at) = self._floor, self._latest_restore()
             receipts = (each for _, each in list(self._known.values()) if each.index > floor)
             for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now):
@@ -157,7 +157,7 @@ class Receipts:
 
     def _latest_restore(self) -> tuple[int, int]:
         if (index := self._log.state.restored_index) > self._restore[0]:
-            self._restore = index, int(self._clock.now().timestamp())
+            self._restore = index, epoch_seconds(self._clock)
         return self._restore
 
     # -- the exchange

@@ -21,7 +21,7 @@ from caserver.authority.ca_keys import NONCE_BYTES
 from caserver.authority.restoration import require_keys
 from caserver.authority.rotation.barred_roots import checked_restore
 from caserver.authority.upkeep.resealing import purpose_of
-from caserver.environment import Clock, Entropy, Workers
+from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
 from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed, sealed_key_id
@@ -127,7 +127,7 @@ class Backups:
         return index, report
 
     def _report(self, state: CAState, snapshot: CAState) -> RestoreReport:
-        now = int(self._clock.now().timestamp())
+        now = epoch_seconds(self._clock)
         after = checked_restore(state, snapshot, self._log.leadership, now)
         hasher, is_own = TokenHasher(self._keyring), False
         with contextlib.suppress(Unavailable):  # this server lacks the key of the present state

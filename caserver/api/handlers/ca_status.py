@@ -19,7 +19,7 @@ from caserver.api.documents.ca import Count, Document, instant
 from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.api.handlers.connect_ca import check_ca, same_roots
 from caserver.api.options import Options
-from caserver.environment import first, release, within
+from caserver.environment import epoch_seconds, first, release, within
 from caserver.errors import InvalidQuery
 from caserver.fields import go_duration
 from caserver.pki.certificates import describe
@@ -244,7 +244,7 @@ async def _news(node: NodeView, options: Options) -> None:
 
 
 def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], census: Census) -> CAStatus:
-    leadership, now = node.log.leadership, int(node.clock.now().timestamp())
+    leadership, now = node.log.leadership, epoch_seconds(node.clock)
     found = progress(state, services, census, now)
     return CAStatus(
         datacenter=node.settings().datacenter,

@@ -18,6 +18,7 @@ from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import Cleanups, Configuration, Forecast, Leaf, NotSigned, Plan, Roots, Success
 from caserver.api.freshness import fresh_state, initialized, metadata
+from caserver.environment import epoch_seconds
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized
 from caserver.fields import Secret
 from caserver.operations.ca import (
@@ -289,7 +290,7 @@ async def get_forecast(node: NodeView, call: Call) -> Reply:
     for expiries in answers.values():
         found += expiries or ()
     unchecked = [name for name, expiries in answers.items() if expiries is None]
-    return json_reply(node, call, Forecast.of(found, int(node.clock.now().timestamp()), unchecked=unchecked))
+    return json_reply(node, call, Forecast.of(found, epoch_seconds(node.clock), unchecked=unchecked))
 
 
 async def _certificates(node: NodeView, server: str) -> Sequence[Expiry] | None:

@@ -13,7 +13,7 @@ import structlog
 
 from caserver.acl.gate import Gate
 from caserver.acl.permissions import Caller
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.errors import ACLDisabled, CommitUnknown, Conflict, NotInitialized
 from caserver.operations.acl import ModeStored, PolicyWritten, TokenWritten
 from caserver.operations.ca import Removed
@@ -53,7 +53,7 @@ class ACLWrites:
     @property
     def now(self) -> int:
         """Epoch seconds."""
-        return int(self._clock.now().timestamp())
+        return epoch_seconds(self._clock)
 
     async def manage(self, decide: Decide, caller: Caller, request: Request[Any]) -> Answer:
         """Do a write that needs ACLs to be on."""

@@ -22,7 +22,7 @@ from msgspec import Struct, structs
 from caserver.authority.ca_keys import CAKeys, Issuer
 from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.authority.leaves.serials import SerialRecorder
-from caserver.environment import Clock, Entropy, within
+from caserver.environment import Clock, Entropy, epoch_seconds, within
 from caserver.errors import (
     CaserverError,
     CommitUnknown,
@@ -301,7 +301,7 @@ class Issuance:
         raise AssertionError("unreachable: the last attempt returns or raises")
 
     def _command(self, wanted: Sequence[_Wanted], issuer: Issuer) -> IssueLeaves:
-        now = int(self._clock.now().timestamp())
+        now = epoch_seconds(self._clock)
         if issuer.not_after <= now:
             raise Unavailable(
                 f"the issuing certificate of root {issuer.root.id} has expired; set a configuration with another root"
@@ -353,7 +353,7 @@ class Issuance:
         try:
             signed = await self._signed_in_time(order, recorded)
             self._require_no_restore(recorded)  # otherwise the place belongs to another leaf
-            now = int(self._clock.now().timestamp())
+            now = epoch_seconds(self._clock)
             leaf = check_external_leaf(signed.pem, order, issuer.pem, now=now)
         except Exception:
             self._report_failure()

@@ -11,7 +11,7 @@ from collections import deque
 
 import structlog
 
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.errors import CommitFailed, CommitUnknown
 from caserver.state.commands import Applied, RecordSerials
 from caserver.state.ledger import Place
@@ -66,7 +66,7 @@ class SerialRecorder:
         for attempt in range(ATTEMPTS):
             if attempt:
                 await self._clock.sleep(RETRY)
-            command = RecordSerials(int(self._clock.now().timestamp()), batch, restored_index)
+            command = RecordSerials(epoch_seconds(self._clock), batch, restored_index)
             with contextlib.suppress(CommitFailed, CommitUnknown):
                 return isinstance(await submit(self._log, command), Applied)
         return False
