@@ -39,7 +39,7 @@ from caserver.authority.upkeep.maintenance import Maintenance
 from caserver.authority.upkeep.provider_health import ProviderHealth
 from caserver.authority.upkeep.resealing import Resealing
 from caserver.backoff import Backoff
-from caserver.environment import Clock, Entropy, Workers, first
+from caserver.environment import Clock, Entropy, Workers, epoch_seconds, first
 from caserver.errors import (
     CaserverError,
     ConnectDisabled,
@@ -205,7 +205,7 @@ class Authority:
     @property
     def expiries(self) -> tuple[Expiry, ...]:
         """Certificates and tokens of the CA that expire. Only the leader knows the provider's token and all problems."""
-        now = int(self._clock.now().timestamp())
+        now = epoch_seconds(self._clock)
         return forecast(self._log.state, now, health=self._health.latest, failures=self._maintenance.failures)
 
     @property

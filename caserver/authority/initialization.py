@@ -15,7 +15,7 @@ from caserver.acl.gate import HMAC_KEY_PURPOSE
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.rotation.intent import check_index
 from caserver.authority.upgrade import raise_level
-from caserver.environment import Clock, Entropy, within
+from caserver.environment import Clock, Entropy, epoch_seconds, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
 from caserver.fields import fault_text
 from caserver.operations.ca import ChangeConfiguration
@@ -101,7 +101,7 @@ class Initialization:
         hmac_key, nonce = self._entropy.bytes(HMAC_KEY_BYTES), self._entropy.bytes(NONCE_BYTES)
         keyring = self._keys.keyring
         command = Initialize(
-            at=int(self._clock.now().timestamp()),
+            at=epoch_seconds(self._clock),
             cluster_id=cluster_id,
             configuration=seal(configuration, keyring, self._entropy.bytes(NONCE_BYTES)),
             sealed_hmac_key=keyring.seal(hmac_key, purpose=HMAC_KEY_PURPOSE, nonce=nonce),

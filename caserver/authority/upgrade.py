@@ -5,7 +5,7 @@ from __future__ import annotations
 import structlog
 
 from caserver.acl.permissions import Caller
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.operations.cluster import FinishUpgrade, UpgradeFinished
 from caserver.state.commands import Applied, RaiseLevel
 from caserver.state.levels import highest_level, require_known
@@ -26,7 +26,5 @@ async def finish_upgrade(log: Log, clock: Clock, _caller: Caller, _request: Fini
 
 async def raise_level(log: Log, clock: Clock, level: int) -> None:
     """Commit ``level``, which every server must know, unless the cluster has reached it."""
-    if level > log.state.level and isinstance(
-        await submit(log, RaiseLevel(int(clock.now().timestamp()), level)), Applied
-    ):
+    if level > log.state.level and isinstance(await submit(log, RaiseLevel(epoch_seconds(clock), level)), Applied):
         _log.info("cluster level raised", cluster_level=level)

@@ -19,7 +19,7 @@ from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import replacing
 from caserver.client.servers import is_outage
-from caserver.environment import Clock, Entropy, SystemClock, SystemEntropy
+from caserver.environment import Clock, Entropy, SystemClock, SystemEntropy, epoch_seconds
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.pki.host_proof import make_proof
@@ -77,7 +77,7 @@ class HostLogin:
 
     def members(self) -> Mapping[str, str]:
         """Return a proof that is later than the last one, and the join token if it is there."""
-        self._proved_at = max(int(self._clock.now().timestamp()), self._proved_at + 1)
+        self._proved_at = max(epoch_seconds(self._clock), self._proved_at + 1)
         return {"Proof": make_proof(self._key(), self._proved_at), "JoinToken": _text(self._join_token, missing="")}
 
     def _key(self) -> ec.EllipticCurvePrivateKey:

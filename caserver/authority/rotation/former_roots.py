@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.environment import Clock
+from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 from caserver.operations.ca import DistrustRoot, Effect, Plan, WithdrawRoot
@@ -113,7 +113,7 @@ class FormerRoots:
             return Plan(Effect.STORE, 0, "an earlier attempt of this request made the change", index=done.index)
         admit()
         try:
-            plan, command = _decide(state, request, caller.request_id, int(self._clock.now().timestamp()))
+            plan, command = _decide(state, request, caller.request_id, epoch_seconds(self._clock))
         except InvalidConfig as exc:
             if request.dry_run:
                 return Plan.refused(exc)

@@ -10,7 +10,7 @@ import structlog
 
 from caserver.acl.gate import HMAC_KEY_PURPOSE
 from caserver.authority.ca_keys import NONCE_BYTES, root_key_purpose
-from caserver.environment import Clock, Entropy
+from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.internode.keyring import Keyring, Sealed, sealed_key_id
 from caserver.state.commands import Reseal
 from caserver.state.configuration import secret_purpose
@@ -49,7 +49,7 @@ class Resealing:
         if not outdated or self._has_obstacle():
             return False
         values = tuple((name, self._resealed(name, value)) for name, value in outdated.items())
-        command = Reseal(at=int(self._clock.now().timestamp()), expect_index=state.roots_index, values=values)
+        command = Reseal(at=epoch_seconds(self._clock), expect_index=state.roots_index, values=values)
         await commit(self._log, command)
         _log.info("stored secrets are sealed with the current key", key=self._current, secrets=len(values))
         return True
