@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -161,8 +162,15 @@ def read_module(path: Path) -> Module:
     )
 
 
-MODULES = tuple(read_module(path) for path in sorted(PACKAGE.rglob("*.py")))
-NAMES = {module.name for module in MODULES}
+@cache
+def modules() -> tuple[Module, ...]:
+    """Read the package on first use: every worker imports this file, but only one runs it."""
+    return tuple(read_module(path) for path in sorted(PACKAGE.rglob("*.py")))
+
+
+@cache
+def module_names() -> set[str]:
+    return {module.name for module in modules()}
 
 
 def imported_modules(module: Module) -> set[str]:
@@ -171,7 +179,7 @@ def imported_modules(module: Module) -> set[str]:
     for name in module.imports:
         if not within(name, "caserver"):
             continue
-        owner = name if name in NAMES else name.rpartition(".")[0]
+        owner = name if name in module_names() else name.rpartition(".")[0]
         found.add(owner)
     return found - {module.name}
 
@@ -196,13 +204,13 @@ def layer_fault(importer: str, imported: str) -> str | None:
 
 
 def test_rooms_are_complete() -> None:
-    assert sorted({room(name) for name in NAMES if name != "caserver"}) == sorted(ROOMS)
+    assert sorted({room(name) for name in module_names() if name != "caserver"}) == sorted(ROOMS)
 
 
 def test_imports_go_downwards() -> None:
     faults = [
         fault
-        for module in MODULES
+        for module in modules()
         if module.name != "caserver"
         for imported in sorted(imported_modules(module))
         if (fault := layer_fault(module.name, imported))
@@ -212,7 +220,7 @@ def test_imports_go_downwards() -> None:
 
 
 def test_no_import_cycle() -> None:
-    graph = {module.name: imported_modules(module) for module in MODULES}
+    graph = {module.name: imported_modules(module) for module in modules()}
 
     try:
         TopologicalSorter(graph).prepare()
@@ -222,9 +230,9 @@ def test_no_import_cycle() -> None:
 
 def test_no_import_cycle_between_the_folders_of_a_room() -> None:
     """Files beside the folders may use them and be used by them; the folders themselves have an order."""
-    folders = {module.name: ".".join(module.path.relative_to(PACKAGE).parent.parts) for module in MODULES}
+    folders = {module.name: ".".join(module.path.relative_to(PACKAGE).parent.parts) for module in modules()}
     graph: dict[str, set[str]] = {}
-    for module in (each for each in MODULES if "." in folders[each.name]):
+    for module in (each for each in modules() if "." in folders[each.name]):
         used = {folders[name] for name in imported_modules(module)} - {folders[module.name]}
         graph.setdefault(folders[module.name], set()).update(used)
 
@@ -233,7 +241,7 @@ def test_no_import_cycle_between_the_folders_of_a_room() -> None:
 
 
 def test_exceptions_are_used() -> None:
-    edges = {(module.name, imported) for module in MODULES for imported in imported_modules(module)}
+    edges = {(module.name, imported) for module in modules() for imported in imported_modules(module)}
     idle = [
         pair
         for pair in EXCEPTIONS
@@ -245,20 +253,20 @@ def test_exceptions_are_used() -> None:
 
 @pytest.mark.parametrize("dependency", OWNERS)
 def test_only_its_owners_import_a_dependency(dependency: str) -> None:
-    users = {module.name for module in MODULES if any(within(name, dependency) for name in module.imports)}
+    users = {module.name for module in modules() if any(within(name, dependency) for name in module.imports)}
 
     assert users <= OWNERS[dependency]
 
 
 def test_no_client_can_request_a_leaf_for_a_key_without_proof() -> None:
-    users = {module.name for module in MODULES if "caserver.operations.ca.SignForClients" in module.imports}
+    users = {module.name for module in modules() if "caserver.operations.ca.SignForClients" in module.imports}
 
     assert not {name for name in users if within(name, "caserver.api")}
     assert "caserver.node.leaf_requests" in users
 
 
 def test_former_formats_have_few_entry_points() -> None:
-    users = {module.name for module in MODULES if any(within(name, "caserver.legacy") for name in module.imports)}
+    users = {module.name for module in modules() if any(within(name, "caserver.legacy") for name in module.imports)}
 
     assert {name for name in users if room(name) != "legacy"} == {
         "caserver.cli.migrate",
@@ -268,11 +276,11 @@ def test_former_formats_have_few_entry_points() -> None:
 
 
 def test_tls_contexts_are_made_in_one_place() -> None:
-    assert {module.name for module in MODULES if module.makes_contexts} == {"caserver.pki.tls"}
+    assert {module.name for module in modules() if module.makes_contexts} == {"caserver.pki.tls"}
 
 
 def test_clock_randomness_and_threads_are_passed_in() -> None:
-    uses = {module.name: module.ambient for module in MODULES if module.ambient}
+    uses = {module.name: module.ambient for module in modules() if module.ambient}
 
     assert set(uses) == AMBIENT_OWNERS, uses
 
@@ -281,7 +289,7 @@ def test_files_are_short_and_well_named() -> None:
     paths = [path for folder in ("caserver", "tests", "scripts") for path in (ROOT / folder).rglob("*.py")]
     lengths = {str(path.relative_to(ROOT)): len(path.read_bytes().splitlines()) for path in paths}
 
-    assert len(lengths) > len(MODULES)
+    assert len(lengths) > len(modules())
     assert not {name: lines for name, lines in lengths.items() if lines > LINES_MAX}
     assert not [name for name in lengths if Path(name).stem in BANNED_NAMES]
 
@@ -289,7 +297,7 @@ def test_files_are_short_and_well_named() -> None:
 def test_packages_export_few_names() -> None:
     exports = {
         module.name: len({name for name in module.imports if within(name, "caserver")})
-        for module in MODULES
+        for module in modules()
         if module.path.name == "__init__.py"
     }
 
