@@ -318,7 +318,8 @@ async def test_a_root_that_cross_signed_a_withdrawn_one_does_not_become_active_a
     await change(world, "configuration", configuration)
     await change(world, "rotate")
     withdrawn = world.log.state.active_root.id
-    await world.clock.advance(146 * HOUR)  # the own root is pruned, and its cross-signature lasts another day
+    world.clock.jump(145 * HOUR)  # the health checks of all this time would take too long
+    await world.clock.advance(HOUR)  # the own root is pruned, and its cross-signature lasts another day
     assert len(world.log.state.roots) == 1
     await change(world, "rotate")
     await change(world, f"withdraw?root={withdrawn}")
@@ -326,7 +327,8 @@ async def test_a_root_that_cross_signed_a_withdrawn_one_does_not_become_active_a
     refused = await put(world, f"{CA}/configuration", configuration)
 
     assert (refused.status, withdrawn in refused.text) == (400, True)
-    await world.clock.advance(24 * HOUR)
+    world.clock.jump(23 * HOUR)
+    await world.clock.advance(HOUR)
     await change(world, "configuration", configuration)
 
 
