@@ -25,6 +25,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 ROOT = Path(__file__).resolve().parents[2]
+WITHOUT_RICH = {"PYTHONPATH": str(ROOT / "tests/testkit/without_rich")}
 LOOPBACK = "127.0.0.1"
 CONFIGURATION = "/v1/connect/ca/configuration"
 MANAGEMENT = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"  # the management token of clusters with ACL_SETTINGS
@@ -228,7 +229,7 @@ def dies_with_us(command: list[str]) -> list[str]:
 
 def run_cli(*arguments: str, environ: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     """Run a caserver command to its end."""
-    environment = {**os.environ, **(environ or {})}
+    environment = {**os.environ, **WITHOUT_RICH, **(environ or {})}
     return subprocess.run(
         agent_command(*arguments),
         capture_output=True,
@@ -360,7 +361,7 @@ class Cluster:
                     stderr=subprocess.STDOUT,
                     cwd=ROOT,
                     start_new_session=True,  # Ctrl-C reaches only this program, which stops the servers in order
-                    env={**os.environ, "PYTHONUNBUFFERED": "1"},
+                    env={**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1"},
                 )
             node.paused = False
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tests.testkit.cluster import ENDS_WITHIN, READY_WITHIN, ROOT, agent_command, dies_with_us
+from tests.testkit.cluster import ENDS_WITHIN, READY_WITHIN, ROOT, WITHOUT_RICH, agent_command, dies_with_us
 
 
 class WorkloadAgent:
@@ -19,7 +19,7 @@ class WorkloadAgent:
 
     def __init__(self, directory: Path, *arguments: str, environ: Mapping[str, str] | None = None) -> None:
         self.arguments = arguments
-        self._environ = {**os.environ, **(environ or {})}
+        self._environ = {**os.environ, **WITHOUT_RICH, **(environ or {})}
         self.log_file = directory / "workload.log"
         self._notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._notices.bind(os.fspath(directory / "notify"))
