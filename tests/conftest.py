@@ -9,13 +9,15 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.testkit import seeds
+
 if TYPE_CHECKING:
     from tests.testkit.openbao import Server
     from tests.testkit.vault import VaultLab
 
 # A slow machine must not fail a property test, and every machine must try the same examples.
 settings.register_profile(
-    "steady", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow], print_blob=True
+    "steady", deadline=None, derandomize=not seeds.OFFSET, suppress_health_check=[HealthCheck.too_slow], print_blob=True
 )
 settings.load_profile("steady")
 
@@ -23,6 +25,13 @@ settings.load_profile("steady")
 def pytest_collection_finish() -> None:
     """Exclude all modules from garbage collection: they live until the end, and scanning them takes long."""
     gc.freeze()
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if seeds.OFFSET:
+        terminalreporter.write_line(
+            f"To repeat this run or one of its tests: scripts/test --seed={seeds.OFFSET} [TEST]"
+        )
 
 
 @pytest.fixture(scope="session")

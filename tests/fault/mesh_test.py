@@ -10,6 +10,7 @@ import pytest
 
 from tests.testkit.cluster import Cluster
 from tests.testkit.examples import hurried
+from tests.testkit.seeds import seeded
 from tests.testkit.service_mesh import rotate, service_mesh
 
 HANDSHAKES = 50  # of each client
@@ -20,4 +21,4 @@ def test_no_handshake_fails_while_the_root_rotates_and_the_agents_are_killed(tmp
     with Cluster(tmp_path, ["n1"], dev=True).start_ready() as cluster:
         (server,) = cluster
         with hurried(server) as address, service_mesh(server, [address]) as mesh:
-            rotate(mesh, rotations=1, handshakes=HANDSHAKES, seed=1)
+            rotate(mesh, rotations=1, handshakes=HANDSHAKES, seed=seeded(1))

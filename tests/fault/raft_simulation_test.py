@@ -12,6 +12,7 @@ from caserver.raft.engine import Proposal
 from caserver.raft.messages import ServerReport, Stage
 from caserver.raft.ports import Committed, NotCommitted, Outcome
 from tests.testkit.raftlab import Lab
+from tests.testkit.seeds import seeded
 
 STEPS = 3000
 
@@ -51,7 +52,7 @@ class History:
 
 class Chaos:
     def __init__(self, seed: int, names: str) -> None:
-        self.random = random.Random(seed)
+        self.random = random.Random(seeded(seed))
         self.lab = Lab(names, snapshot_every=25)
         self.history = History()
         self.down: dict[str, Any] = {}

@@ -8,6 +8,7 @@ import pytest
 
 from tests.testkit.cluster import Cluster
 from tests.testkit.openbao import Server
+from tests.testkit.seeds import seeded
 from tests.testkit.soak import soak
 
 SERVICES = 30
@@ -17,4 +18,4 @@ ROTATIONS = 2
 @pytest.mark.timeout(600)
 def test_no_service_notices_a_rotation_during_which_the_leader_is_killed(tmp_path: Path, openbao: Server) -> None:
     with Cluster(tmp_path).start_ready() as cluster:
-        soak(cluster, openbao, services=SERVICES, seed=1, rotations=ROTATIONS)
+        soak(cluster, openbao, services=SERVICES, seed=seeded(1), rotations=ROTATIONS)

@@ -9,6 +9,7 @@ import pytest
 
 from tests.testkit import netns
 from tests.testkit.cluster import ROOT
+from tests.testkit.seeds import seeded
 
 FAULTS = ("isolate-leader", "mute-leader", "bridge", "deafen-follower", "kill-all", "full-disk", "failing-disk")
 MULTIPLIER = 2  # no needless elections on a busy machine
@@ -19,8 +20,8 @@ PAUSE = 0.2  # seconds between the calls of a client; the machine is busy with o
 def test_a_tortured_cluster_violates_no_invariant() -> None:
     if (reason := netns.unavailable()) is not None:
         pytest.skip(reason)
-    options = ["--netns", "--minutes=5", f"--faults={len(FAULTS)}", "--seed=7", *(f"--only={name}" for name in FAULTS)]
-    options += [f"--multiplier={MULTIPLIER}", f"--pause={PAUSE}"]
+    options = ["--netns", "--minutes=5", f"--faults={len(FAULTS)}", *(f"--only={name}" for name in FAULTS)]
+    options += [f"--multiplier={MULTIPLIER}", f"--pause={PAUSE}", f"--seed={seeded(7)}"]
 
     done = subprocess.run(
         [sys.executable, "-m", "scripts.trials.torture", *options],

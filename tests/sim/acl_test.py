@@ -10,6 +10,7 @@ from caserver.config.acl_settings import ACLSettings
 from caserver.fields import Secret
 from tests.sim.node import Parts
 from tests.sim.world import simulate
+from tests.testkit.seeds import seeded
 
 MASTER = Secret("6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57")
 GUARDED = Parts(acl=ACLSettings(enabled=True, default_allow=False, initial_management=MASTER))
@@ -26,7 +27,7 @@ def test_clients_without_a_token_get_nothing_during_faults():
 
 @pytest.mark.parametrize("seed", [5, 11])
 def test_the_acl_mode_of_one_server_protects_the_cluster(seed: int):
-    report = simulate(seed, steps=60, nodes=3, parts=replace(GUARDED, without_acl=frozenset({"n1", "n3"})))
+    report = simulate(seeded(seed), steps=60, nodes=3, parts=replace(GUARDED, without_acl=frozenset({"n1", "n3"})))
 
     assert report.violation is None, report.verdict
     assert report.counts["leaves received by token"] > 0

@@ -12,6 +12,7 @@ import pytest
 
 from tests.sim.planted import DEFECTS, ENDS, PLANTED
 from tests.sim.world import Report, simulate
+from tests.testkit.seeds import seeded
 
 ROOT = Path(__file__).resolve().parents[2]
 STEPS = 60  # in the default tiers; scripts/sim runs longer ones
@@ -25,7 +26,7 @@ def nodes_for(seed: int) -> int:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_faults_break_no_invariant_and_runs_are_repeatable(seed: int):
-    first, second = (simulate(seed, steps=STEPS, nodes=nodes_for(seed)) for _ in range(2))
+    first, second = (simulate(seeded(seed), steps=STEPS, nodes=nodes_for(seed)) for _ in range(2))
 
     assert first.violation is None, f"{first.verdict}; repeat with {first.command}"
     assert (first.trace, first.lines) == (second.trace, second.lines)
@@ -35,7 +36,7 @@ def test_faults_break_no_invariant_and_runs_are_repeatable(seed: int):
 def test_restores_break_no_invariant():
     restores = 0
     for seed in range(1, 5):
-        report = simulate(seed, steps=STEPS, nodes=nodes_for(seed), restores=True)
+        report = simulate(seeded(seed), steps=STEPS, nodes=nodes_for(seed), restores=True)
         assert report.violation is None, f"{report.verdict}; repeat with {report.command}"
         restores += report.counts.get("restore answered", 0)  # a single run may have none
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.years import live
+from tests.testkit.seeds import seeded
 
 UNUSUAL = {
     "a period longer than the life of a root": (
@@ -18,7 +19,7 @@ UNUSUAL = {
 
 
 async def test_eleven_years_with_a_provider_that_fails_now_and_then() -> None:
-    life = await live(11, {})
+    life = await live(11, {}, seed=seeded(1))
 
     assert life.faults == []
     assert life.rotations >= 40
@@ -28,7 +29,7 @@ async def test_eleven_years_with_a_provider_that_fails_now_and_then() -> None:
 
 @pytest.mark.parametrize(("years", "config", "rotations"), UNUSUAL.values(), ids=UNUSUAL)
 async def test_unusual_lifetimes(years: int, config: dict[str, object], rotations: int) -> None:
-    life = await live(years, config)
+    life = await live(years, config, seed=seeded(1))
 
     assert life.faults == []
     assert life.rotations >= rotations

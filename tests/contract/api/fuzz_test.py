@@ -7,13 +7,14 @@ from pathlib import Path
 from caserver.api.routes.table import ROUTES
 from tests.testkit.cluster import Cluster
 from tests.testkit.fuzz import fuzz
+from tests.testkit.seeds import seeded
 
 EXAMPLES = 15
 
 
 def test_answers_match_the_openapi_document(tmp_path: Path) -> None:
     with Cluster(tmp_path, ("n1",), dev=True).start_ready() as cluster:
-        summary = fuzz(cluster.nodes[0].url, examples=EXAMPLES)
+        summary = fuzz(cluster.nodes[0].url, examples=EXAMPLES, number=seeded(0))
 
     assert not summary.faults, "\n".join([*summary.faults[:20], summary.table()])
     assert {(method, path.partition("{")[0]) for method, path, _ in summary.answers} == {

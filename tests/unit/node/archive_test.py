@@ -20,6 +20,7 @@ from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Sealed
 from caserver.node import archive
 from caserver.node.archive import Making, Meta, Server, read, read_meta
+from tests.testkit.seeds import seeded
 
 NOW = datetime(2026, 11, 23, 12, 0, 0, 250_000, tzinfo=UTC)
 SLICES = [b'["caserver-state",1,100]\n', b"", b'{"head":1}\n', b'["end",2]\n']
@@ -112,7 +113,7 @@ def test_the_records_have_a_type_that_consul_does_not_have():
 
 
 def test_a_large_state_is_read_in_pieces():
-    chance = random.Random(5)
+    chance = random.Random(seeded(5))
     slices = [chance.randbytes(chance.randrange(200_000)) for _ in range(30)]
 
     assert content(made(slices))[1] == b"".join(slices)
@@ -261,7 +262,7 @@ def test_foreign_states_are_refused(state: bytes, reason: str):
 
 
 def test_random_bytes_are_refused():
-    chance = random.Random(11)
+    chance = random.Random(seeded(11))
     for _ in range(200):
         with pytest.raises(InvalidArchive):
             content(gzip.compress(b"")[:10] + chance.randbytes(chance.randrange(2000)))

@@ -20,6 +20,7 @@ from caserver.state.model import CAState, Effective
 from tests.testkit.fakes import ManualClock, settle
 from tests.testkit.leaf_rig import new_cache
 from tests.testkit.nodes import Node, leading_node, split_chain
+from tests.testkit.seeds import seeded
 from tests.testkit.states import applied, initialized, issue
 
 AWAY = 10  # seconds without a leader
@@ -42,7 +43,7 @@ def test_renewals_after_a_rotation_leave_room_for_clients(
     services: int, servers: int, rate: float, *, one_token: bool
 ) -> None:
     window = renew_window(mesh(services, servers, rate), services)
-    chance = random.Random(1)
+    chance = random.Random(seeded(1))
     renewals = [(chance.uniform(0.0, window), f"s{number % services}") for number in range(services * servers)]
     requests = [(chance.uniform(0.0, window), "client") for _ in range(int(CLIENTS * rate * window))]
     clock = ManualClock()

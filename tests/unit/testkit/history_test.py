@@ -7,6 +7,7 @@ import random
 import pytest
 
 from tests.testkit.history import FOREVER, Kind, Operation, check
+from tests.testkit.seeds import seeded
 
 
 def read(value: str | None, invoked: float, returned: float) -> Operation:
@@ -116,7 +117,7 @@ def in_order(history: list[Operation]) -> list[Operation]:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_stale_read_is_found_in_a_long_valid_history(seed: int) -> None:
-    history = recorded(random.Random(seed), 300)
+    history = recorded(random.Random(seeded(seed)), 300)
     end = max(each.returned for each in history if each.returned != FOREVER)
     stale = next(each.value for each in in_order(history) if each.kind is Kind.WRITE and each.returned < end / 2)
 

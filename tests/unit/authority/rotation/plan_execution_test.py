@@ -38,6 +38,7 @@ from tests.testkit.external import FakeVault
 from tests.testkit.fakes import ManualClock
 from tests.testkit.formats import open_stored
 from tests.testkit.nodes import DAY, KEYRING, TRUST_DOMAIN, Node, csr_for, leading_node, operator_root, why_not
+from tests.testkit.seeds import seeded
 
 CASES, RUNS = 1000, 40
 NAMES_VARY = 100  # bytes in a certificate
@@ -126,7 +127,7 @@ async def assert_accepted(node: Node, chance: random.Random, behind: set[RootID]
 
 @pytest.mark.parametrize("seed", range(RUNS))
 async def test_a_change_does_what_its_plan_said(seed: int) -> None:
-    chance, clock = random.Random(seed), ManualClock()
+    chance, clock = random.Random(seeded(seed)), ManualClock()
     server = FakeVault(clock)
     effects: Callable[[], object] = lambda: deepcopy((server.roots, server.signers, server.serials))  # noqa: E731
     behind = set[RootID]()  # only proxies with later roots accept new leaves
