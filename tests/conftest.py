@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -15,11 +16,39 @@ if TYPE_CHECKING:
     from tests.testkit.openbao import Server
     from tests.testkit.vault import VaultLab
 
+LONGEST = (
+    "fault/drill",
+    "sim/simulator",
+    "fault/vault_errors",
+    "contract/authority/vault_rotation",
+    "e2e/page",
+    "cluster/upgrade",
+    "fault/vault_kill",
+    "cluster/workload",
+    "fault/soak",
+    "contract/api/fuzz",
+    "cluster/vault_load",
+    "e2e/bench",
+    "fault/torture",
+    "sim/years",
+)
+
 # A slow machine must not fail a property test, and every machine must try the same examples.
 settings.register_profile(
     "steady", deadline=None, derandomize=not seeds.OFFSET, suppress_health_check=[HealthCheck.too_slow], print_blob=True
 )
 settings.load_profile("steady")
+
+
+def pytest_configure() -> None:
+    gc.set_threshold(20_000)  # each full collection scans all modules and thousands of tests
+    os.environ["SSL_CERT_FILE"] = os.devnull  # no test needs public roots, which aiohttp parses twice in every server
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Start the longest files first, so that no worker ends long after the others."""
+    places = {f"tests/{name}_test.py": place for place, name in enumerate(LONGEST)}
+    items.sort(key=lambda item: places.get(item.nodeid.partition("::")[0], len(places)))
 
 
 def pytest_collection_finish() -> None:
