@@ -46,13 +46,13 @@ class NotInTime(AssertionError):
     """An event did not happen in time."""
 
 
-def wait_for(event: str, probe: Callable[[], Value | None], *, within: float = READY_WITHIN) -> Value:
+def wait_for(event: str, probe: Callable[[], Value | None], *, within: float = READY_WITHIN, poll: float = POLL) -> Value:
     """Call ``probe`` until it returns a value other than None, and return that value."""
     end = time.monotonic() + within
     while (value := probe()) is None:
         if time.monotonic() > end:
             raise NotInTime(f"waited {within:g} s for {event}")
-        time.sleep(POLL)
+        time.sleep(poll)
     return value
 
 
