@@ -46,7 +46,9 @@ class NotInTime(AssertionError):
     """An event did not happen in time."""
 
 
-def wait_for(event: str, probe: Callable[[], Value | None], *, within: float = READY_WITHIN, poll: float = POLL) -> Value:
+def wait_for(
+    event: str, probe: Callable[[], Value | None], *, within: float = READY_WITHIN, poll: float = POLL
+) -> Value:
     """Call ``probe`` until it returns a value other than None, and return that value."""
     end = time.monotonic() + within
     while (value := probe()) is None:
