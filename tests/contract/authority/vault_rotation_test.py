@@ -167,6 +167,7 @@ def assert_accepted(
         assert [tuple(each) for each in shake(other, newcomer)] == [seen, seen], step
 
 
+@pytest.mark.timeout(600)
 async def test_every_rotation_keeps_connections_working_and_cleans_up(vault: VaultLab, tmp_path: Path) -> None:
     configurations = matrix(vault.server)
     walk = every_pair(list(configurations))

@@ -188,7 +188,7 @@ async def test_a_client_at_its_limit_does_not_replace_a_new_connection() -> None
 
 
 async def test_a_client_certificate_authenticates_a_connection() -> None:
-    limits = Limits(connections=2, per_client=2, opening_seconds=0.1)
+    limits = Limits(connections=2, per_client=2, opening_seconds=2.0)  # enough for a handshake on a busy machine
     async with (
         listening(limits, tls=True, unauthenticated=True) as server,
         connected(server, tls=True) as (known, _),
