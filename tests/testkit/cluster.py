@@ -36,6 +36,7 @@ HELD_FOR = 30  # seconds that a request waits for a leader
 ANSWERS_WITHIN = 60.0  # seconds for one request; more than HELD_FOR
 RAFT_MULTIPLIER = 2  # no needless elections on a busy machine
 POLL = 0.05  # seconds between two probes
+SLOW_POLL = 0.3  # for probes that cost much, such as handshakes and queries of Prometheus
 SECRET_BYTES = 32
 LOG_TAIL = 60  # lines shown of each node when something fails
 

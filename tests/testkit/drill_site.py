@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.testkit.callers import Callers
-from tests.testkit.cluster import LOOPBACK, READY_WITHIN, ROOT, Value, free_ports, give_back, wait_for
+from tests.testkit.cluster import LOOPBACK, READY_WITHIN, ROOT, SLOW_POLL, Value, free_ports, give_back, wait_for
 from tests.testkit.examples import Machine
 from tests.testkit.forgery import Forgery
 from tests.testkit.installed import Installed, Terminal
@@ -72,7 +72,7 @@ class Site:
             self._check_so_far()
             return probe() or None
 
-        return wait_for(event, checked, within=within)
+        return wait_for(event, checked, within=within, poll=SLOW_POLL)
 
     def alerted(self, name: str, **labels: str) -> str:
         """Wait for an alert, and return the link to its remedy."""

@@ -22,6 +22,7 @@ from tests.testkit.cluster import (
     LOOPBACK,
     READY_WITHIN,
     ROOT,
+    SLOW_POLL,
     dies_with_us,
     free_ports,
     give_back,
@@ -70,13 +71,13 @@ class Prometheus:
     def wait_for_all(self, metric: str, value: float, *, within: float = READY_WITHIN) -> None:
         """Wait until each series of a metric has this value in a scrape that begins from now on."""
         every = f"count(timestamp({metric}) > {time.time()} and {metric} == {value}) == count({metric})"
-        wait_for(f"{metric} == {value}", lambda: self.query(every) or None, within=within)
+        wait_for(f"{metric} == {value}", lambda: self.query(every) or None, within=within, poll=SLOW_POLL)
 
     def wait_until_quiet(self) -> None:
         """Wait until every target answers, and no alert is pending or firing."""
         for _ in range(2):  # in the second round, the rules have seen the scrapes of the first
             self.wait_for_all("up", 1)
-            wait_for("the end of all alerts", lambda: not self.get("alerts")["alerts"] or None)
+            wait_for("the end of all alerts", lambda: not self.get("alerts")["alerts"] or None, poll=SLOW_POLL)
 
 
 @contextmanager

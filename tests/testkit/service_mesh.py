@@ -23,7 +23,7 @@ from cryptography.x509.oid import NameOID
 from caserver.client import Identity
 from caserver.pki.certificates import load_certificate
 from tests.testkit.callers import Callers, converse, shake, wait_until_accepted
-from tests.testkit.cluster import CONFIGURATION, LOOPBACK, Node, wait_for
+from tests.testkit.cluster import CONFIGURATION, LOOPBACK, SLOW_POLL, Node, wait_for
 from tests.testkit.examples import EXAMPLES, Machine, application, run_envoy, run_nginx
 from tests.testkit.workload_agent import WorkloadAgent
 
@@ -74,7 +74,7 @@ class Mesh:
 
     def wait_until_left(self, issuers: set[str], *, within: float = MOVED_WITHIN) -> None:
         """Wait until no certificate of these issuers is in use."""
-        wait_for("new certificates", lambda: self.issuers().isdisjoint(issuers) or None, within=within)
+        wait_for("new certificates", lambda: self.issuers().isdisjoint(issuers) or None, within=within, poll=SLOW_POLL)
 
     def wait_for_handshakes(self, count: int, since: Mapping[str, int]) -> None:
         """Wait until each client has made ``count`` more than in ``since``; fail if a handshake has failed."""
