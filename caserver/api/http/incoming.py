@@ -165,7 +165,8 @@ class Incoming:
     def _read_line(self) -> bool:
         """Read a line between chunks; return whether it has arrived."""
         size = self.waiting.find(b"\n") + 1
-        if self._overhead + (size or len(self.waiting)) > OVERHEAD_MAX + 2 * self.taken:
+        # One line never gets more than OVERHEAD_MAX: the connection pauses reading there, so its end would not arrive.
+        if (size or len(self.waiting) + 1) > OVERHEAD_MAX + min(0, 2 * self.taken - self._overhead):
             raise InvalidRequest(
                 "the request body has too much chunk overhead; send larger chunks, without extensions or trailers"
             )

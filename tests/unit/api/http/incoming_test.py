@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from caserver.api.http.front import AHEAD_MAX
 from caserver.api.http.incoming import HEAD_MAX, LINES_MAX, OVERHEAD_MAX, Incoming, InvalidHTTP, Request
 from caserver.errors import InvalidRequest
 
@@ -145,6 +146,18 @@ def test_invalid_chunks_are_refused(body: bytes) -> None:
 def test_an_endless_line_between_chunks_is_refused() -> None:
     incoming = Incoming()
     incoming.waiting += b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2;" + b"x" * OVERHEAD_MAX
+    assert incoming.head() is not None
+    with pytest.raises(InvalidRequest, match="too much chunk overhead"):
+        incoming.body()
+
+
+@pytest.mark.parametrize("before", [b"", b"1000\r\n" + b"x" * 0x1000 + b"\r\n"], ids=["first line", "later line"])
+@pytest.mark.parametrize("end", [b"", b"\r\n"], ids=["incomplete", "complete"])
+def test_a_line_between_chunks_that_would_pause_reading_is_refused(before: bytes, end: bytes) -> None:
+    """The end of the line would never be read, and the request would hang until its deadline."""
+    incoming = Incoming()
+    incoming.waiting += b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + before
+    incoming.waiting += b"2;".ljust(AHEAD_MAX, b"x") + end
     assert incoming.head() is not None
     with pytest.raises(InvalidRequest, match="too much chunk overhead"):
         incoming.body()
