@@ -17,7 +17,7 @@ from tests.testkit.forgery import Forgery
 from tests.testkit.installed import Installed, Terminal
 from tests.testkit.manual import blocks
 from tests.testkit.prometheus import Prometheus, prometheus
-from tests.testkit.service_mesh import ENVOY, NGINX, PYTHON, Mesh, service_mesh
+from tests.testkit.service_mesh import ENVOY, NGINX, PAUSE, PYTHON, Mesh, service_mesh
 
 BACKUPS = "/var/lib/caserver-backups"
 SNAPSHOT = {"interval": "2s", "retain": 100, "dir": BACKUPS}
@@ -90,7 +90,9 @@ class Site:
 
 
 @contextmanager
-def drill_site(directory: Path, *, handshakes: int, tell: Callable[[str], None] = print) -> Iterator[Site]:
+def drill_site(
+    directory: Path, *, handshakes: int, pause: float = PAUSE, tell: Callable[[str], None] = print
+) -> Iterator[Site]:
     """Start everything, and wait until no alert fires."""
     with ExitStack() as stack:
         servers = stack.enter_context(Installed(directory, {"snapshot": SNAPSHOT}, tell))
@@ -101,7 +103,7 @@ def drill_site(directory: Path, *, handshakes: int, tell: Callable[[str], None] 
         files = _set_up_monitoring(servers.on(first)).rename(directory / "prometheus")  # it outlives that machine
         monitor = stack.enter_context(prometheus(files, {"caserver": addresses, "caserver-workload": metrics.values()}))
         urls, joined = [f"https://{each}" for each in addresses], partial(_joined, servers, metrics)
-        mesh = stack.enter_context(service_mesh(first, urls, token=servers.token, prepared=joined))
+        mesh = stack.enter_context(service_mesh(first, urls, token=servers.token, pause=pause, prepared=joined))
         withdrawn = list[Forgery]()
         attempts = {name: partial(_try_all, withdrawn, mesh.web.port(port)) for name, port in PROGRAMS.items()}
         forgers = stack.enter_context(Callers(attempts, pause=FORGER_PAUSE))

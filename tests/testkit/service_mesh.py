@@ -97,6 +97,7 @@ def service_mesh(
     addresses: Sequence[str],
     *,
     token: str = "",
+    pause: float = PAUSE,
     prepared: Callable[[Machine, str], AbstractContextManager[str]] = lambda *_: nullcontext(""),
 ) -> Iterator[Mesh]:
     """Start the hosts. The agents use the servers of the CA at ``addresses``.
@@ -134,7 +135,7 @@ def service_mesh(
         }
         for exchange in exchanges.values():
             wait_until_accepted(exchange)
-        yield Mesh(server, shop, web, agents, stack.enter_context(Callers(exchanges, pause=PAUSE)), token)
+        yield Mesh(server, shop, web, agents, stack.enter_context(Callers(exchanges, pause=pause)), token)
 
 
 def _endpoints(ports: Sequence[int]) -> dict[str, str]:
