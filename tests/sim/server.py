@@ -9,11 +9,10 @@ from dataclasses import dataclass, field
 from inspect import iscoroutinefunction
 from typing import Any, cast
 
-from msgspec.structs import replace
-
 from caserver.errors import ProviderUnavailable
 from caserver.providers.ports import Cleanup, Provider, ProviderFactory
 from tests.testkit.external import FakeVault
+from tests.testkit.fakes import FakeFactory
 
 DELAY_MAX = 50.0  # seconds for an answer; longer than any caller waits
 
@@ -33,7 +32,7 @@ class SimServer(FakeVault):
         def build(*args: Any, **options: Any) -> Provider:
             return cast("Provider", _Remote(inner.build(*args, **options), self))
 
-        return replace(inner, build=build, cleanup=cast("Cleanup", _Remote(inner.cleanup, self)))
+        return FakeFactory(inner, build, cast("Cleanup", _Remote(inner.cleanup, self)))
 
     def heal(self) -> None:
         """Make the backend available and the network reliable."""
