@@ -182,13 +182,24 @@ class Servers:
         self._token = self._credentials.token()
         return self._token
 
-    def call(self, method: str, path: str, *, body: bytes | None = None, anonymous: bool = False) -> Answer:
-        """Send a request that can be repeated to one server after another; ClientError of the last one if all fail."""
+    def call(
+        self,
+        method: str,
+        path: str,
+        *,
+        body: bytes | None = None,
+        timeout: float | None = None,
+        anonymous: bool = False,
+    ) -> Answer:
+        """Send a request to one server, and after a failure to the next; ClientError of the last one if all fail.
+
+        Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds.
+        """
         token = None if anonymous else self.log_in()
         for _ in self._addresses:
             at = self._usable()
             try:
-                client = self._client(self._addresses[at], token, self._timeout)
+                client = self._client(self._addresses[at], token, timeout or self._timeout)
                 return self._call_one(client, at, method, path, query=None, body=body)
             except ClientError as exc:
                 if not anonymous and is_unknown_token(exc):
