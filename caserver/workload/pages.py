@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
+from typing import Any
 
 from aiohttp import web
-from aiohttp.http import HttpProcessingError
+from aiohttp.http import HttpProcessingError, RawRequestMessage
 
 from caserver.net.listening import Limits, Listening
 from caserver.net.web_server import WebServer
 
 _LIMITS = Limits(connections=50, per_client=0)  # no request stops the opening timer, so it limits the whole connection
-_HEADERS_MAX = 32  # of one request, with up to 8 KiB each
-_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+_REQUEST_MAX = 8 << 10  # bytes
+_HEADERS = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8", "Server": "caserver"}
 
 Pages = Mapping[str, Callable[[], str | None]]  # path -> its text now; None: status 503
 
 _log = logging.getLogger("caserver.workload.http")
 # aiohttp logs each malformed request, so any client could fill the log.
 _log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
+_OPTIONS: dict[str, Any] = {"logger": _log, "access_log": None, "auto_decompress": False, "lingering_time": 0}
 
 
 async def serve_pages(address: tuple[str, int], pages: Pages) -> Listening:
@@ -28,15 +31,37 @@ async def serve_pages(address: tuple[str, int], pages: Pages) -> Listening:
 
     async def answer(request: web.BaseRequest) -> web.Response:
         status, text = _page(pages, request.path)
-        response = web.Response(status=status, body=text.encode(), headers={"Content-Type": _CONTENT_TYPE})
+        response = web.Response(status=status, body=text.encode(), headers=_HEADERS)
         response.force_close()
         return response
 
-    server = WebServer(
-        answer, address, limits=_LIMITS, tls=None, logger=_log, max_headers=_HEADERS_MAX, lingering_time=0
-    )
+    server = _Server(answer, address, limits=_LIMITS, tls=None, request_factory=_request)
     await server.listening.start()
     return server.listening
+
+
+class _Connection(web.RequestHandler):
+    """Limits the size of a request. aiohttp limits only each header, so clients could fill the memory."""
+
+    received = 0
+
+    def data_received(self, data: bytes) -> None:
+        self.received += len(data)
+        if self.received <= _REQUEST_MAX:
+            super().data_received(data)
+        elif self.transport is not None:
+            self.transport.abort()
+
+
+class _Server(WebServer):
+    def __call__(self) -> _Connection:
+        return _Connection(self, loop=asyncio.get_running_loop(), **_OPTIONS)
+
+
+def _request(message: RawRequestMessage, payload: Any, protocol: Any, writer: Any, task: Any) -> web.BaseRequest:
+    """Drop the host of an absolute URL: aiohttp fails with a traceback for an invalid one."""
+    url = message.url.relative() if message.url.absolute else message.url
+    return web.BaseRequest(message._replace(url=url), payload, protocol, writer, task, asyncio.get_running_loop())
 
 
 def _page(pages: Pages, path: str) -> tuple[HTTPStatus, str]:

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 from collections.abc import AsyncIterator
 
@@ -44,12 +45,13 @@ async def test_a_page_is_served(listening: Listening, request_line: bytes, statu
     assert answer.startswith(b"HTTP/1.1 " + status)
     assert b"\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n" in answer
     assert answer.endswith(b"\r\n\r\n" + body)
+    assert b"aiohttp" not in answer
     assert listening.count == 0
 
 
 @pytest.mark.parametrize(
     "sent",
-    [b"x" * 100_000, b"GET /" + b"x" * 100_000, b"GET / HTTP/1.1\r\n" + b"A: b\r\n" * 100, b"\x16\x03\x01\x02\x00"],
+    [b"x" * 100_000, b"GET /" + b"x" * 100_000, b"GET / HTTP/1.1\r\n" + b"A: b\r\n" * 200, b"\x16\x03\x01\x02\x00"],
     ids=["endless method", "endless path", "endless headers", "TLS"],
 )
 async def test_a_malformed_request_is_ended_without_a_log_line(
@@ -60,6 +62,24 @@ async def test_a_malformed_request_is_ended_without_a_log_line(
 
     assert not answer or answer.split()[1] == b"400"
     assert not caplog.records
+
+
+@pytest.mark.parametrize(
+    "line", [b"GET http://xn--a/ready", b"GET http://a:99999/", b"GET http://[/", b"CONNECT xn--a:x", b"OPTIONS *"]
+)
+async def test_no_target_causes_a_log_line(listening: Listening, line: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level(logging.INFO):
+        await asked(listening, line + b" HTTP/1.1\r\nHost: x\r\n\r\n")
+        gc.collect()  # a failed task is logged when it is collected
+
+    assert not caplog.records
+
+
+async def test_the_head_of_a_request_has_at_most_8_kib(listening: Listening) -> None:
+    head, header = b"GET /metrics HTTP/1.1\r\nHost: x\r\n", b"X-Long: " + b"a" * 5000 + b"\r\n"
+
+    assert (await asked(listening, head + header + b"\r\n")).endswith(b"up 1\n")
+    assert await asked(listening, head + header + header) == b""
 
 
 async def test_idle_clients_make_room_for_a_probe(listening: Listening) -> None:
