@@ -23,7 +23,7 @@ from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from
 from caserver.state.commands import Applied, Initialize, Reason, Refused
 from caserver.state.configuration import CAConfiguration, parse_update, seal
-from caserver.state.levels import common_level
+from caserver.state.levels import common_level, require_level
 from caserver.state.log import Log, submit
 
 HMAC_KEY_BYTES = 32
@@ -85,6 +85,7 @@ class Initialization:
     async def _initialize(self, configuration: CAConfiguration, cluster_id: str | None) -> bool:
         """Return whether this configuration was stored; another one may have been first."""
         await raise_level(self._log, self._clock, common_level(self._log.leadership))
+        require_level(self._log.state, self._log.leadership, configuration.settings.level, configuration.provider)
         if cluster_id is None and configuration.root_cert is not None:
             cluster_id = cluster_id_of_root(configuration.root_cert)
         if cluster_id is None:

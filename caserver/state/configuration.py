@@ -36,7 +36,7 @@ INITIAL_DEFAULTS: Mapping[str, object] = {
 }
 # The sealed value of a stored configuration: the operator's key, or all secrets of the provider as a JSON object.
 _PRIVATE_KEY = "PrivateKey"
-_SECRET_NAME = re.compile(rf"{_PRIVATE_KEY}|[A-Z][a-z]+Secrets")
+_SECRET_NAME = re.compile(rf"{_PRIVATE_KEY}|[A-Z][a-z0-9_-]*Secrets")
 
 _DECODE_FAILED = "Bad request: Request decode failed: "
 _UNKNOWN_PROVIDER = "could not initialize provider: unknown CA provider "

@@ -23,6 +23,7 @@ from caserver.providers.ports import Prepared
 from caserver.state.commands import ActivateRoot, SetIntermediate
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, CAState, Change, RootID
+from caserver.state.provider_settings import ProviderSettings
 
 BACKDATED = 300  # seconds between NotBefore of a cross-signed certificate and now
 CLEANUP_AFTER = 10  # seconds from a rotation or renewal to the cleanup at the former provider
@@ -51,6 +52,7 @@ class Preparation:
         known = renewed or state.root(change.returns_to)
         provider = self._keys.provider(configuration, known, trust_domain=state.trust_domain or "")
         prepared = await provider.prepare(now=self._clock.now(), epoch=change.epoch)
+        _require_abilities(configuration.settings, prepared)
         new = NewIssuer(provider, prepared, configuration.settings.signs_here, configuration.effective.leaf_domains)
         if renewed is not None:
             return await self._renewal(state, change, renewed, new)
@@ -149,6 +151,13 @@ class Preparation:
             backend=tuple(sorted(prepared.backend.items())),
             own=configuration.private_key is not None,
         )
+
+
+def _require_abilities(settings: ProviderSettings, prepared: Prepared) -> None:
+    """Refuse a result that contradicts the provider's abilities: servers read them from the stored root."""
+    found = prepared.signing_key is not None, bool(prepared.backend), bool(prepared.intermediates)
+    if found != (settings.signs_here, settings.keeps_root_key, settings.has_intermediate):
+        raise ProviderRefused("the key, backend or intermediates of the provider do not match its abilities")
 
 
 def _require_proof(change: Change, failures: tuple[str, ...]) -> None:

@@ -21,6 +21,7 @@ from caserver.operations.ca import (
 from caserver.pki.keys import public_key_der
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.state.codec import encode_state
+from caserver.state.configuration import parse_initial
 from caserver.state.lifecycle import rotation_at
 from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.key_device import PIN, DeviceSettings, KeyDevice
@@ -137,11 +138,37 @@ async def test_the_next_leader_signs_or_names_the_provider_that_it_lacks():
         assert 'unknown CA provider "device"' in dict(stranger.authority.degraded)["CATrouble"]
 
 
-async def test_a_provider_of_a_later_level_is_refused():
-    class LaterSettings(DeviceSettings, frozen=True):
-        level = 9
+class LaterSettings(DeviceSettings, frozen=True):
+    level = 9
 
+
+async def test_a_provider_of_a_later_level_is_refused():
     device = KeyDevice(ManualClock(), LaterSettings)
     async with running(build_node(FakeLog(), clock=device.clock, providers=providers(device))) as node:
         with pytest.raises(Conflict, match="level 9"):
             await node.configure(CONFIG, provider="device")
+
+    initial = parse_initial("device", CONFIG, providers(device))
+    async with running(build_node(FakeLog(), initial=initial, providers=providers(device))) as node:
+        assert "level 9" in dict(node.authority.degraded)["CATrouble"]
+        assert node.state.configuration is None
+
+
+@pytest.mark.parametrize("ability", ["signs_here", "keeps_root_key", "has_intermediate"])
+async def test_a_provider_that_contradicts_its_abilities_is_refused(ability):
+    device = KeyDevice(ManualClock(), type("Wrong", (DeviceSettings,), {ability: False}))
+    async with running(build_node(FakeLog(), clock=device.clock, providers=providers(device))) as node:
+        with pytest.raises(ProviderRefused, match="abilities"):
+            await node.configure(CONFIG, provider="device")
+
+        assert active(node).provider == "consul"
+
+
+@pytest.mark.parametrize("name", ["pkcs11", "aws-pca"])
+async def test_its_name_may_have_digits_and_hyphens(name):
+    device = KeyDevice(ManualClock())
+    known = {**providers(device), name: device}
+    async with running(build_node(FakeLog(), clock=device.clock, providers=known)) as node:
+        await node.configure(CONFIG, provider=name)
+
+        assert await accepted_by(node, active(node))
