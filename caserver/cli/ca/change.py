@@ -231,7 +231,8 @@ COMMANDS = (
     ),
     Command(
         words="connect ca undo",
-        description="Activate the former root again. Other settings stay. A second undo returns to the present root.",
+        description="Activate the former root again. Its key must be in the cluster, so undo can leave Vault, but not return "
+        "to it. Other settings stay. A second undo returns to the present root.",
         example="caserver connect ca undo -dry-run",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=partial(_change, verb="undo", done="Returned to the former root!"),
