@@ -39,7 +39,8 @@ def reexecute() -> None:
     """Restart this program in its own namespaces. Return if it runs there already."""
     if OUTSIDE in os.environ:
         return
-    os.execvpe(UNSHARE[0], [*UNSHARE, sys.executable, *sys.argv], {**os.environ, OUTSIDE: " ".join(_own())})  # noqa: S606 - no shell wanted
+    command = [*UNSHARE, sys.executable, *sys.orig_argv[1:]]  # sys.argv lacks -m
+    os.execvpe(UNSHARE[0], command, {**os.environ, OUTSIDE: " ".join(_own())})  # noqa: S606 - no shell wanted
 
 
 def _own() -> list[str]:
