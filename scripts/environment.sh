@@ -26,7 +26,10 @@ is_suitable() { # PYTHON: the lock files have hashes for its version
 
 find_python() {
     local candidate
-    for candidate in ${PYTHON:-} python3.11 /usr/bin/python3.11 python3.13 python3; do
+    # The Python of a distribution is built with optimizations, which those of pyenv and the like lack.
+    local system=/usr/bin/python3.11
+    $system -c 'import ensurepip' 2>/dev/null || system=
+    for candidate in ${PYTHON:-} $system python3.11 /usr/bin/python3.11 python3.13 python3; do
         if is_suitable "$candidate"; then
             "$candidate" -c 'import sys; print(sys._base_executable)' # not that of an activated .venv
             return
