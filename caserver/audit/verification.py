@@ -21,7 +21,7 @@ _OPENED = re.compile(
     + rb'","server":"(.*?)","key":"([0-9a-f]*)","after":"([0-9a-f]*)","torn":([0-9]{1,18})'
 )
 _TIME = re.compile(rb'\{"seq":[0-9]+,"time":"([^"]*)"')
-_NO_BRACE = re.compile(rb'"(?:[^"\\]|\\.)*+"?|[^"{}]+')  # braces in strings do not count
+_NO_BRACE = re.compile(rb'"(?>(?:[^"\\]|\\.)*)"?|[^"{}]+')  # braces in strings do not count
 _NO_MAC = "it has no valid MAC: it was added or changed"
 
 

@@ -26,9 +26,9 @@ _FAULTS_MAX = 100  # of one text; each repeats its key, which can be long
 _TOO_DEEP = ("nested too deeply", "a configuration has only a few levels")
 _TOKEN = re.compile(
     r"""
-      (?P<skip> (?: [ \t\r\n]++ | \#[^\n]*+ | //[^\n]*+ | /\*(?s:.*?)\*/ )++ )
+      (?P<skip> (?> (?: [ \t\r\n]++ | \#[^\n]*+ | //[^\n]*+ | /\*(?s:.*?)\*/ )+ ) )
     | (?P<heredoc> <<-?(?P<mark>[A-Za-z][\w.-]*)[ \t]*+\r?\n )
-    | (?P<string> "(?:[^"\\\n]++|\\.)*+" )
+    | (?P<string> "(?>(?:[^"\\\n]++|\\.)*)" )
     | (?P<word> (?:-[ ]++(?=[0-9]))? [\w-][\w.+-]* )
     | (?P<sign> [][{}()=:,] )
     """,

@@ -6,6 +6,7 @@ A commit that raises a limit or adds an exception here gives the reason.
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -283,6 +284,11 @@ def test_clock_randomness_and_threads_are_passed_in() -> None:
     uses = {module.name: module.ambient for module in modules() if module.ambient}
 
     assert set(uses) == AMBIENT_OWNERS, uses
+
+
+def test_no_pattern_repeats_a_group_possessively() -> None:
+    """Python 3.11.2 of Debian 12 matches ``(?:...)*+`` wrongly. Write ``(?>(?:...)*)``, which means the same."""
+    assert [path.name for path in PACKAGE.rglob("*.py") if re.search(r"\)[*+?]\+", path.read_text())] == []
 
 
 def test_files_are_short_and_well_named() -> None:

@@ -24,7 +24,6 @@ _VERSIONS = ("1.1", "1.0")  # "0.9" is a request line without a version
 _END_OF_HEAD = b"\r\n\r\n"
 _BLANKS = " \t"
 _TOKEN, _TEXT = rb"[-!#$%&'*+.^`|~\w]++", rb"[\t -~\x80-\xff]"
-# Python before 3.11.5 matches (?:...)*+ wrongly; an atomic group means the same.
 _EXTENSION = rb';[ \t]*+%b(?:[ \t]*+=[ \t]*+(?:%b|"(?>(?:(?!")\\?+%b)*)"))?[ \t]*+' % (_TOKEN, _TOKEN, _TEXT)
 _CHUNK_HEAD = re.compile(rb"([0-9A-Fa-f]{1,15})(?>(?:%b)*)" % _EXTENSION)  # size and extensions
 _TRAILER = re.compile(rb"%b:%b*" % (_TOKEN, _TEXT))

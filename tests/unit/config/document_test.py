@@ -120,6 +120,7 @@ def test_any_text_survives_a_quoted_string(text: str) -> None:
         ),
         ("a = 1\nb = <<X\ny\n", "x:2:5: the heredoc does not end; write its mark on a line of its own"),
         ("/* a = 1", "x:1:1: the comment does not end; end it with */"),
+        ("a = 1\n/* b = 2", "x:2:1: the comment does not end; end it with */"),
         (r'a = "\q"', "x:1: a: a backslash starts no known escape; write \\\\ for a backslash"),
         (r'a = "\ud800"', "x:1: a: a backslash starts no known escape; write \\\\ for a backslash"),
         ("a = 9999999999999999999999", "x:1: a: neither a number nor true or false; put text in quotes"),
