@@ -122,9 +122,17 @@ class ChainProof:
         if longer.failures:
             return proven
         for pem in reversed(complete[1:]):  # drop what no verifier needs: the chain must not grow with every rotation
-            shorter = await prove_chain(tuple(each for each in longer.cross_signed if each != pem), longer.unreachable)
-            longer = longer if shorter.failures else shorter
+            shorter = tuple(each for each in longer.cross_signed if each != pem)
+            if await self._holds(handshakes.cells((*own, *shorter), longer.unreachable), now):
+                longer = ProvenChain(shorter, (), longer.unreachable)
         return longer
+
+    async def _holds(self, cells: list[Cell], now: datetime) -> bool:
+        """Return whether all handshakes succeed; those with earlier roots fail most often, so they come first."""
+        for cell in reversed(cells):
+            if await self._failures([cell], now):
+                return False
+        return True
 
     async def _failures(self, cells: list[Cell], now: datetime) -> tuple[str, ...]:
         return tuple(await self._workers.run(prove, cells, now))
