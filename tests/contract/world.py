@@ -26,6 +26,7 @@ from caserver.node.frames import decode_request, encode_answer
 from tests.testkit.assembled import OFF, assembled
 from tests.testkit.fakes import FakeLog, FakeRaft, FakeReset, ManualClock, SeededEntropy, settle
 from tests.testkit.formats import parse_initial
+from tests.testkit.nodes import WithoutHandshakes
 
 CLUSTER_ID = "838f036d-2872-2c69-9558-34f8baacf38a"
 KEYRING = Keyring([bytes(range(32))])
@@ -169,7 +170,7 @@ async def running(
     leader_log = FakeLog(leader)
     log = leader_log if leader_log.node == node else leader_log.elsewhere(node)
     others = [leader_log.elsewhere(name) for name in PEERS if certificate and name not in {node, leader}]
-    tasks = []
+    tasks, workers = [], WithoutHandshakes()
     rafts: dict[str, FakeRaft] = {}
     logs = {leader_log, log, *others}
     settings = {each.node: replace(_settings(each.node, dev=dev, enabled=enabled), acl=acl) for each in logs}
@@ -185,6 +186,7 @@ async def running(
             keyring=KEYRING,
             clock=clock,
             entropy=entropy,
+            workers=workers,
             initial=replace(parse_initial("consul", config or {}), cluster_id=cluster_id) if enabled else None,
             reset=reset,
             reload=reloads.reload,
@@ -196,6 +198,7 @@ async def running(
     server = ApiServer(view, [Listener("127.0.0.1", 0)])
     await server.start()
     await _initialized(log, clock, enabled=enabled)
+    workers.handshakes = True  # only the proof of the first root was shortened
     world = World(log, clock, server, view, hop, rafts, reloads, reset)
     try:
         yield world

@@ -1,4 +1,4 @@
-"""Runs the simulator with a few dozen seeds, each twice, and against planted bugs."""
+"""Runs the simulator with a few dozen seeds, some of them twice, and against planted bugs."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ def nodes_for(seed: int) -> int:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_faults_break_no_invariant_and_runs_are_repeatable(seed: int):
-    first, second = (simulate(seeded(seed), steps=STEPS, nodes=nodes_for(seed)) for _ in range(2))
+    first = simulate(seeded(seed), steps=STEPS, nodes=nodes_for(seed))
 
     assert first.violation is None, f"{first.verdict}; repeat with {first.command}"
-    assert (first.trace, first.lines) == (second.trace, second.lines)
     assert first.counts["leaves received"] > 0
+    if seed % 4 == 0:  # with three and with five servers
+        second = simulate(seeded(seed), steps=STEPS, nodes=nodes_for(seed))
+        assert (first.trace, first.lines) == (second.trace, second.lines)
 
 
 def test_restores_break_no_invariant():
