@@ -29,7 +29,8 @@ def installed(commit: str, directory: Path) -> dict[str, str]:
 
 def altered(directory: Path, version: str, file: str, old: str, new: str) -> dict[str, str]:
     """Build another release by one change of this one, and return the variables that make Python run it."""
-    changed = shutil.copytree(ROOT / "caserver", directory / "caserver") / file
+    bytecode = shutil.ignore_patterns("__pycache__")  # other tests write it meanwhile
+    changed = shutil.copytree(ROOT / "caserver", directory / "caserver", ignore=bytecode) / file
     assert old in changed.read_text()
     changed.write_text(changed.read_text().replace(old, new))
     (directory / "caserver.egg-info").write_text(f"Metadata-Version: 2.1\nName: caserver\nVersion: {version}\n")

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from caserver.fields import Secret
 from caserver.pki import keys
-from caserver.pki.tls import TLS12, TLS13, client_context, peer_uri, server_context
+from caserver.pki.tls import TLS12, TLS13, backend_context, client_context, peer_uri, server_context
 from tests.testkit import mesh
 from tests.testkit.keys import private_key
 
@@ -150,3 +150,12 @@ def test_no_file_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     client_context(LEAF, KEY, ca_pems=[ROOT])
 
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_backend_trusts_the_system_only_without_ca_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    (tmp_path / "system.pem").write_text(ROOT)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.pem"))
+    root, other = ssl.PEM_cert_to_DER_cert(ROOT), ssl.PEM_cert_to_DER_cert(OTHER_ROOT)
+
+    assert root in backend_context().get_ca_certs(binary_form=True)
+    assert backend_context(ca_pems=[OTHER_ROOT]).get_ca_certs(binary_form=True) == [other]

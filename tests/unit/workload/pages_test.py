@@ -68,6 +68,8 @@ async def test_a_malformed_request_is_ended_without_a_log_line(
     "line", [b"GET http://xn--a/ready", b"GET http://a:99999/", b"GET http://[/", b"CONNECT xn--a:x", b"OPTIONS *"]
 )
 async def test_no_target_causes_a_log_line(listening: Listening, line: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    gc.collect()  # the garbage of other tests
+    caplog.clear()
     with caplog.at_level(logging.INFO):
         await asked(listening, line + b" HTTP/1.1\r\nHost: x\r\n\r\n")
         gc.collect()  # a failed task is logged when it is collected
