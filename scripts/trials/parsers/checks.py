@@ -1,4 +1,4 @@
-"""What all targets share: findings, limits of time and memory, and long inputs from short ones."""
+"""Shared checks of the fuzz targets: findings, limits of time and memory, and long inputs from short ones."""
 
 from __future__ import annotations
 
