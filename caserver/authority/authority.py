@@ -83,7 +83,7 @@ from caserver.operations.cluster import (
     StageRestore,
 )
 from caserver.operations.request import Answer, Failure, Request
-from caserver.operations.table import Handler, Handlers, operation_of
+from caserver.operations.table import Handler, Handlers
 from caserver.providers.ports import Providers
 from caserver.raft.ports import Leadership
 from caserver.state.acl import ANONYMOUS_ID
@@ -386,7 +386,7 @@ class Authority:
 
     def _admission(self, caller: Caller, request: Request[Any]) -> Callable[[], None]:
         """Return a check for requests that waited: it raises PermissionDenied if the caller has lost its permission."""
-        permission = operation_of(request).permission
+        permission = request.operation.permission
         return partial(admit, self._gate, caller, permission, operation=type(request).__name__)
 
     def _log_write(self, caller: Caller) -> None:

@@ -15,7 +15,7 @@ from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, NotLeader
 from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignForClients, SignLeaves
 from caserver.operations.request import Answer, Request
-from caserver.operations.table import Handlers, operation_of, require_level_of
+from caserver.operations.table import Handlers, require_level_of
 from caserver.state.log import Log
 
 
@@ -35,7 +35,7 @@ class Dispatcher:
         A follower raises NotLeader, except for requests that every server executes.
         """
         try:
-            operation = operation_of(request)
+            operation = request.operation
             if not (operation.anywhere or self._log.leadership.is_leader):
                 raise NotLeader("this server is not the leader")
             admit(self._gate, caller, operation.permission, operation=type(request).__name__)

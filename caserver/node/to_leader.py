@@ -34,7 +34,7 @@ from caserver.node.frames import decode_answer, decode_request, encode_request, 
 from caserver.operations.ca import DROP_AFTER, ChangeConfiguration, SignForClients, SignLeaves
 from caserver.operations.cluster import ReadIndex
 from caserver.operations.request import Answer, AnswerT, Request
-from caserver.operations.table import operation_of, require_level_of
+from caserver.operations.table import require_level_of
 from caserver.raft.ports import Leadership
 from caserver.state.log import Log
 from caserver.state.model import CAState
@@ -137,7 +137,7 @@ class LeaderClient:
 
     async def ask(self, server: str, caller: Caller, request: Request[AnswerT]) -> AnswerT:
         """Execute a request on another server; Unavailable if it does not answer in time."""
-        timeout = operation_of(request).timeout
+        timeout = request.operation.timeout
         frame = self._encode(server, caller, request)
         try:
             answer = await within(self._clock, timeout, self._hop.send(server, frame, timeout))
@@ -148,7 +148,7 @@ class LeaderClient:
     def _encode(self, peer: str, caller: Caller, request: Request[Any]) -> bytes:
         """Return the frame for a peer. The peer checks the cluster level, unless it is too old to read the request."""
         release = self._log.leadership.releases.get(peer)
-        if release is not None and release.level < operation_of(request).level:
+        if release is not None and release.level < request.operation.level:
             require_level_of(request, self._log)
         return encode_request(caller, request)
 
@@ -165,7 +165,7 @@ class LeaderClient:
             reason = f"{both_releases(peer, release.version if release else None)}; {exc.detail}"
             if peer == self._log.leadership.leader:
                 self._unreadable = _Unreadable(peer, release, reason, self._clock.monotonic() + UNREADABLE_FOR)
-            raise (CommitUnknown if operation_of(request).keep_unknown else Unavailable)(reason) from None
+            raise (CommitUnknown if request.operation.keep_unknown else Unavailable)(reason) from None
 
     async def _join_round(self, request: ReadIndex) -> Answer:
         """Ask the leader once for all reads that arrive while the previous question is under way.
@@ -221,7 +221,7 @@ class LeaderClient:
         """Send the request over one hop; stop waiting for the answer if the leader changes."""
         seen = route(self._log.state, self._log.leadership)
         frame = self._encode(leader, caller, request)
-        send = asyncio.ensure_future(self._hop.send(leader, frame, operation_of(request).timeout))
+        send = asyncio.ensure_future(self._hop.send(leader, frame, request.operation.timeout))
         try:
             # most answers arrive before it is necessary to watch the log
             await wait_at_most(self._clock, _REROUTE_AFTER, asyncio.shield(send))
@@ -235,7 +235,7 @@ class LeaderClient:
         """Retry within the limits of held requests. A write is held even if its client disconnects."""
         size = len(encode_request(caller, request))
         if self._held >= self._held_max or self._held_bytes + size > self._held_bytes_max:
-            if isinstance(first, CommitUnknown) and operation_of(request).keep_unknown:
+            if isinstance(first, CommitUnknown) and request.operation.keep_unknown:
                 raise first
             raise Unavailable("too many requests are waiting for a leader on this server; try again later") from first
         self._held += 1
@@ -248,7 +248,7 @@ class LeaderClient:
 
     async def _retry(self, caller: Caller, request: Request[Any], *, first: Unavailable, until: float) -> Answer:
         """Retry until the request succeeds or its time is over."""
-        keep_unknown = operation_of(request).keep_unknown
+        keep_unknown = request.operation.keep_unknown
         unknown = first if keep_unknown and isinstance(first, CommitUnknown) else None
         last = first
         backoff = Backoff(*_BACKOFF, self._entropy)
@@ -279,7 +279,7 @@ class LeaderClient:
 
 def _checked(request: Request[AnswerT], answer: Answer) -> AnswerT:
     """Return the answer if it has the type that belongs to the request."""
-    expected = operation_of(request).answer
+    expected: type[AnswerT] = request.operation.answer
     if not isinstance(answer, expected):
         raise TypeError(f"{type(request).__name__} was answered by {type(answer).__name__}")
     return answer

@@ -11,7 +11,7 @@ from typing import Any
 
 from caserver.acl.permissions import Caller
 from caserver.operations import acl, ca, cluster, login, receipts
-from caserver.operations.request import Answer, AnswerT, Operation, Request
+from caserver.operations.request import Answer, Operation, Request
 from caserver.state.levels import require_known, require_level
 from caserver.state.log import Log
 
@@ -24,11 +24,6 @@ OPERATIONS: Mapping[type[Request[Any]], Operation[Any]] = {
 
 Handler = Callable[[Caller, Any], Awaitable[Answer]]
 Handlers = Mapping[type[Request[Any]], Handler]
-
-
-def operation_of(request: Request[AnswerT]) -> Operation[AnswerT]:
-    """Return the operation of a request, with the type of its answer."""
-    return request.operation
 
 
 def require_level_of(request: Request[Any], log: Log) -> None:

@@ -19,7 +19,6 @@ from caserver.operations.acl import ModeStored, PolicyWritten, TokenWritten
 from caserver.operations.ca import Removed
 from caserver.operations.login import AuthMethodWritten, BindingRuleWritten, HostWritten
 from caserver.operations.request import Answer, Request
-from caserver.operations.table import operation_of
 from caserver.state.acl import ACLState, Policy
 from caserver.state.commands import ACLCommand, Applied, Reason
 from caserver.state.log import Log, submit
@@ -100,7 +99,7 @@ class ACLWrites:
 def _answer_of(state: CAState, caller: Caller, request: Request[Any]) -> Answer:
     """Answer to an already applied request, with the token or policy as it is now."""
     record = state.requests[caller.request_id]
-    kind: Any = operation_of(request).answer
+    kind: Any = request.operation.answer
     if kind is Removed:
         return Removed(record.index)
     if kind is ModeStored and state.acl.mode is not None:
