@@ -11,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.testkit import seeds
+from tests.testkit.cluster import Cluster
 
 if TYPE_CHECKING:
     from tests.testkit.openbao import Server
@@ -61,6 +62,15 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.write_line(
             f"To repeat this run or one of its tests: scripts/test --seed={seeds.OFFSET} [TEST]"
         )
+
+
+@pytest.fixture(scope="session", autouse=True)
+def preloaded_servers() -> Iterator[None]:
+    """Let clusters fork their servers from templates."""
+    Cluster.templates = {}
+    yield
+    for template in Cluster.templates.values():
+        template.close()
 
 
 @pytest.fixture(scope="session")

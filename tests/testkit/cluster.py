@@ -22,7 +22,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import IO, Any, ClassVar, Self, TypeVar
+
+from tests.testkit.preloaded import Fork, Template
 
 ROOT = Path(__file__).resolve().parents[2]
 WITHOUT_RICH = {"PYTHONPATH": str(ROOT / "tests/testkit/without_rich")}
@@ -134,7 +136,7 @@ class Node:
     http_port: int
     server_port: int
     forward_port: int
-    process: subprocess.Popen[bytes] | None = None
+    process: subprocess.Popen[bytes] | Fork | None = None
     paused: bool = False
     extra: list[str] = field(default_factory=list)  # further command line arguments
     address: str = LOOPBACK
@@ -252,6 +254,8 @@ def keygen() -> str:
 class Cluster:
     """Servers of one cluster in one directory. As a context manager it ends every process."""
 
+    templates: ClassVar[dict[int, Template] | None] = None  # only in tests: a benchmark measures new processes
+
     def __init__(
         self,
         directory: Path,
@@ -357,16 +361,27 @@ class Cluster:
         """Start the given servers, by default all, without waiting."""
         for node in nodes or self.nodes:
             with node.log_file.open("ab") as log:
-                node.process = subprocess.Popen(
-                    self.command(node),
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=subprocess.STDOUT,
-                    cwd=ROOT,
-                    start_new_session=True,  # Ctrl-C reaches only this program, which stops the servers in order
-                    env={**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1"},
-                )
+                node.process = self._spawn(node, log)
             node.paused = False
+
+    def _spawn(self, node: Node, log: IO[bytes]) -> subprocess.Popen[bytes] | Fork:
+        command, python = self.command(node), dies_with_us([sys.executable, "-m"])
+        environ = {**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1"}
+        if self.templates is not None and command[: len(python)] == python:
+            # Each server of a cluster has its own template, and so its own seed of hashes.
+            place = self.nodes.index(node)
+            if place not in self.templates:
+                self.templates[place] = Template(ROOT, environ)
+            return self.templates[place].start(command[len(python) :], environ, log)
+        return subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=subprocess.STDOUT,
+            cwd=ROOT,
+            start_new_session=True,  # Ctrl-C reaches only this program, which stops the servers in order
+            env=environ,
+        )
 
     def start_ready(self) -> Self:
         """Start every server and wait until it serves roots."""
