@@ -14,13 +14,14 @@ from enum import Enum, auto
 
 from caserver.acl.permissions import Caller
 from caserver.environment import Workers
-from caserver.node.leaf_cache import LeafCache
+from caserver.node.leaf_cache import RENEWALS_MAX, LeafCache
 from tests.testkit.handshake import Proxy, shake
 from tests.testkit.in_process import WITHIN, Member
 from tests.testkit.keys import key_pem
 
 KEY = "ec-256"  # of CSRs from ``csr_for``
-PAUSE = 0.1  # seconds between two requests of one proxy, to limit the load
+PAUSE = 0.2  # seconds between two requests of one proxy, to limit the load
+ROUND_PAUSE = 0.3  # seconds between two rounds of handshakes
 
 
 class Habit(Enum):
@@ -65,9 +66,8 @@ class Sidecar:
 
     async def _leaf(self) -> tuple[str, str, str, str]:
         if self.cache is not None:
-            self.cache.max_entries = 1  # the other service evicts the old leaf: time is too short for a renewal
-            await self.cache.leaf(Caller(), "other")
-            cached = await self.cache.leaf(Caller(), self.service)
+            self.cache.max_entries = RENEWALS_MAX + 1  # renewals after a rotation leave one place free
+            cached = await self.cache.leaf(Caller(), f"{self.service}-{self.asked}")  # a new name gets a new leaf
             leaf, key = cached.leaf, cached.key_pem
         else:
             leaf, key = await self.member.sign(self.service), key_pem(KEY)
@@ -145,6 +145,7 @@ class Mesh:
             await self._recorded("handshakes", self.workers.run(self._round, step, held))
             self.rounds += 1
             self._moved.set()
+            await asyncio.sleep(ROUND_PAUSE)
 
     def _round(self, step: str, held: Sequence[Sidecar]) -> None:
         for pair_of in itertools.combinations_with_replacement(held, 2):
