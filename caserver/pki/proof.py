@@ -44,7 +44,7 @@ class Cell(Struct, frozen=True):
 def prove(cells: Iterable[Cell], at: datetime) -> list[str]:
     """Return ``name: reason`` for each cell that fails at time ``at``.
 
-    A cell takes about 2 ms of CPU time: call this in a worker thread.
+    A cell takes 2 to 40 ms of CPU time, most with a long chain and OpenSSL 3.0: call this in a worker thread.
     """
     return [f"{cell.name}: {reason}" for cell in cells if (reason := _failure(cell, at)) is not None]
 
