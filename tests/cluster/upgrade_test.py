@@ -3,7 +3,8 @@
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
 
 import pytest
 
@@ -19,6 +20,7 @@ from tests.testkit.workload_agent import WorkloadAgent
 CURRENT: dict[str, str] = {}
 FINISH = "run `caserver operator upgrade finish`"
 LEAF = "/v1/agent/connect/ca/leaf/"
+WRITERS = 32  # the more write at once, the more entries share a flush
 PAUSE = 0.1  # seconds between two rounds of a client
 
 
@@ -143,12 +145,21 @@ def joined_agent(cluster, directory, program):
     return WorkloadAgent(directory, f"-config-file={directory}/workload.hcl", environ=program)
 
 
+def write_tokens(node, count):
+    with closing(HTTPConnection(node.address, node.http_port)) as connection:
+        for _ in range(count):
+            connection.request("PUT", "/v1/acl/token", b"{}", {"X-Consul-Token": MANAGEMENT})
+            answer = connection.getresponse()
+            text = answer.read()
+            assert answer.status == 200, text
+
+
 def pass_snapshot(cluster):
     """Fill the log until every running server has written the next regular snapshot."""
     leader = cluster.leader()
     goal = (last_index(leader) // SNAPSHOT_EVERY + 1) * SNAPSHOT_EVERY
-    with ThreadPoolExecutor(16) as pool:
-        list(pool.map(lambda _: write(leader, "/v1/acl/token", {}), range(last_index(leader), goal + 1)))
+    with ThreadPoolExecutor(WRITERS) as pool:
+        list(pool.map(write_tokens, [leader] * WRITERS, [(goal - last_index(leader)) // WRITERS + 1] * WRITERS))
     for node in cluster.answering:
         cluster.wait_for_log(f"index={goal}", node)
 

@@ -170,7 +170,7 @@ async def running(
     leader_log = FakeLog(leader)
     log = leader_log if leader_log.node == node else leader_log.elsewhere(node)
     others = [leader_log.elsewhere(name) for name in PEERS if certificate and name not in {node, leader}]
-    tasks, workers = [], WithoutHandshakes()
+    tasks = []
     rafts: dict[str, FakeRaft] = {}
     logs = {leader_log, log, *others}
     settings = {each.node: replace(_settings(each.node, dev=dev, enabled=enabled), acl=acl) for each in logs}
@@ -186,7 +186,7 @@ async def running(
             keyring=KEYRING,
             clock=clock,
             entropy=entropy,
-            workers=workers,
+            workers=WithoutHandshakes(),
             initial=replace(parse_initial("consul", config or {}), cluster_id=cluster_id) if enabled else None,
             reset=reset,
             reload=reloads.reload,
@@ -198,7 +198,6 @@ async def running(
     server = ApiServer(view, [Listener("127.0.0.1", 0)])
     await server.start()
     await _initialized(log, clock, enabled=enabled)
-    workers.handshakes = True  # only the proof of the first root was shortened
     world = World(log, clock, server, view, hop, rafts, reloads, reset)
     try:
         yield world

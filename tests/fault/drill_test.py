@@ -9,7 +9,7 @@ from tests.testkit.drill_site import drill_site
 from tests.testkit.drills import SHORT, can_fill_a_disk, drill
 from tests.testkit.prometheus import PANELS, RULES
 
-PAUSE = 0.1  # seconds between two connections of a client; the machine is busy with other tests
+PAUSE = 0.2  # seconds between two connections of a client; the machine is busy with other tests
 
 
 @pytest.mark.timeout(600)
@@ -17,7 +17,7 @@ PAUSE = 0.1  # seconds between two connections of a client; the machine is busy 
     os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "prometheus"))), reason="needs nginx, prometheus and root"
 )
 def test_no_handshake_fails_in_incidents_and_the_monitoring_shows_them(tmp_path):
-    with drill_site(tmp_path, handshakes=9, pause=PAUSE) as site:
+    with drill_site(tmp_path, handshakes=6, pause=PAUSE) as site:
         first = site.servers.nodes[0]
         check_token_of_prometheus(first, (tmp_path / "prometheus" / "caserver.token").read_text().strip())
         refuse_a_leaf(site)

@@ -13,9 +13,10 @@ from tests.testkit.soak import soak
 
 SERVICES = 30
 ROTATIONS = 2
+HANDSHAKES = 30  # a second; the machine is busy with other tests
 
 
 @pytest.mark.timeout(600)
 def test_no_service_notices_a_rotation_during_which_the_leader_is_killed(tmp_path: Path, openbao: Server) -> None:
     with Cluster(tmp_path).start_ready() as cluster:
-        soak(cluster, openbao, services=SERVICES, seed=seeded(1), rotations=ROTATIONS)
+        soak(cluster, openbao, services=SERVICES, seed=seeded(1), rotations=ROTATIONS, handshakes=HANDSHAKES)

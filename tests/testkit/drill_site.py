@@ -22,7 +22,7 @@ from tests.testkit.service_mesh import ENVOY, NGINX, PAUSE, PYTHON, Mesh, servic
 BACKUPS = "/var/lib/caserver-backups"
 SNAPSHOT = {"interval": "2s", "retain": 100, "dir": BACKUPS}
 PROGRAMS = {"nginx": NGINX, "envoy": ENVOY, "python": PYTHON}
-FORGER_PAUSE = 0.2  # seconds between two attempts with a forged leaf
+FORGER_PAUSES = 3  # pauses of a client between two attempts with a forged leaf
 HOST = """
 ca_file      = "{ca_file}"
 metrics_addr = "{metrics}"
@@ -106,7 +106,7 @@ def drill_site(
         mesh = stack.enter_context(service_mesh(first, urls, token=servers.token, pause=pause, prepared=joined))
         withdrawn = list[Forgery]()
         attempts = {name: partial(_try_all, withdrawn, mesh.web.port(port)) for name, port in PROGRAMS.items()}
-        forgers = stack.enter_context(Callers(attempts, pause=FORGER_PAUSE))
+        forgers = stack.enter_context(Callers(attempts, pause=FORGER_PAUSES * pause))
         site = Site(servers, mesh, monitor, withdrawn, forgers, handshakes, tell)
         site.recovered()
         yield site

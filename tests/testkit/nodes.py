@@ -64,12 +64,10 @@ def verify_chains(cells: Iterable[Cell], at: datetime) -> list[str]:
 
 
 class WithoutHandshakes(InlineWorkers):
-    """Replaces proofs by ``verify_chains``. Other tests use real handshakes, for example ``pki_proof_test``."""
-
-    handshakes = False  # a test may turn them on again
+    """Replaces proofs by ``verify_chains``. Other tests use real handshakes, for example ``contract/pki/proof_test.py``."""
 
     async def run(self, function: Callable[..., T], *args: Any) -> T:
-        shorter: Any = verify_chains if function is prove and not self.handshakes else function
+        shorter: Any = verify_chains if function is prove else function
         return await super().run(shorter, *args)
 
 

@@ -94,12 +94,13 @@ class Service:
 class Mesh:
     """Runs the services on an event loop in a thread of its own; use it as a context manager."""
 
-    def __init__(self, cluster: Cluster, *, services: int, seed: int) -> None:
+    def __init__(self, cluster: Cluster, *, services: int, seed: int, handshakes: int) -> None:
         self.services = [Service(f"service-{number}") for number in range(services)]
         self.failures: list[str] = []
         self.counts: Counter[str] = Counter()
         self.witness = Witness()
         self._nodes = cluster.nodes
+        self._interval = 1 / handshakes
         self._chance = random.Random(seed)
         self._down: set[str] = set()  # servers that are killed on purpose
         self._issued: dict[str, float] = {}  # serial number -> beginning of its validity
@@ -197,7 +198,7 @@ class Mesh:
             ready = [each for each in self.services if each.is_ready]
             if ready:
                 self._handshake(*self._chance.choices(ready, k=2))
-            await asyncio.sleep(max(0.0, began + 1 / HANDSHAKES - time.monotonic()))
+            await asyncio.sleep(max(0.0, began + self._interval - time.monotonic()))
 
     def _handshake(self, client: Service, server: Service) -> None:
         self.counts["handshakes"] += 1
@@ -214,6 +215,7 @@ def soak(
     services: int,
     seed: int,
     rotations: int | None = None,
+    handshakes: int = HANDSHAKES,
     tell: Callable[[str], None] = lambda _: None,
 ) -> None:
     """Rotate, kill the leader during each rotation, and check that no service noticed anything."""
@@ -221,7 +223,7 @@ def soak(
     through = cluster.nodes[0]
     assert through.configure(CSRMaxPerSecond=SIGNING_LIMIT).status == HTTPStatus.OK
     trust_domain = through.get("/v1/connect/ca/roots").json()["TrustDomain"]
-    with Mesh(cluster, services=services, seed=seed) as mesh:
+    with Mesh(cluster, services=services, seed=seed, handshakes=handshakes) as mesh:
         wait_for("the first leaves", lambda: mesh.all_newer_than(0))
         for name, path, body in changes(vault, trust_domain)[:rotations]:
             began = time.monotonic()
