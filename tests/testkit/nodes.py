@@ -142,6 +142,7 @@ def build_node(
     providers: Providers | None = None,
     server: FakeVault | None = None,
     seen: Callable[[Log], Log] = lambda log: log,
+    handshakes: bool = False,
 ) -> Node:
     """Build a server that is not running yet.
 
@@ -157,7 +158,7 @@ def build_node(
         keyring=keyring,
         clock=clock,
         entropy=entropy,
-        workers=WithoutHandshakes(),
+        workers=InlineWorkers() if handshakes else WithoutHandshakes(),
         providers=providers or {"consul": factory, **outside},
         initial=(initial or initial_configuration()) if connect else None,
     )

@@ -123,13 +123,12 @@ class ChainProof:
             return proven
         for pem in reversed(complete[1:]):  # drop what no verifier needs: the chain must not grow with every rotation
             shorter = tuple(each for each in longer.cross_signed if each != pem)
-            if await self._holds(handshakes.cells((*own, *shorter), longer.unreachable), now):
+            if await self._all_succeed(handshakes.cells((*own, *shorter), longer.unreachable), now):
                 longer = ProvenChain(shorter, (), longer.unreachable)
         return longer
 
-    async def _holds(self, cells: list[Cell], now: datetime) -> bool:
-        """Return whether all handshakes succeed; those with earlier roots fail most often, so they come first."""
-        for cell in reversed(cells):
+    async def _all_succeed(self, cells: list[Cell], now: datetime) -> bool:
+        for cell in reversed(cells):  # those with earlier roots fail most often
             if await self._failures([cell], now):
                 return False
         return True

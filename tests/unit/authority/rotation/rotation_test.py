@@ -23,6 +23,7 @@ from caserver.internode.keyring import Sealed
 from caserver.operations.ca import ChangeConfiguration, Effect, IssuedLeaf, RotateRoot
 from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX
+from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
 from tests.testkit.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem
@@ -247,6 +248,19 @@ async def test_rotations_back_and_forth_do_not_lengthen_the_chain() -> None:
             (leaf,) = await node.sign("web")
             assert set(accepted_by(leaf, node).values()) == {None}
             assert len(active(node).intermediates) <= len(node.state.roots)
+
+
+async def test_a_chain_keeps_only_the_certificates_that_openssl_needs() -> None:
+    """After a return to a root, OpenSSL rejects the shortest paths. The old chain, extended, would have five."""
+    async with running(build_node(FakeLog(), handshakes=True)) as node:
+        for key in ("ec-256", "ec-256-b", "ec-256", "rsa-2048", "ec-256-b"):
+            await node.clock.advance(1)
+            await node.configure({**operator_root(key), **UNLIMITED})
+        (leaf,) = await node.sign("web")
+        proxy = Endpoint(leaf.chain_pem, Secret(key_pem("ec-256")))
+
+        assert prove([Cell(root.id, proxy, (root.pem,)) for root in node.state.roots], node.clock.now()) == []
+        assert len(active(node).intermediates) < 5
 
 
 async def test_without_cross_signing_the_old_provider_is_not_called() -> None:
