@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.testkit import seeds
 from tests.testkit.cluster import Cluster
+from tests.testkit.preloaded import Templates
 
 if TYPE_CHECKING:
     from tests.testkit.openbao import Server
@@ -67,10 +68,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 @pytest.fixture(scope="session", autouse=True)
 def preloaded_servers() -> Iterator[None]:
     """Let clusters fork their servers from templates."""
-    Cluster.templates = {}
+    Cluster.templates = Templates()
     yield
-    for template in Cluster.templates.values():
-        template.close()
+    Cluster.templates.close()
 
 
 @pytest.fixture(scope="session")

@@ -24,7 +24,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, ClassVar, Self, TypeVar
 
-from tests.testkit.preloaded import Fork, Template
+from tests.testkit.preloaded import Fork, Templates
 
 ROOT = Path(__file__).resolve().parents[2]
 WITHOUT_RICH = {"PYTHONPATH": str(ROOT / "tests/testkit/without_rich")}
@@ -254,7 +254,7 @@ def keygen() -> str:
 class Cluster:
     """Servers of one cluster in one directory. As a context manager it ends every process."""
 
-    templates: ClassVar[dict[int, Template] | None] = None  # only in tests: a benchmark measures new processes
+    templates: ClassVar[Templates | None] = None  # only in tests: a benchmark measures new processes
 
     def __init__(
         self,
@@ -368,11 +368,7 @@ class Cluster:
         command, python = self.command(node), dies_with_us([sys.executable, "-m"])
         environ = {**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1"}
         if self.templates is not None and command[: len(python)] == python:
-            # Each server of a cluster has its own template, and so its own seed of hashes.
-            place = self.nodes.index(node)
-            if place not in self.templates:
-                self.templates[place] = Template(ROOT, environ)
-            return self.templates[place].start(command[len(python) :], environ, log)
+            return self.templates.start(command[len(python) :], ROOT, environ, log)
         return subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,

@@ -1,6 +1,7 @@
 """Start servers by forking a process that has imported caserver: the imports take most of the time of a start.
 
-The fork then runs ``python -m MODULE ARGUMENTS`` with its own session, environment and output, as a new process would.
+A fork runs ``python -m MODULE ARGUMENTS`` with its own session, environment and output. Its hash seed, umask, resource
+limits and ``PYTHON*`` variables are those of its template.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
@@ -24,7 +26,29 @@ from typing import IO, Any
 MODULES = ("caserver.cli", "caserver.config.agent_config", "caserver.agent.daemon", "caserver.node.channel")
 PR_SET_PDEATHSIG = 1
 MESSAGE_MAX = 1 << 17  # bytes
-POLL = 0.01  # seconds between two questions whether a fork has ended
+POLL = 0.01  # seconds between two checks whether a fork has ended
+TEMPLATES = 3  # used in turn, so that the servers of a cluster have different hash seeds
+
+
+class Templates:
+    """Starts its templates with the first fork, and replaces those that have ended."""
+
+    def __init__(self) -> None:
+        self._waiting = deque[Template]()
+
+    def start(self, arguments: Sequence[str], directory: Path, environ: Mapping[str, str], log: IO[bytes]) -> Fork:
+        """Run a module; ``arguments`` begin with its name."""
+        self._waiting = deque(each for each in self._waiting if not each.has_ended())
+        while len(self._waiting) < TEMPLATES:
+            self._waiting.append(Template(directory, environ))
+        self._waiting.rotate()
+        template = self._waiting[0]
+        pid = template.ask({"arguments": arguments, "environ": environ}, log.fileno())
+        return Fork(template, pid)
+
+    def close(self) -> None:
+        for template in self._waiting:
+            template.close()
 
 
 class Template:
@@ -37,29 +61,27 @@ class Template:
                 [sys.executable, "-m", __name__], stdin=theirs, cwd=directory, env=environ, start_new_session=True
             )
 
-    def start(self, arguments: Sequence[str], environ: Mapping[str, str], log: IO[bytes]) -> Fork:
-        """Run a module; ``arguments`` begin with its name."""
-        return Fork(self, self._ask({"arguments": arguments, "environ": environ}, log.fileno()))
+    def has_ended(self) -> bool:
+        return self._process.returncode is not None
 
-    def reap(self, pid: int) -> int | None:
-        """Return the exit code of a fork; None while it runs."""
-        return self._ask({"reap": pid})
-
-    def close(self) -> None:
+    def close(self) -> int:
+        """End the process, and return its exit code."""
         self._socket.close()
-        self._process.wait()
+        return self._process.wait()
 
-    def _ask(self, message: Mapping[str, Any], *descriptors: int) -> Any:
-        """Each answer has its own socket, so that no interrupted question leaves its answer to the next one."""
-        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        with ours:
+    def ask(self, request: Mapping[str, Any], *descriptors: int) -> Any:
+        """Send a request and return its answer; ChildProcessError if the template has ended."""
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)  # an interrupted request leaves no stale answer
+        with ours, contextlib.suppress(OSError):
             with theirs:
-                socket.send_fds(self._socket, [json.dumps(message).encode()], [theirs.fileno(), *descriptors])
-            return json.loads(ours.recv(MESSAGE_MAX))
+                socket.send_fds(self._socket, [json.dumps(request).encode()], [theirs.fileno(), *descriptors])
+            if answer := ours.recv(MESSAGE_MAX):
+                return json.loads(answer)
+        raise ChildProcessError(f"the template of servers ended with exit code {self.close()}; see standard error")
 
 
 class Fork:
-    """A running module, with the methods of ``subprocess.Popen``."""
+    """A running module, with some methods of ``subprocess.Popen``."""
 
     def __init__(self, template: Template, pid: int) -> None:
         self._template, self.pid = template, pid
@@ -67,7 +89,10 @@ class Fork:
 
     def poll(self) -> int | None:
         if self.returncode is None:
-            self.returncode = self._template.reap(self.pid)
+            try:
+                self.returncode = self._template.ask({"reap": self.pid})
+            except ChildProcessError:
+                self.returncode = -signal.SIGKILL
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
@@ -100,7 +125,7 @@ def _serve(requests: socket.socket) -> tuple[dict[str, Any], int]:
                     codes[pid] = os.waitstatus_to_exitcode(found[1])
                 answer = codes.get(pid)
             elif answer := os.fork():
-                codes.pop(answer, None)  # the kernel gives a pid out again
+                codes.pop(answer, None)  # the kernel reuses pids
                 os.close(*log)
             else:
                 return request, log[0]

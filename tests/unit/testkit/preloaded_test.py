@@ -1,0 +1,51 @@
+"""A fork must behave like a new process where the tests of servers rely on it."""
+
+import io
+import os
+import select
+import signal
+from contextlib import closing
+
+import pytest
+
+from tests.testkit.cluster import ENDS_WITHIN, ROOT, wait_for
+from tests.testkit.preloaded import TEMPLATES, Templates
+
+
+@pytest.fixture(scope="module")
+def templates():
+    with closing(Templates()) as found:
+        yield found
+
+
+def started(templates, file, code, **environ):
+    """Run ``code`` once in a fork, with its output in ``file``."""
+    with file.open("ab") as log:
+        return templates.start(["timeit", "-n1", "-r1", f"import os, signal; {code}"], ROOT, environ, log)
+
+
+def test_a_fork_has_its_own_environment_output_and_exit_code(templates, tmp_path):
+    fork = started(templates, tmp_path / "log", "os.write(2, repr(dict(os.environ)).encode()); os._exit(3)", A="b")
+
+    assert fork.wait() == 3
+    assert (tmp_path / "log").read_text() == "{'A': 'b'}"
+
+
+@pytest.mark.skipif("PYTHONHASHSEED" in os.environ, reason="PYTHONHASHSEED is set")
+def test_the_servers_of_a_cluster_have_different_hash_seeds(templates, tmp_path):
+    for _ in range(3):
+        started(templates, tmp_path / "log", "os.write(1, b'%d ' % hash('a')); os._exit(0)").wait()
+
+    assert len(set((tmp_path / "log").read_text().split())) == 3
+
+
+def test_a_fork_dies_with_its_template_which_is_replaced(templates, tmp_path):
+    log = tmp_path / "log"
+    fork = started(templates, log, "os.write(1, b'%d' % os.getppid()); signal.pause()")
+    template = int(wait_for("the pid of the template", lambda: log.read_text() or None))
+    with io.FileIO(os.pidfd_open(fork.pid)) as ended:
+        os.kill(template, signal.SIGKILL)
+        assert select.select([ended], [], [], ENDS_WITHIN)[0]
+
+    assert fork.wait() == -signal.SIGKILL
+    assert [started(templates, log, "os._exit(4)").wait() for _ in range(TEMPLATES)] == [4] * TEMPLATES
