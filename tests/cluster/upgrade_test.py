@@ -11,7 +11,7 @@ import pytest
 from caserver.environment import release
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.raft.engine import SNAPSHOT_EVERY
-from tests.testkit.cluster import ACL_SETTINGS, ENDS_WITHIN, MANAGEMENT, Cluster, run_cli, wait_for
+from tests.testkit.cluster import ACL_SETTINGS, ANSWERS_WITHIN, ENDS_WITHIN, MANAGEMENT, Cluster, run_cli, wait_for
 from tests.testkit.handshake import Proxy, shake
 from tests.testkit.invariants import verifies
 from tests.testkit.other_releases import FORMER, FORMER_VERSION, altered, installed, prefix
@@ -20,7 +20,7 @@ from tests.testkit.workload_agent import WorkloadAgent
 CURRENT: dict[str, str] = {}
 FINISH = "run `caserver operator upgrade finish`"
 LEAF = "/v1/agent/connect/ca/leaf/"
-WRITERS = 32  # the more write at once, the more entries share a flush
+WRITERS = 32  # concurrent writes share a flush
 PAUSE = 0.1  # seconds between two rounds of a client
 
 
@@ -146,7 +146,7 @@ def joined_agent(cluster, directory, program):
 
 
 def write_tokens(node, count):
-    with closing(HTTPConnection(node.address, node.http_port)) as connection:
+    with closing(HTTPConnection(node.address, node.http_port, timeout=ANSWERS_WITHIN)) as connection:
         for _ in range(count):
             connection.request("PUT", "/v1/acl/token", b"{}", {"X-Consul-Token": MANAGEMENT})
             answer = connection.getresponse()

@@ -13,7 +13,7 @@ from tests.testkit.soak import soak
 
 SERVICES = 30
 ROTATIONS = 2
-HANDSHAKES = 30  # a second; the machine is busy with other tests
+HANDSHAKES = 30  # per second; the machine is busy with other tests
 
 
 @pytest.mark.timeout(600)

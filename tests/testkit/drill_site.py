@@ -22,7 +22,7 @@ from tests.testkit.service_mesh import ENVOY, NGINX, PAUSE, PYTHON, Mesh, servic
 BACKUPS = "/var/lib/caserver-backups"
 SNAPSHOT = {"interval": "2s", "retain": 100, "dir": BACKUPS}
 PROGRAMS = {"nginx": NGINX, "envoy": ENVOY, "python": PYTHON}
-FORGER_PAUSES = 3  # pauses of a client between two attempts with a forged leaf
+FORGER_PAUSES = 5  # pauses of a client between two attempts with a forged leaf
 HOST = """
 ca_file      = "{ca_file}"
 metrics_addr = "{metrics}"
