@@ -126,6 +126,9 @@ def test_the_manual_and_the_doctor_give_the_same_remedies() -> None:
 
 def test_every_room_of_the_code_is_described() -> None:
     rooms = [f"{path.parent.name}/" for path in PACKAGE.glob("*/__init__.py")]
+    rooms += [
+        f"{room}/{path.parent.name}/" for room in ("api", "authority") for path in PACKAGE.glob(f"{room}/*/__init__.py")
+    ]
     files = [path.name for path in PACKAGE.glob("*.py") if not path.name.startswith("__")]
 
     assert names("architecture", "Rooms") == sorted([*rooms, *files])
