@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import gc
 import importlib
 import json
 import os
@@ -23,10 +22,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-MODULES = ("caserver.cli", "caserver.config.agent_config", "caserver.agent.daemon", "caserver.node.channel")
+MODULES = ("caserver.config.agent_config", "caserver.agent.daemon", "caserver.node.channel")
 PR_SET_PDEATHSIG = 1
 MESSAGE_MAX = 1 << 17  # bytes
-POLL = 0.01  # seconds between two checks whether a fork has ended
+POLL = 0.01  # seconds between two checks whether a fork has ended; only its template can wait for it
 TEMPLATES = 3  # used in turn, so that the servers of a cluster have different hash seeds
 
 
@@ -135,11 +134,11 @@ def _serve(requests: socket.socket) -> tuple[dict[str, Any], int]:
 
 
 def _main() -> None:
-    gc.disable()
-    for module in MODULES:
-        importlib.import_module(module)
-    gc.freeze()  # a collection in a fork would copy all memory
-    gc.enable()
+    from caserver.cli.agent import loading  # here, so that only a template loads the commands
+
+    with loading():  # a collection in a fork would copy all memory
+        for module in MODULES:
+            importlib.import_module(module)
     template = os.getpid()
     with socket.socket(fileno=0) as requests:
         request, log = _serve(requests)
