@@ -1,14 +1,13 @@
 """A fork must behave like a new process where the tests of servers rely on it."""
 
-import io
 import os
-import select
 import signal
+import socket
 from contextlib import closing
 
 import pytest
 
-from tests.testkit.cluster import ENDS_WITHIN, ROOT, wait_for
+from tests.testkit.cluster import ENDS_WITHIN, ROOT
 from tests.testkit.preloaded import TEMPLATES, Templates
 
 
@@ -18,10 +17,15 @@ def templates():
         yield found
 
 
+def once(code):
+    """Return the arguments of a module that runs ``code`` once."""
+    return ["timeit", "-n1", "-r1", f"import os, signal; {code}"]
+
+
 def started(templates, file, code, **environ):
-    """Run ``code`` once in a fork, with its output in ``file``."""
+    """Run ``code`` in a fork, with its output in ``file``."""
     with file.open("ab") as log:
-        return templates.start(["timeit", "-n1", "-r1", f"import os, signal; {code}"], ROOT, environ, log)
+        return templates.start(once(code), ROOT, environ, log)
 
 
 def test_a_fork_has_its_own_environment_output_and_exit_code(templates, tmp_path):
@@ -31,7 +35,6 @@ def test_a_fork_has_its_own_environment_output_and_exit_code(templates, tmp_path
     assert (tmp_path / "log").read_text() == "{'A': 'b'}"
 
 
-@pytest.mark.skipif("PYTHONHASHSEED" in os.environ, reason="PYTHONHASHSEED is set")
 def test_the_servers_of_a_cluster_have_different_hash_seeds(templates, tmp_path):
     for _ in range(3):
         started(templates, tmp_path / "log", "os.write(1, b'%d ' % hash('a')); os._exit(0)").wait()
@@ -41,11 +44,13 @@ def test_the_servers_of_a_cluster_have_different_hash_seeds(templates, tmp_path)
 
 def test_a_fork_dies_with_its_template_which_is_replaced(templates, tmp_path):
     log = tmp_path / "log"
-    fork = started(templates, log, "os.write(1, b'%d' % os.getppid()); signal.pause()")
-    template = int(wait_for("the pid of the template", lambda: log.read_text() or None))
-    with io.FileIO(os.pidfd_open(fork.pid)) as ended:
-        os.kill(template, signal.SIGKILL)
-        assert select.select([ended], [], [], ENDS_WITHIN)[0]
+    output, theirs = socket.socketpair()
+    with output:
+        with theirs:
+            fork = templates.start(once("os.write(1, b'%d' % os.getppid()); signal.pause()"), ROOT, {}, theirs)
+        output.settimeout(ENDS_WITHIN)
+        os.kill(int(output.recv(64)), signal.SIGKILL)
+        assert output.recv(64) == b""  # the fork has ended
 
     assert fork.wait() == -signal.SIGKILL
     assert [started(templates, log, "os._exit(4)").wait() for _ in range(TEMPLATES)] == [4] * TEMPLATES
