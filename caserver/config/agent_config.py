@@ -106,6 +106,7 @@ KEYS = Keys(
     ),
     open_tables=("connect.ca_config", "http_config.response_headers", "peer"),
     renamed=RENAMED,
+    deny_lists=("http_config.block_endpoints",),
 )
 
 _DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
@@ -256,11 +257,28 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
     if config.snapshot.dir is not None and not config.cluster_secrets:
         remedy = "set cluster_secret" if config.dev else "copy the file cluster_secret of data_dir to another machine"
         reader.warnings.append(f"snapshot: backups are useless without the secret that this server generates; {remedy}")
+    if config.connect.enabled:
+        _warn_of_separate_ca(reader, config.datacenter)
     if reader.ignored:
         reader.warnings.append(
             f"ignored settings of Consul, which have no meaning here: {', '.join(sorted(reader.ignored))}"
         )
     return msgspec.structs.replace(config, warnings=tuple(reader.warnings))
+
+
+def _warn_of_separate_ca(reader: ConfigReader, datacenter: str) -> None:
+    """Warn of the file of a secondary datacenter or of a client agent: Consul would use the root of other servers."""
+    given, reasons = reader.settings.values, {}
+    if (primary := given.get("primary_datacenter")) and str(primary).lower() != datacenter:
+        reasons["primary_datacenter"] = f'"{primary}" is not this datacenter ("{datacenter}")'
+    if given.get("server") is False:
+        reasons["server"] = "false"
+    for key, reason in reasons.items():
+        reader.ignored.remove(key)
+        reader.warnings.append(
+            f"{key}: {reason}; unlike Consul, this agent is a server and initializes a separate CA; "
+            f"if you want that, remove {key}; otherwise run `caserver workload` against the existing servers"
+        )
 
 
 def _datacenter(top: Fields) -> str:

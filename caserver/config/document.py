@@ -21,6 +21,7 @@ from caserver.fields import Fault
 
 KeyPath = tuple[str, ...]
 
+SUFFIXES = (".hcl", ".json")
 MAX_BYTES = 1 << 20  # real configuration files have a few kilobytes
 _FAULTS_MAX = 100  # of one text; each repeats its key, which can be long
 _TOO_DEEP = ("nested too deeply", "a configuration has only a few levels")
@@ -64,8 +65,8 @@ class Document(Struct, frozen=True):
 
 def read(path: Path, *, file_format: str | None = None) -> Document:
     """Read one file. Its suffix tells the format unless ``file_format`` (hcl or json) is given."""
-    name, suffix = str(path), f".{file_format}" if file_format else path.suffix
-    if suffix not in (".hcl", ".json"):
+    name, suffix = str(path), f".{file_format}" if file_format else path.suffix.lower()
+    if suffix not in SUFFIXES:
         return _failed(name, "the file name does not tell the format", "name the file *.hcl or *.json")
     try:
         with path.open("rb") as file:
@@ -78,12 +79,6 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
     if len(raw) > MAX_BYTES:
         return _failed(name, "larger than 1 MiB", "check that this is the configuration file")
     return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text)
-
-
-def files_of(directory: Path, *, of_any_name: bool = False) -> tuple[Path, ...]:
-    """Return the ``*.hcl`` and ``*.json`` files directly in ``directory``, sorted by name."""
-    files = (each for each in directory.iterdir() if each.is_file())
-    return tuple(sorted(each for each in files if of_any_name or each.suffix in (".hcl", ".json")))
 
 
 def parse_json(name: str, text: str, *, max_values: int = untrusted_json.MAX_VALUES) -> Document:

@@ -10,10 +10,12 @@ from collections.abc import Collection, Mapping
 
 from msgspec import Struct, field
 
-from caserver.config.consul_keys import IGNORED, JOIN_KEYS, REFUSED
+from caserver.config.consul_keys import IGNORED, JOIN_KEYS, REFUSED, UNENFORCED
 from caserver.config.sources import Settings
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, Fields
+
+_UNENFORCED = "this limit of Consul is not enforced; `caserver help configuration` lists the limits that apply"
 
 
 class ConfigReader(Struct):
@@ -46,7 +48,9 @@ class ConfigReader(Struct):
     def section(self, name: str, given: Mapping[str, object], *, skipped: Collection[str] = ()) -> Fields:
         """Return the keys of one table by its dotted name. Call ``done`` when all of them are read."""
         ignored = IGNORED.get(name, frozenset()).intersection(given)
-        self.ignored.extend(f"{name}.{key}" if name else key for key in ignored)
+        limits = ignored.intersection(UNENFORCED.get(name, ()))
+        self.warnings.extend(f"{name}.{key}: {_UNENFORCED}" for key in sorted(limits))
+        self.ignored.extend(f"{name}.{key}" if name else key for key in ignored - limits)
         kept = {key: each for key, each in given.items() if key not in ignored and key not in skipped}
         return Fields(kept, where=name, exact=True)
 

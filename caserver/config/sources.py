@@ -1,7 +1,7 @@
 """Merge the sources of settings: files, environment variables, flags, then ``-hcl`` texts. The last one wins.
 
-Tables merge key by key; any other value is replaced. Every value keeps its origin (file and line, variable or flag), so
-that error messages can name it. This module does not know the meaning of any key.
+Tables merge key by key, and lists that forbid something add up; any other value is replaced. Every value keeps its
+origin (file and line, variable or flag), so that messages can name it. This module does not know the meaning of any key.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ class Keys(Struct, frozen=True):
     lists: Collection[str]  # scalars that may be lists; in the environment with commas or as JSON
     open_tables: Collection[str]  # tables with any keys, in any spelling; JSON in the environment
     renamed: Mapping[str, str] = field(default_factory=dict)  # former name of a scalar -> its name
+    deny_lists: Collection[str] = ()  # lists from which a later source cannot remove an item
 
 
 class Settings(Struct):
@@ -59,6 +60,8 @@ class Settings(Struct):
 
     def merge(self, path: KeyPath, value: object, origin: Callable[[KeyPath], str]) -> None:
         """Set ``value`` at ``path``; a mapping is merged into the table there."""
+        if isinstance(value, list) and len(value) == 1 and isinstance(value[0], Mapping):
+            value = value[0]  # as in Consul: tools that convert HCL to JSON write every block like this
         if isinstance(value, Mapping):
             self._table(path, origin)
             for key, each in value.items():
@@ -67,8 +70,11 @@ class Settings(Struct):
         if renamed := self.keys.renamed.get(".".join(path)):
             path, origin = tuple(renamed.split(".")), _constant(origin(path))
         table = self._table(path[:-1], origin)
-        if ".".join(path[:-1]) in self.keys.open_tables:
-            self._drop_other_spellings(table, path, origin(path))
+        is_open = ".".join(path[:-1]) in self.keys.open_tables
+        if is_open:
+            self._respell(table, path, origin(path))
+        if is_open or ".".join(path) in self.keys.lists:
+            value = self._after(table.get(path[-1]), value, path, origin(path))
         table[path[-1]] = value
         self.origins[path] = origin(path)
 
@@ -91,11 +97,30 @@ class Settings(Struct):
             table = inner
         return table
 
-    def _drop_other_spellings(self, table: dict[str, object], path: KeyPath, origin: str) -> None:
+    def _respell(self, table: dict[str, object], path: KeyPath, origin: str) -> None:
         # Two spellings in one source are a fault that is reported later. A later source replaces either spelling.
         for key in [key for key in table if fold(key) == fold(path[-1]) and key != path[-1]]:
             if _source(self.origins[(*path[:-1], key)]) != _source(origin):
-                del table[key]
+                table[path[-1]], self.origins[path] = table.pop(key), self.origins[(*path[:-1], key)]
+
+    def _after(self, earlier: object, later: object, path: KeyPath, origin: str) -> object:
+        """Return the value of a key that two sources set, and warn if a list loses items."""
+        key, old, new = ".".join(path), _items(earlier), _items(later)
+        if old is None or new is None:
+            return later
+        if key in self.keys.deny_lists:
+            return list(dict.fromkeys(old + new))
+        if set(old) - set(new) and (isinstance(earlier, list) or isinstance(later, list)):
+            self.warnings.append(
+                f"{key}: {origin} replaces the list of {self.origins[path]}; write all items in one place"
+            )
+        return later
+
+
+def _items(value: object) -> list[str] | None:
+    """Return the texts in a value, as ``Fields.texts`` reads them; None for a value of another type."""
+    items = [] if value is None else [value] if isinstance(value, str) else value
+    return list(items) if isinstance(items, list | tuple) and all(isinstance(each, str) for each in items) else None
 
 
 def gather(
@@ -130,11 +155,15 @@ def _files(paths: Sequence[str], settings: Settings, file_format: str | None) ->
             found.append(path)
             continue
         try:
-            inside = document.files_of(path, of_any_name=file_format is not None)
+            files = sorted(each for each in path.iterdir() if each.is_file())
         except OSError as exc:
             settings.faults.append(Fault(name, f"cannot be listed ({os.strerror(exc.errno or 0)})", "check the path"))
             settings.incomplete = True
             continue
+        inside = [each for each in files if file_format or each.suffix in document.SUFFIXES]
+        for each in files:
+            if each.suffix.lower() in document.SUFFIXES and each not in inside and each not in map(Path, paths):
+                settings.warnings.append(f"{each}: skipped; to use it, write its suffix in lower case")
         if not inside:
             settings.warnings.append(f"{name}: contains no *.hcl or *.json file")
         found.extend(inside)

@@ -23,7 +23,7 @@ from caserver.net.unix_socket import PATH_MAX, UnixSocket
 from caserver.pki.spiffe import check_service_name
 from caserver.workload.access import Access, HostKey, PlatformLogin
 
-_KEYS = Keys(scalars=(), lists=(), open_tables=())  # no environment variables
+_KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+\.consul")
 _KEY_MODE = 0o600
@@ -62,6 +62,7 @@ class Settings(Struct, frozen=True):
     workloads: tuple[Workload, ...]
     trust_domain: str = ""  # the only one to accept; empty: that of the first leaf
     state_file: Path | None = None
+    warnings: tuple[str, ...] = ()
 
     @property
     def state_path(self) -> Path:
@@ -105,6 +106,7 @@ def read_settings(
         workloads=_workloads(top),
         trust_domain=_trust_domain(top),
         state_file=_path(top, "state_file"),
+        warnings=tuple(merged.warnings),
     )
     top.finish()
     if not settings.workloads and not merged.incomplete:

@@ -159,6 +159,7 @@ def test_a_directory_is_read_in_alphabetical_order(tmp_path: Path) -> None:
     (tmp_path / "b.hcl").write_text('datacenter = "two"')
     (tmp_path / "a.json").write_text('{"datacenter": "one", "data_dir": "/d"}')
     (tmp_path / "ignored.txt").write_text("not read")
+    (tmp_path / "directory.hcl").mkdir()
 
     config = AgentConfig.load([str(tmp_path)], flags={}, environ={}, hostname="h")
 

@@ -223,14 +223,6 @@ def test_an_unreadable_file_is_a_fault(tmp_path: Path, content: bytes | None, pr
     assert problem in str(document.read(path).faults[0])
 
 
-def test_configuration_files_of_a_directory_are_sorted(tmp_path: Path) -> None:
-    for name in ("b.json", "a.hcl", "z.txt"):
-        (tmp_path / name).touch()
-    (tmp_path / "dir.hcl").mkdir()
-
-    assert [path.name for path in document.files_of(tmp_path)] == ["a.hcl", "b.json"]
-
-
 def test_keys_may_be_quoted() -> None:
     text = """
     "datacenter" = "dc1"
