@@ -45,28 +45,34 @@ async def cross_sign(
 ) -> str:
     """Sign the root ``target_pem`` with an issuer of ``engine``; ProviderRefused if verifiers would not accept the result.
 
-    Verifiers in Go and Rust compare names byte by byte, and a CSR of Vault cannot contain every name. Such a root is signed
-    with ``sign-self-issued``, which copies its name, serial number and validity.
+    Verifiers in Go and Rust compare names byte by byte. A CSR of Vault cannot contain every name, and HashiCorp Vault
+    encodes the name of a CSR again. Such a root is signed with ``sign-self-issued``, which copies its name, serial number
+    and validity.
     """
     target, issuer = load_certificate(target_pem), load_certificate(issuer_pem)
     if csr_pem is not None and _same_ca(x509.load_pem_x509_csr(csr_pem.encode()), target):
         ends = min(not_after, issuer.not_valid_after_utc, target.not_valid_after_utc)
         pem = await engine.sign_ca(issuer_id, csr_pem, not_after=ends)
-    else:
-        try:
-            pem = await engine.sign_self_issued(issuer_id, target_pem)
-        except ProviderRefused as exc:
-            raise ProviderRefused(
-                f"{exc.detail}\nVault needs this permission (on some servers with sudo) to cross-sign a root with such a "
-                "name; ForceWithoutCrossSigning = true rotates without it"
-            ) from exc
-    signed = load_certificate(pem)
-    if not is_issued_by(signed, issuer) or not _same_ca(signed, target) or key_id(signed) != key_id(target):
+        if _links(load_certificate(pem), issuer, target):
+            return pem
+    try:
+        pem = await engine.sign_self_issued(issuer_id, target_pem)
+    except ProviderRefused as exc:
+        raise ProviderRefused(
+            f"{exc.detail}\nVault needs this permission (on some servers with sudo) to cross-sign a root with such a "
+            "name; ForceWithoutCrossSigning = true rotates without it"
+        ) from exc
+    if not _links(load_certificate(pem), issuer, target):
         raise ProviderRefused(
             f"the cross-signed certificate of {engine.path} does not match the new root "
             f"({target.subject.rfc4514_string()}); ForceWithoutCrossSigning = true rotates without it"
         )
     return pem
+
+
+def _links(signed: x509.Certificate, issuer: x509.Certificate, target: x509.Certificate) -> bool:
+    """Whether verifiers that trust ``issuer`` take ``signed`` for the root ``target``."""
+    return is_issued_by(signed, issuer) and _same_ca(signed, target) and key_id(signed) == key_id(target)
 
 
 def _same_ca(one: x509.Certificate | x509.CertificateSigningRequest, other: x509.Certificate) -> bool:

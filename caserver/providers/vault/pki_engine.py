@@ -26,8 +26,11 @@ from caserver.providers.vault.settings import VaultConfiguration
 _SLOW_DEADLINE = 30.0  # seconds for requests that can generate an RSA key
 _CA_BACKDATED = 300  # seconds; no leaf may start before its issuer
 _LEAF_BACKDATED = 60  # seconds, for differences between clocks
+_DEFAULT_BACKDATED = "0s"  # means 30 s, which Vault allows even before the start of the issuer
 _FOREVER = "876000h"
+_ROLE_TTL_MAX = "8761h"  # each request contains the expiry of its leaf
 _NAME_IN_USE = "name already in use"  # in an error of Vault
+_BEFORE_ISSUER = "notbefore before signer"  # in an error of Vault 1.21 and later
 
 _log = structlog.get_logger(__name__)
 
@@ -218,9 +221,12 @@ class PKIEngine:
             "not_after": format_time(not_after),
             "not_before_duration": f"{_CA_BACKDATED}s",
         }
-        answer = await self._do(
-            "post", f"{self.path}/issuer/{issuer_id}/sign-intermediate", body, deadline=_SLOW_DEADLINE
-        )
+        path = f"{self.path}/issuer/{issuer_id}/sign-intermediate"
+        answer = await self._ask("post", path, body, deadline=_SLOW_DEADLINE)
+        if answer.says(_BEFORE_ISSUER):
+            body["not_before_duration"] = _DEFAULT_BACKDATED
+            answer = await self._ask("post", path, body, deadline=_SLOW_DEADLINE)
+        self._require(answer, "post", path)
         return _pem(answer, "certificate")
 
     async def sign_self_issued(self, issuer_id: str, certificate_pem: str) -> str:
@@ -233,8 +239,12 @@ class PKIEngine:
         """Import the certificate for a key of this engine, which creates an issuer."""
         await self._do("post", f"{self.path}/intermediate/set-signed", {"certificate": certificate_pem})
 
-    async def write_role(self, role: str, *, trust_domain: str, domains: Sequence[str], max_ttl: int) -> None:
-        """Write the role for leaves: no subject, URIs of this trust domain, and DNS names below ``domains``."""
+    async def write_role(self, role: str, *, trust_domain: str, domains: Sequence[str], issuer_age: float) -> None:
+        """Write the role for leaves: no subject, URIs of this trust domain, and DNS names below ``domains``.
+
+        ``issuer_age`` is the seconds since the start of the intermediate; Vault may refuse leaves that start before it.
+        """
+        is_young = issuer_age < _CA_BACKDATED / 2  # half, because Vault has its own clock
         body = {
             "allow_localhost": False,
             "allowed_domains": list(domains),
@@ -246,14 +256,14 @@ class PKIEngine:
             "use_csr_sans": False,
             "require_cn": False,
             "key_type": "any",
-            "max_ttl": f"{max_ttl}s",
+            "max_ttl": _ROLE_TTL_MAX,
             "no_store": True,
             "generate_lease": False,
             "server_flag": True,
             "client_flag": True,
             "key_usage": ["DigitalSignature", "KeyEncipherment", "DataEncipherment", "KeyAgreement"],
             "basic_constraints_valid_for_non_ca": True,
-            "not_before_duration": f"{_LEAF_BACKDATED}s",
+            "not_before_duration": _DEFAULT_BACKDATED if is_young else f"{_LEAF_BACKDATED}s",
         }
         await self._do("post", f"{self.path}/roles/{role}", body)
 

@@ -33,10 +33,9 @@ from caserver.providers.vault.root_checks import expiry_warnings, root_faults
 from caserver.providers.vault.session import Sessions, VaultSession
 from caserver.providers.vault.settings import VaultConfiguration
 from caserver.state.configuration import CAConfiguration
-from caserver.state.model import HOUR, CARoot, RootID
+from caserver.state.model import CARoot, RootID
 
 SIGNING_DEADLINE = 4.5  # seconds; the authority drops a leaf that takes longer
-_ROLE_TTL_MAX = 8761 * HOUR  # each request contains the expiry of its leaf
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +106,7 @@ class VaultProvider:
             role,
             trust_domain=self._trust_domain,
             domains=self._configuration.effective.leaf_domains,
-            max_ttl=_ROLE_TTL_MAX,
+            issuer_age=now.timestamp() - describe(pem).not_before,
         )
         is_new = self._issuers is None
         self._issuers = _Issuers(root_pem, pem, root.id, issuer.id, issuer.key_id, role)
@@ -264,7 +263,7 @@ class VaultProvider:
             await engine.create(naming.root_engine_description(self._trust_domain))
         await engine.generate_root(
             name=naming.epoch_name(self._trust_domain, epoch),
-            common_name=self._common_name(epoch),
+            common_name=self._new_common_name(engine),
             uri=signing_uri(self._trust_domain),
             key_type=effective.private_key_type,
             key_bits=effective.private_key_bits,
@@ -307,7 +306,7 @@ class VaultProvider:
         return await self._intermediate_engine.make_intermediate_csr(
             key_id=key_id,
             name=naming.epoch_name(self._trust_domain, epoch),
-            common_name=self._common_name(epoch),
+            common_name=self._new_common_name(self._intermediate_engine),
             uri=signing_uri(self._trust_domain),
             key_type=effective.private_key_type,
             key_bits=effective.private_key_bits,
@@ -323,8 +322,9 @@ class VaultProvider:
                 return pem, issuer
         return None
 
-    def _common_name(self, epoch: int) -> str:
-        raw = hashlib.sha256(naming.epoch_name(self._trust_domain, epoch).encode()).digest()
+    def _new_common_name(self, engine: PKIEngine) -> str:
+        """Return a name that no other CA has. Go and OpenSSL count path lengths differently if two names are equal."""
+        raw = hashlib.sha256(f"{engine.full_path} {self._clock.now()}".encode()).digest()
         return root_common_name(self._trust_domain, raw, provider="vault")
 
     def _backend(self, issuers: _Issuers) -> Backend:
