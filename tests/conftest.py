@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -82,11 +83,30 @@ def openbao(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         yield server
 
 
+@pytest.fixture(scope="session")
+def hashicorp(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """Start one HashiCorp Vault in memory, shared like ``openbao``."""
+    from tests.testkit.openbao import in_memory
+
+    program = shutil.which("vault")
+    if program is None:
+        pytest.skip("HashiCorp Vault is not on the PATH; .ci/run shows how to install it")
+    with in_memory(tmp_path_factory.mktemp("hashicorp"), program) as server:
+        yield server
+
+
 @pytest.fixture
-def vault(openbao: Server) -> Iterator[VaultLab]:
-    """Create Vault providers on the shared OpenBao."""
+def vault_server(request: pytest.FixtureRequest) -> Server:
+    """Return the shared OpenBao. A test with the mark ``both_programs`` runs again with HashiCorp Vault."""
+    server: Server = request.getfixturevalue(getattr(request, "param", "openbao"))
+    return server
+
+
+@pytest.fixture
+def vault(vault_server: Server) -> Iterator[VaultLab]:
+    """Create Vault providers on the shared server."""
     from tests.testkit.vault import VaultLab
 
-    lab = VaultLab(openbao)
+    lab = VaultLab(vault_server)
     yield lab
     lab.close()

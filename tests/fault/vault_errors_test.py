@@ -17,7 +17,7 @@ from caserver.pki.csr import make_csr
 from tests.testkit.cluster import CONFIGURATION, Cluster, Node, Reply, wait_for
 from tests.testkit.invariants import verifies
 from tests.testkit.keys import private_key
-from tests.testkit.openbao import HTTP_ACTIVE, Server, on_disk, unique
+from tests.testkit.openbao import Server, on_disk, unique
 from tests.testkit.vault import imported, own_root
 
 OK, BAD, BAD_GATEWAY, UNAVAILABLE = (
@@ -219,8 +219,8 @@ def test_cached_leaves_are_served_while_vault_is_sealed_or_down(world: World) ->
     assert world.node.get("/v1/status/leader").json() != ""
     reply = world.put(LeafCertTTL="80h")
     assert reply.status == UNAVAILABLE, reply.text
-    world.server.start()  # it unseals itself
-    world.server.wait(HTTP_ACTIVE)
+    world.server.start()
+    world.server.unseal()
     world.recovers()
     wait_for("no degradation", lambda: None if "VaultUnavailable" in world.degraded() else True, within=60)
     assert len(world.server.issuers(world.intermediate)) == 1

@@ -41,6 +41,7 @@ from tests.testkit.nodes import (
 )
 from tests.testkit.openbao import Server, unique
 from tests.testkit.vault import THREADS, VaultLab
+from tests.testkit.vault_programs import both_programs
 
 WITHIN = 60.0  # seconds of real time
 UNLIMITED = {"CSRMaxPerSecond": 0}
@@ -209,6 +210,7 @@ def ours(server: Server, signers: str) -> dict[str, list[str]]:
 
 
 @pytest.mark.parametrize("lost", ["issuer", "mount"])
+@both_programs
 async def test_a_removed_issuer_is_replaced(vault: VaultLab, lost: str) -> None:
     configuration = matrix(vault.server)["vault A"]
     path = str(configuration["IntermediatePKIPath"])

@@ -1,4 +1,4 @@
-"""Contract of all providers: the built-in one, and Vault with a real OpenBao server."""
+"""Contract of all providers: the built-in one, and Vault with real servers."""
 
 from __future__ import annotations
 
@@ -23,6 +23,9 @@ from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import TRUST_DOMAIN
 from tests.testkit.paths import verify_chain
 from tests.testkit.vault import VaultLab, listed, now, order
+from tests.testkit.vault_programs import both_programs
+
+pytestmark = both_programs
 
 KINDS = ("consul", "vault")
 

@@ -17,6 +17,9 @@ from caserver.state.configuration import CAConfiguration
 from caserver.state.model import HOUR, Effective
 from tests.testkit.openbao import Server, unique
 from tests.testkit.vault import VaultLab, listed, now, order, path_of, with_vault
+from tests.testkit.vault_programs import both_programs
+
+pytestmark = both_programs
 
 EVERYTHING = 'path "*" { capabilities = ["create", "read", "update", "delete", "list", "sudo"] }\n'
 WITHIN = 30.0  # seconds; tokens of a few seconds are waited for

@@ -17,6 +17,7 @@ from caserver.state.configuration import CAConfiguration
 from tests.testkit.nodes import CLUSTER_ID
 from tests.testkit.openbao import Server, unique
 from tests.testkit.vault import VaultLab, listed, now, order, path_of
+from tests.testkit.vault_programs import both_programs
 
 DIRECTORY = Path(__file__).resolve().parents[4] / "deploy" / "vault"
 MANUAL = (DIRECTORY.parents[1] / "caserver" / "docs" / "providers.md").read_text()
@@ -113,6 +114,7 @@ async def signs(provider: Provider, prepared: Prepared) -> None:
 
 
 @pytest.mark.parametrize("mode", POLICIES)
+@both_programs
 async def test_the_policy_is_sufficient(mode: str, vault: VaultLab) -> None:
     case = PolicyCase.of(mode, vault.server)
     token = case.token()
@@ -161,6 +163,7 @@ async def test_a_policy_for_another_path_is_not_sufficient(vault: VaultLab) -> N
         await provider.inspect()
 
 
+@both_programs
 async def test_a_policy_of_the_first_release_is_sufficient(vault: VaultLab) -> None:
     case = PolicyCase.of("operator", vault.server)
     policy = "\n".join(POLICIES["operator"]).replace('["update", "delete"]', '["update"]')  # it could not delete roles

@@ -4,51 +4,38 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import subprocess
 import weakref
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
 from msgspec.structs import replace
 
 from caserver.environment import SystemClock
-from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.errors import CaserverError, ProviderRefused, ProviderUnavailable
 from caserver.fields import Secret
-from caserver.pki.certificates import describe
-from caserver.providers.ports import Prepared, SignedLeaf
+from caserver.pki.certificates import describe, load_certificate
+from caserver.providers.ports import SignedLeaf
 from caserver.providers.vault.session import Sessions
 from caserver.providers.vault.settings import VaultLocal
-from caserver.state.configuration import CAConfiguration
 from caserver.state.model import HOUR
+from tests.contract.providers.vault.steps import prepared_on, refusal, signed_by
+from tests.testkit.keys import key_pem
 from tests.testkit.nodes import CLUSTER_ID
 from tests.testkit.openbao import unique
 from tests.testkit.paths import verify_chain
 from tests.testkit.vault import VaultLab, imported, listed, now, order, own_root, path_of, with_vault
+from tests.testkit.vault_programs import both_programs
+
+pytestmark = both_programs
 
 DAY = timedelta(days=1)
 
 
-async def refusal(vault: VaultLab, configuration: CAConfiguration) -> str:
-    """Return the error for a configuration, and check that nothing was created."""
-    before = vault.server.mounts().keys()
-    with pytest.raises(InvalidConfig) as caught:
-        await vault.provider(configuration).inspect()
-    with pytest.raises(CaserverError):
-        await vault.provider(configuration).prepare(now=now(), epoch=1)
-    assert vault.server.mounts().keys() == before
-    assert vault.server.token not in caught.value.detail
-    return caught.value.detail
-
-
-async def prepared_on(vault: VaultLab, configuration: CAConfiguration, epoch: int = 1) -> Prepared:
-    return await vault.provider(configuration).prepare(now=now(), epoch=epoch)
-
-
-async def signed_by(vault: VaultLab, configuration: CAConfiguration, prepared: Prepared, **options: Any) -> SignedLeaf:
-    (signed,) = await vault.provider(configuration, listed(prepared)).sign_leaves([order(**options)])
-    assert isinstance(signed, SignedLeaf), signed
-    assert verify_chain(signed.pem, prepared.intermediates, (prepared.root_pem,), now()) is None
-    return signed
+def openssl_output(*command: str) -> str:
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
 # --- existing roots ---
@@ -66,6 +53,20 @@ async def test_an_existing_root_is_used(vault: VaultLab, key: str) -> None:
     assert prepared.root_pem == root
     assert len(vault.server.issuers(path)) == 1
     await signed_by(vault, configuration, prepared)
+
+
+@pytest.mark.parametrize("age", [0, 45, 200, 400])
+async def test_a_young_root_signs_at_once(vault: VaultLab, age: int) -> None:
+    """Later versions of HashiCorp Vault refuse to backdate a certificate beyond the start of its issuer."""
+    configuration = vault.configuration(root=imported(vault.server, own_root(begins=timedelta(seconds=-age))))
+    prepared = await prepared_on(vault, configuration)
+    leaf = await signed_by(vault, configuration, prepared)
+    assert describe(leaf.pem).not_before <= now().timestamp() - (60 if age > 300 else 30)
+    successor = await prepared_on(vault, vault.configuration(), epoch=2)
+    crossed = await vault.provider(configuration, listed(prepared)).cross_sign(
+        successor.root_pem, csr_pem=successor.root_csr, serial=1, not_before=now(), not_after=now() + DAY
+    )
+    assert describe(crossed).not_before <= now().timestamp() - 30
 
 
 async def test_a_root_that_expires_early_shortens_intermediates_with_a_warning(vault: VaultLab) -> None:
@@ -129,6 +130,31 @@ async def test_the_default_of_several_roots_is_used_and_kept(vault: VaultLab) ->
     await signed_by(vault, configuration, renewed)
 
 
+async def test_every_root_and_intermediate_has_a_subject_of_its_own(vault: VaultLab) -> None:
+    """OpenSSL does not count a certificate with the subject of its issuer towards a path length, but Go does."""
+    prepared = [await prepared_on(vault, vault.configuration(), epoch=1) for _ in range(2)]  # a restore repeats epochs
+    assert len({describe(pem).subject for each in prepared for pem in (each.root_pem, *each.intermediates)}) == 4
+
+
+async def test_an_intermediate_with_the_subject_of_its_root_stays_in_use(vault: VaultLab) -> None:
+    """Former releases created them."""
+    server, name = vault.server, f"caserver-{CLUSTER_ID}-1"
+    root, path = server.mount(unique("root")), server.mount(unique("intermediate"))
+    body = {"common_name": "pri-equal.vault.ca.consul", "key_name": name, "key_type": "ec"}
+    server.ask("POST", f"{root}/root/generate/internal", {**body, "ttl": "9000h", "not_before_duration": "300s"})
+    csr = server.ask("POST", f"{path}/intermediate/generate/internal", body)["csr"]
+    request = {"csr": csr, "use_csr_values": True, "ttl": "8760h", "not_before_duration": "300s"}
+    former = server.ask("POST", f"{root}/root/sign-intermediate", request)["certificate"]
+    server.ask("POST", f"{path}/intermediate/set-signed", {"certificate": former})
+    configuration = vault.configuration(root=root, intermediate=path)
+    prepared = await prepared_on(vault, configuration)
+    assert prepared.intermediates == (former + "\n",)
+    await signed_by(vault, configuration, prepared)
+    renewed = await vault.provider(configuration, listed(prepared)).prepare(now=now(), epoch=2)
+    await vault.clean_up(configuration, 1, keep=renewed.backend)
+    await signed_by(vault, configuration, renewed)
+
+
 # --- mounts ---
 
 
@@ -152,37 +178,6 @@ async def test_a_path_above_another_engine_is_refused(vault: VaultLab) -> None:
     vault.server.mount(f"{path}/inside")
     with pytest.raises(ProviderRefused, match="path is already in use"):
         await prepared_on(vault, vault.configuration(intermediate=path))
-
-
-async def test_an_unknown_namespace_is_refused(vault: VaultLab) -> None:
-    with pytest.raises(CaserverError) as caught:
-        await vault.provider(vault.configuration(root_pki_namespace="nowhere")).inspect()
-    assert "namespace not found" in caught.value.detail
-
-
-async def test_root_and_intermediate_need_two_engines(vault: VaultLab) -> None:
-    space, path = unique("space"), unique("both")
-    vault.server.ask("POST", f"sys/namespaces/{space}", {})
-    text = await refusal(
-        vault, vault.configuration(root=path, root_pki_namespace=space, intermediate=f"{space}/{path}")
-    )
-    assert "IntermediatePKIPath" in text
-    assert "RootPKIPath" in text
-
-
-async def test_paths_with_slashes_work_in_namespaces(vault: VaultLab) -> None:
-    names = unique("team"), unique("mesh")
-    for name in names:
-        vault.server.ask("POST", f"sys/namespaces/{name}", {})
-    configuration = vault.configuration(
-        root="team/ca/root", intermediate="mesh/ca", root_pki_namespace=names[0], intermediate_pki_namespace=names[1]
-    )
-    prepared = await prepared_on(vault, configuration)
-    assert (prepared.backend["root_namespace"], prepared.backend["namespace"]) == names
-    await signed_by(vault, configuration, prepared)
-    assert "team/ca/root" in vault.server.mounts(namespace=names[0])
-    await vault.clean_up(configuration, 1, keep={})
-    assert "mesh/ca" not in vault.server.mounts(namespace=names[1])
 
 
 async def test_other_issuers_at_the_intermediate_path_are_not_used_or_changed(vault: VaultLab) -> None:
@@ -319,19 +314,6 @@ async def test_cleanup_moves_the_default_to_the_active_issuer(vault: VaultLab) -
     assert issuers[second.backend["issuer"]]["is_default"]
 
 
-async def test_an_active_root_at_another_server_does_not_stop_the_cleanup(vault: VaultLab) -> None:
-    """After a move to a server with the same paths; a namespace stands for that server."""
-    here, elsewhere = unique("here"), unique("elsewhere")
-    for name in (here, elsewhere):
-        vault.server.ask("POST", f"sys/namespaces/{name}", {})
-    former = vault.configuration(root="ca/root", intermediate="ca/mesh", namespace=here)
-    await prepared_on(vault, former)
-    moved = await prepared_on(vault, with_vault(former, namespace=elsewhere), epoch=2)
-    await vault.clean_up(former, 1, keep={**moved.backend, "namespace": here})
-    assert "ca/mesh" not in vault.server.mounts(namespace=here)
-    assert "ca/mesh" in vault.server.mounts(namespace=elsewhere)
-
-
 @pytest.mark.parametrize("lost", ["token", "permission"])
 async def test_a_token_without_access_cannot_finish_the_cleanup(vault: VaultLab, lost: str) -> None:
     configuration = vault.configuration()
@@ -424,6 +406,26 @@ async def test_a_root_with_an_unusual_name_is_cross_signed(vault: VaultLab, old:
     leaf = await signed_by(vault, successor, new_prepared)
     chain = (*new_prepared.intermediates, crossed)
     assert verify_chain(leaf.pem, chain, (old_prepared.root_pem,), now()) is None
+
+
+async def test_a_root_made_by_openssl_is_cross_signed_with_the_policy_of_the_manual(
+    vault: VaultLab, tmp_path: Path
+) -> None:
+    """HashiCorp Vault encodes the name in a CSR again, and changes its UTF8String to PrintableString."""
+    former = vault.configuration()
+    old = await prepared_on(vault, former)
+    key = tmp_path / "root.key"
+    key.write_text(key_pem("rsa-2048"))
+    request = ["openssl", "req", "-new", "-key", str(key), "-subj", "/O=Example/CN=Example Mesh Root"]
+    csr, target = (openssl_output(*request, *options) for options in ((), ("-x509", "-days", "7300")))
+    policy = "".join(
+        f'path "{path_of(former)[0]}/issuer/+/{action}" {{ capabilities = ["update"] }}\n'
+        for action in ("sign-intermediate", "sign-self-issued")
+    )
+    provider = vault.provider(with_vault(former, token=Secret(vault.server.restricted_token(policy))), listed(old))
+    crossed = await provider.cross_sign(target, csr_pem=csr, serial=1, not_before=now(), not_after=now() + DAY)
+    assert load_certificate(crossed).subject.public_bytes() == load_certificate(target).subject.public_bytes()
+    assert verify_chain(crossed, (), (old.root_pem,), now()) is None
 
 
 async def test_cross_signing_names_the_missing_permission(vault: VaultLab) -> None:
