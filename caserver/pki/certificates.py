@@ -132,6 +132,12 @@ def key_id(certificate: x509.Certificate) -> bytes | None:
     return None if value is None else value.digest
 
 
+def path_length_limit(pem: str) -> int | None:
+    """Return how many CA certificates may stand below this one; None if there is no limit."""
+    constraints = extension(load_certificate(pem), x509.BasicConstraints)
+    return None if constraints is None else constraints.path_length
+
+
 def public_key_der(holder: x509.Certificate | x509.CertificateSigningRequest) -> bytes:
     """Return the SubjectPublicKeyInfo of a certificate or CSR as DER."""
     return keys.public_key_der(holder.public_key())
@@ -331,42 +337,6 @@ def leaf_builder(template: LeafTemplate, issuer: x509.Certificate) -> x509.Certi
     if authority is not None:
         builder = builder.add_extension(authority, critical=False)
     return builder.add_extension(names, critical=True)
-
-
-def permits(limits: x509.NameConstraints, uri: str) -> bool:
-    """Return whether a CA with these name constraints may issue a leaf for ``uri`` (RFC 5280 4.2.1.10).
-
-    Only URI constraints apply to a URI; for DNS names, see ``permits_domain``. Go and webpki also reject every CA that
-    constrains directory names.
-    """
-    host = uri.partition("://")[2].partition("/")[0].lower()
-
-    def covers(constraint: x509.UniformResourceIdentifier) -> bool:
-        wanted = constraint.value.lower()
-        return host.endswith(wanted) if wanted.startswith(".") else host == wanted
-
-    permitted, excluded = limits.permitted_subtrees or [], limits.excluded_subtrees or []
-    if any(isinstance(each, x509.DirectoryName) for each in (*permitted, *excluded)):
-        return False
-    allowed = [covers(each) for each in permitted if isinstance(each, x509.UniformResourceIdentifier)]
-    refused = [covers(each) for each in excluded if isinstance(each, x509.UniformResourceIdentifier)]
-    return (any(allowed) or not allowed) and not any(refused)
-
-
-def permits_domain(limits: x509.NameConstraints, domain: str) -> bool:
-    """Return whether a CA with these name constraints may issue leaves with any DNS name one label below ``domain``."""
-    within, outside = (
-        [each.value.lower().lstrip(".") for each in subtrees or () if isinstance(each, x509.DNSName)]
-        for subtrees in (limits.permitted_subtrees, limits.excluded_subtrees)
-    )
-    if any(_is_part(domain, each) or _is_part(each, domain) for each in outside):
-        return False
-    return not within or any(_is_part(domain, each) for each in within)
-
-
-def _is_part(name: str, domain: str) -> bool:
-    """Return whether a DNS name is ``domain`` or below it; an empty constraint covers everything."""
-    return not domain or f".{name}".endswith(f".{domain}")
 
 
 def serial_text(serial: int) -> str:

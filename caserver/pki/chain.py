@@ -142,7 +142,7 @@ def _named_issuer(certificate: x509.Certificate, issuer: x509.Certificate) -> bo
     return wanted is None or held is None or wanted == held
 
 
-def _same_authority(one: x509.Certificate, other: x509.Certificate) -> bool:
+def same_authority(one: x509.Certificate, other: x509.Certificate) -> bool:
     """Return whether both certificates have the same subject and key, so that a path needs only one of them."""
     return one.subject == other.subject and public_key_der(one) == public_key_der(other)
 
@@ -150,13 +150,14 @@ def _same_authority(one: x509.Certificate, other: x509.Certificate) -> bool:
 def time_fault(certificate: x509.Certificate, at: datetime) -> str | None:
     """Return why a certificate is not valid at time ``at``, or None."""
     if at < certificate.not_valid_before_utc:
-        return f"{_named(certificate)} is not valid before {format_time(certificate.not_valid_before_utc)}"
+        return f"{named(certificate)} is not valid before {format_time(certificate.not_valid_before_utc)}"
     if at > certificate.not_valid_after_utc:
-        return f"{_named(certificate)} expired at {format_time(certificate.not_valid_after_utc)}"
+        return f"{named(certificate)} expired at {format_time(certificate.not_valid_after_utc)}"
     return None
 
 
-def _named(certificate: x509.Certificate) -> str:
+def named(certificate: x509.Certificate) -> str:
+    """Name a certificate in a message."""
     subject = certificate.subject.rfc4514_string() or ", ".join(certificates.uri_sans(certificate))
     return f"certificate {subject} (serial {certificate.serial_number:x})"
 
@@ -176,7 +177,7 @@ class _CrossSigned(Struct, frozen=True):
     def leads_to(self, authority: x509.Certificate) -> bool:
         """Return whether this certificate is one step from ``authority``."""
         if self.planned_issuer is not None:
-            return _same_authority(self.planned_issuer, authority)
+            return same_authority(self.planned_issuer, authority)
         return leads_to(self.certificate, authority)
 
 
@@ -205,7 +206,7 @@ def intermediates_for(
     if planned_issuer is not None:
         pool.insert(0, _CrossSigned("", new_root, load_certificate(planned_issuer)))
     anchors = [load_certificate(pem) for pem, _ in previous]
-    anchors = [anchor for anchor in anchors if time_fault(anchor, at) is None and not _same_authority(anchor, new_root)]
+    anchors = [anchor for anchor in anchors if time_fault(anchor, at) is None and not same_authority(anchor, new_root)]
     paths = [path for anchor in anchors if (path := _shortest_path(new_root, anchor, pool))]
     kept = dict[str, None]()
     for path in sorted(paths, key=len):
@@ -231,7 +232,7 @@ def beyond_reach(
     return tuple(
         pem
         for pem, anchor in anchors
-        if not _same_authority(anchor, new_root)
+        if not same_authority(anchor, new_root)
         and _shortest_path(new_root, anchor, near) is None
         and _shortest_path(new_root, anchor, far) is not None
     )
@@ -242,7 +243,7 @@ def _shortest_path(
 ) -> tuple[_CrossSigned, ...] | None:
     """Return the shortest path from the root ``start`` to ``anchor`` (breadth-first search), or None."""
     open_paths: deque[tuple[_CrossSigned, ...]] = deque(
-        (link,) for link in pool if _same_authority(link.certificate, start)
+        (link,) for link in pool if same_authority(link.certificate, start)
     )
     entered = [start]
     while open_paths:
@@ -251,9 +252,9 @@ def _shortest_path(
         if last.leads_to(anchor):
             return path
         for link in pool:
-            if last.leads_to(link.certificate) and not any(_same_authority(link.certificate, each) for each in entered):
+            if last.leads_to(link.certificate) and not any(same_authority(link.certificate, each) for each in entered):
                 entered.append(link.certificate)
-                open_paths.extend((*path, twin) for twin in pool if _same_authority(twin.certificate, link.certificate))
+                open_paths.extend((*path, twin) for twin in pool if same_authority(twin.certificate, link.certificate))
     return None
 
 

@@ -19,6 +19,7 @@ from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import leads_to, time_fault, unexpired
 from caserver.pki.csr import read_csr
+from caserver.pki.paths import leaf_refusal, refusal
 from caserver.pki.spiffe import ServiceID, parse_service_uri
 from caserver.quoting import last_argument
 
@@ -26,6 +27,7 @@ SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much betwe
 
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 _GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
+_FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 # Errors of OpenSSL for an answer without TLS; the name depends on its version.
 _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 
@@ -100,10 +102,17 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     refusing = [str(root) for root in bundle.roots if root not in accepting and unexpired([root.pem], now)]
     if refusing:
         problem = f"services that know only {' or '.join(refusing)} reject new leaves"
-        remedy = "let them fetch /v1/connect/ca/roots again, or restart them"
-        return Check("chains", problem, remedy, now)
+        return Check("chains", problem, _FETCH_ROOTS, now)
+    for root in accepting:
+        if fault := refusal(issuers, chain, [load_certificate(root.pem)], bundle.trust_domain):
+            return _strict_check("chains", root, fault, now)
     known = "the root" if len(accepting) == 1 else f"any one of the {len(accepting)} roots"
     return Check("chains", f"services that know {known} accept new leaves")
+
+
+def _strict_check(name: str, root: Root, fault: str, now: datetime) -> Check:
+    problem = f"services that know only {root} may reject leaves, above all those written in Go: {fault}"
+    return Check(name, problem, "rotate to another root" if root.active else _FETCH_ROOTS, now)
 
 
 def check_certificate(pem: str, bundle: TrustBundle, now: datetime, *, key: Secret | None = None) -> list[Check]:
@@ -182,6 +191,9 @@ def _check_chain(
         who = f"services that know only {' or '.join(missing)}" if accepting else "all services"
         problem = f"an intermediate certificate is missing or expired: {who} reject the leaf"
         return Check("chain", problem, f"give the service the whole file with all certificates, or {renewal}", now)
+    for root in accepting:
+        if fault := leaf_refusal(leaf, sent, [load_certificate(root.pem)]):
+            return _strict_check("chain", root, fault, now)
     return Check("chain", f"leads to the {'active' if own.active else 'former'} {own}")
 
 

@@ -14,7 +14,6 @@ from datetime import datetime, timedelta
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives import hashes
 
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidConfig
@@ -28,20 +27,19 @@ from caserver.pki.certificates import (
     is_issued_by,
     key_id,
     load_certificate,
-    permits,
-    permits_domain,
     public_key_der,
     uri_sans,
 )
 from caserver.pki.chain import unknown_critical_extensions
 from caserver.pki.dns_names import template_of
+from caserver.pki.name_constraints import permits, permits_domain
+from caserver.pki.paths import has_strong_hash
 from caserver.pki.spiffe import normalise_cluster_id, signing_uri
 
 _FIELD = "RootCert"
 _SERIAL_END = 1 << 159  # RFC 5280 4.1.2.2: at most 20 bytes, and the first bit is the sign
 _PEM_BEGIN = re.compile(r"-----BEGIN ([^-\n]+)-----")
 _CLUSTER_URI = re.compile(r"spiffe://([^.]+)\.consul", re.IGNORECASE)
-_HASHES = (hashes.SHA256, hashes.SHA384, hashes.SHA512)
 
 
 def cluster_id_of_root(pem: str) -> str | None:
@@ -146,11 +144,7 @@ def _signature_faults(certificate: x509.Certificate) -> list[Fault]:
     if certificate.subject.public_bytes() not in certificate.tbs_certificate_bytes:
         # Leaves would name another issuer than this subject, byte for byte.
         return [Fault(_FIELD, "its subject has an unusual encoding", "use a common name of letters and digits")]
-    try:
-        algorithm = certificate.signature_hash_algorithm
-    except UnsupportedAlgorithm:
-        algorithm = None
-    if not isinstance(algorithm, _HASHES):
+    if not has_strong_hash(certificate):
         return [Fault(_FIELD, "is not signed with SHA-256, SHA-384 or SHA-512", "sign it with SHA-256")]
     if not is_issued_by(certificate, certificate):
         return [Fault(_FIELD, "is not self-signed", "give a root, not an intermediate certificate")]

@@ -2,7 +2,7 @@
 
 In each handshake, both sides present the same leaf and trust the same bundle. One handshake therefore tests the leaf as a
 server and as a client. OpenSSL verifies the chain, but only at the present time. So the certificates that are not valid at the
-given time are removed first.
+given time are removed first. A chain that OpenSSL accepts must also pass the stricter rules of ``paths``.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import time_fault, unexpired
+from caserver.pki.paths import leaf_refusal
 from caserver.pki.tls import client_context, server_context
 
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?")
@@ -39,6 +40,7 @@ class Cell(Struct, frozen=True):
     name: str  # "new leaf, old bundle"
     endpoint: Endpoint
     bundle: tuple[str, ...]
+    openssl_only: bool = False
 
 
 def prove(cells: Iterable[Cell], at: datetime) -> list[str]:
@@ -53,13 +55,15 @@ def _failure(cell: Cell, at: datetime) -> str | None:
     certificates = _CERTIFICATE.findall(cell.endpoint.chain_pem)
     if not certificates:
         return "the endpoint presents no certificate"
-    leaf, *hops = certificates
     try:
-        fault = time_fault(load_certificate(leaf), at)
-        chain, bundle = "".join((leaf, *unexpired(hops, at))), unexpired(cell.bundle, at)
+        leaf = load_certificate(certificates[0])
+        hops, bundle = unexpired(certificates[1:], at), unexpired(cell.bundle, at)
     except InvalidConfig as exc:
         return f"a certificate of the chain is not readable: {exc.detail}"
-    return fault or _handshake_failure(chain, cell.endpoint.key_pem, bundle)
+    fault = time_fault(leaf, at) or _handshake_failure("".join((certificates[0], *hops)), cell.endpoint.key_pem, bundle)
+    if fault or cell.openssl_only:
+        return fault
+    return leaf_refusal(leaf, [*map(load_certificate, hops)], [*map(load_certificate, bundle)])
 
 
 def _handshake_failure(chain: str, key: Secret, bundle: tuple[str, ...]) -> str | None:

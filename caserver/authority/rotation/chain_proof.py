@@ -10,16 +10,18 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from caserver.authority.ca_keys import Issuer, cross_signed
+from caserver.authority.ca_keys import Issuer, cross_signed, issuer_of
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError
 from caserver.fields import Secret
-from caserver.pki.certificates import describe, serial_from
+from caserver.pki.certificates import describe, load_certificate, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.pki.csr import make_csr
 from caserver.pki.dns_names import dns_names
 from caserver.pki.keys import pkcs8_pem, public_key_der
+from caserver.pki.paths import refusal
 from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.providers.ports import Prepared, Provider, SigningOrder
 from caserver.state.model import CARoot, CAState
@@ -94,10 +96,15 @@ class ChainProof:
         self._workers = workers
 
     async def of_renewal(self, state: CAState, new: NewIssuer, chain: tuple[str, ...]) -> tuple[str, ...]:
-        """Return which leaves of a renewed intermediate would not verify, and why."""
-        now = self._clock.now()
-        handshakes = await self._handshakes(state, None, new, now)
-        return await self._failures(handshakes.cells(chain, ()), now)
+        """Return which leaves of a renewed intermediate would not verify, and why.
+
+        If only OpenSSL accepts the present leaves, it alone judges: the intermediate must not expire for that reason.
+        """
+        now, active = self._clock.now(), state.active_root
+        cells = (await self._handshakes(state, None, new, now)).cells(chain, ())
+        if active is not None and _is_refused(active, state.trust_domain or ""):
+            cells = [replace(cell, openssl_only=True) for cell in cells]
+        return await self._failures(cells, now)
 
     async def of_rotation(
         self, state: CAState, old: Issuer | None, new: NewIssuer, cross_signed_pem: str | None
@@ -167,6 +174,12 @@ class ChainProof:
         if isinstance(signed, CaserverError):
             raise signed
         return _Probe(signed.pem, pkcs8_pem(key))
+
+
+def _is_refused(root: CARoot, trust_domain: str) -> bool:
+    """Return whether a verifier that trusts this root rejects its own leaves."""
+    issuer = load_certificate(issuer_of(root))
+    return refusal([issuer], [], [load_certificate(root.pem)], trust_domain) is not None
 
 
 def _candidates(

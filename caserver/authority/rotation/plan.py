@@ -11,11 +11,16 @@ from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.plan_texts import effects, steps
-from caserver.authority.rotation.root_change import expected_root_change, root_public_key, with_effective
+from caserver.authority.rotation.root_change import (
+    expected_root_change,
+    path_length_to,
+    root_public_key,
+    with_effective,
+)
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, fault_text
 from caserver.operations.ca import Effect, Plan
-from caserver.pki.certificates import format_time
+from caserver.pki.certificates import format_time, path_length_limit
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration, same_meaning
@@ -49,6 +54,7 @@ def plan_change(
     _check(active, wanted, stored, inspection, effect)
     if effect is Effect.ROTATE:
         require_not_barred(state, inspection.root_pem, now, key=root_public_key(wanted, inspection.root_pem))
+        _require_short_paths(state, wanted, inspection, now)
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
     rotation = expected_root_change(state, wanted, inspection, now) if effect is Effect.ROTATE else None
@@ -61,6 +67,7 @@ def plan_change(
         warnings=(
             *inspection.warnings,
             *_warnings(effect, active, wanted, stored, now),
+            *(() if rotation is None else _limit_warnings(inspection.root_pem)),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
@@ -147,6 +154,31 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
     if former is not None and former.not_after < now + intent.configuration.effective.leaf_ttl:
         expires = format_time(former.not_after)
         raise InvalidConfig(f"the former root {former.id} expires at {expires}, before a leaf that is issued now")
+
+
+def _require_short_paths(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:
+    """Refuse a rotation whose chain is too long for a listed root, before the provider creates anything."""
+    for root in state.roots:
+        limit = path_length_limit(root.pem)
+        if limit is None or (length := path_length_to(root, state, wanted, inspection.root_pem, now)) <= limit:
+            continue
+        remedy = "wait until that root is removed"
+        if root.active:
+            remedy = f"rotate to a root of the provider consul first, and {remedy}"
+        raise InvalidConfig(
+            f"the root {root.id} limits the path length to {limit}, but new leaves would need {length}, so proxies that "
+            f"know only this root would reject them; {remedy}, or accept that with ForceWithoutCrossSigning = true"
+        )
+
+
+def _limit_warnings(root_pem: str | None) -> tuple[str, ...]:
+    if root_pem is None or (limit := path_length_limit(root_pem)) is None:
+        return ()
+    warning = (
+        f"the new root limits the path length to {limit}; each later rotation needs one CA certificate below it, and an "
+        "intermediate one more, so a later rotation may be refused while this root is listed"
+    )
+    return (warning,)
 
 
 def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]:

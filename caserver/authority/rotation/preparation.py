@@ -17,7 +17,7 @@ from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
 from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
-from caserver.pki.certificates import describe, load_certificate, serial_from
+from caserver.pki.certificates import describe, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, unexpired
 from caserver.providers.ports import Prepared
 from caserver.state.commands import ActivateRoot, SetIntermediate
@@ -76,7 +76,7 @@ class Preparation:
             root=self._new_root(configuration, new, (*prepared.intermediates, *chain.cross_signed)),
             cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
-        notes = (*_unreachable_warning(state, chain.unreachable), *_name_warning(prepared.root_pem, crossed))
+        notes = _unreachable_warning(state, chain.unreachable)
         return PreparedChange(command, (*prepared.warnings, *chain.failures, *notes))
 
     async def _renewal(self, state: CAState, change: Change, root: CARoot, new: NewIssuer) -> PreparedChange:
@@ -162,7 +162,11 @@ def _require_abilities(settings: ProviderSettings, prepared: Prepared) -> None:
 
 def _require_proof(change: Change, failures: tuple[str, ...]) -> None:
     if failures and not change.force:
-        raise InvalidConfig("\n".join(("the change was refused: after it, proxies would reject leaves:", *failures)))
+        remedy = (
+            "correct the new root; if the fault is that of an older root, ForceWithoutCrossSigning gives that root up"
+        )
+        heading = "the change was refused: after it, proxies would reject leaves:"
+        raise InvalidConfig("\n".join((heading, *failures, *(() if change.renew else (remedy,)))))
 
 
 def cannot_cross_sign(exc: CaserverError) -> ProviderUnavailable:
@@ -180,18 +184,5 @@ def _unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[
     warning = (
         f"new leaves carry at most {CROSS_SIGNED_MAX} cross-signed certificates and none for these roots: {ids}; "
         "proxies that trust only these roots reject new leaves until they have fetched the new root"
-    )
-    return (warning,)
-
-
-def _name_warning(root_pem: str, crossed: str | None) -> tuple[str, ...]:
-    """Warn if the provider encoded the root's name in other bytes, which RFC 5280 allows but Go does not accept."""
-    if crossed is None:
-        return ()
-    if load_certificate(crossed).subject.public_bytes() == load_certificate(root_pem).subject.public_bytes():
-        return ()
-    warning = (
-        "the cross-signed certificate encodes the name of the new root differently; programs written in Go reject new "
-        "leaves until they have fetched the new root"
     )
     return (warning,)

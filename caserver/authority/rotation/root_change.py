@@ -99,6 +99,20 @@ def completed_root_change(state: CAState, planned: RootChange | None, now: int) 
     )
 
 
+def path_length_to(former: CARoot, state: CAState, wanted: CAConfiguration, root_pem: str | None, now: int) -> int:
+    """Forecast the number of CA certificates between new leaves and a listed root; 0 if no path will lead there."""
+    at, active = datetime.fromtimestamp(now, UTC), state.active_root
+    if active is None or not cross_signs(active, root_pem and describe(root_pem).id, wanted, now):
+        return 0
+    anchor = [(former.pem, [pem for root in state.roots for pem in cross_signed(root)])]
+    if root_pem is not None:
+        length = len(intermediates_for(root_pem, None, anchor, at, planned_issuer=active.pem))
+    else:
+        length = len(intermediates_for(active.pem, None, anchor, at))
+        length += bool(length or former is active)
+    return length and length + wanted.settings.has_intermediate
+
+
 def with_effective(state: CAState, wanted: CAConfiguration) -> CAState:
     """Return the state with the shared settings of ``wanted``."""
     if state.configuration is None:

@@ -8,7 +8,8 @@ from cryptography import x509
 
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, format_go_duration
-from caserver.pki.certificates import describe, extension, format_time, is_issued_by, load_certificate, permits
+from caserver.pki.certificates import describe, extension, format_time, is_issued_by, load_certificate
+from caserver.pki.name_constraints import permits
 from caserver.pki.operator_root import validity_faults
 from caserver.pki.spiffe import signing_uri
 from caserver.state.model import Effective

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from caserver.fields import Secret
 from caserver.pki import certificates, keys
+from caserver.pki.name_constraints import permits_domain
 from caserver.pki.proof import Cell, Endpoint, prove
 from tests.testkit import mesh
 from tests.testkit.keys import private_key
@@ -130,7 +131,7 @@ def test_dns_names_are_permitted_if_openssl_accepts_all_of_them(permitted: list[
     orders = [replace(mesh.order(name), dns_names=(f"{name}.service.consul",)) for name in ("web", "db")]
     failures = prove([Cell("x", Endpoint(mesh.leaf(pem, "ec-256", each), KEY), (pem,)) for each in orders], NOW)
 
-    assert certificates.permits_domain(limits, "service.consul") == (failures == [])
+    assert permits_domain(limits, "service.consul") == (failures == [])
 
 
 def test_the_path_length_is_enforced():

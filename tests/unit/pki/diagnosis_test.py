@@ -20,6 +20,7 @@ from caserver.pki.spiffe import ServiceID
 from tests.testkit import mesh
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, order
+from tests.unit.pki.chain_test import special_root
 
 OLD, NEW = mesh.root("ec-256"), mesh.root("rsa-2048")
 CROSSED = crossed(NEW, old=OLD, old_key="ec-256")
@@ -214,3 +215,19 @@ def test_a_failed_connection(error: OSError, sentence: str) -> None:
     found = diagnosis.check_connection(error, "web:443")
 
     assert (found.result, bool(found.remedy)) == (sentence, True)
+
+
+def test_an_intermediate_with_the_subject_of_its_root_counts_towards_the_path_length():
+    """OpenSSL does not count it, but Go does."""
+    narrow = special_root(constraints=(x509.BasicConstraints(ca=True, path_length=1), True))
+    new = mesh.root("ec-384", name="twin")
+    issuer = crossed(mesh.root("ec-521", name="twin"), old=new, old_key="ec-384")
+    chain = (issuer, crossed(new, old=narrow, old_key="ec-256"))
+    bundle = TrustBundle(TRUST_DOMAIN, (member(narrow), member(new, *chain, active=True, issuer=issuer)))
+
+    *_, of_leaf = check_certificate(mesh.leaf(issuer, "ec-521") + "".join(chain), bundle, NOW)
+
+    for check in (check_bundle(bundle, NOW), of_leaf):
+        assert f"know only root {describe(narrow).id[:11]}" in check.result
+        assert "limits the path length to 1, but this path has the length 2" in check.result
+        assert "fetch /v1/connect/ca/roots again" in check.remedy

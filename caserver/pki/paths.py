@@ -1,0 +1,104 @@
+"""Verify the path from a leaf to a root by the rules of both Go and OpenSSL.
+
+A TLS handshake asks only OpenSSL. Go is stricter in places: it counts every CA certificate towards a path length, applies
+name constraints to more names, and compares subjects byte by byte.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.x509.oid import ExtensionOID
+
+from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension
+from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
+from caserver.pki.name_constraints import is_readable, permits_name
+from caserver.pki.spiffe import signing_uri
+
+_CANDIDATES_MAX = 100  # Go gives up after so many signature checks
+
+_Path = tuple[x509.Certificate, ...]  # CA certificates, the issuer of the leaf first
+
+
+def leaf_refusal(
+    leaf: x509.Certificate, chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate]
+) -> str | None:
+    """Return why a verifier that trusts ``roots`` rejects the leaf with this chain, or None. Times are not checked."""
+    issuers = [each for each in (*roots, *chain) if leads_to(leaf, each)]
+    return _refusal(issuers, chain, roots, _names(leaf))
+
+
+def refusal(
+    issuers: Sequence[x509.Certificate],
+    chain: Sequence[x509.Certificate],
+    roots: Sequence[x509.Certificate],
+    trust_domain: str,
+) -> str | None:
+    """Like ``leaf_refusal``, for any leaf of the trust domain. ``issuers`` are the certificates of the signing key."""
+    return _refusal(issuers, chain, roots, [x509.UniformResourceIdentifier(signing_uri(trust_domain))])
+
+
+def _refusal(
+    issuers: Sequence[x509.Certificate],
+    chain: Sequence[x509.Certificate],
+    roots: Sequence[x509.Certificate],
+    names: Sequence[x509.GeneralName],
+) -> str | None:
+    for each in chain:  # Go parses all of them, also those beside the path
+        if (limits := extension(each, x509.NameConstraints)) is not None and not is_readable(limits):
+            return f"{named(each)} has Name Constraints that Go cannot read"
+    pool = (*roots, *chain)
+    faults, open_paths = list[str](), list[_Path]((each,) for each in reversed(issuers))
+    budget = _CANDIDATES_MAX - sum(each.subject in {issuer.subject for issuer in issuers} for each in pool)
+    while open_paths and budget >= 0:
+        path = open_paths.pop()  # depth first, as Go searches
+        if path[-1] in roots:
+            if (fault := _path_fault(path, names)) is None:
+                return None
+            faults.append(fault)
+            continue
+        candidates = [each for each in pool if each.subject == path[-1].issuer]
+        budget -= len(candidates)
+        new = (each for each in reversed(candidates) if not any(same_authority(each, seen) for seen in path))
+        open_paths += [(*path, each) for each in new if leads_to(path[-1], each)]
+    return faults[0] if faults else "Go finds no path to a root; each issuer name must equal a subject byte by byte"
+
+
+def _path_fault(path: _Path, names: Sequence[x509.GeneralName]) -> str | None:
+    for below, authority in enumerate(path):
+        names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
+        if problem := _problem(authority, below, names):
+            return f"{named(authority)} {problem}"
+    weak = next((each for each in path[:-1] if not has_strong_hash(each)), None)
+    return None if weak is None else f"{named(weak)} is not signed with SHA-256, SHA-384 or SHA-512"
+
+
+def _problem(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> str | None:
+    """Return why a CA certificate cannot stand above ``below`` others and these names."""
+    constraints, usage = extension(authority, x509.BasicConstraints), extension(authority, x509.KeyUsage)
+    purposes, limits = extension(authority, x509.ExtendedKeyUsage), extension(authority, x509.NameConstraints)
+    if constraints is None or not constraints.ca or (usage is not None and not usage.key_cert_sign):
+        return "may not sign certificates"
+    if constraints.path_length is not None and below > constraints.path_length:
+        return f"limits the path length to {constraints.path_length}, but this path has the length {below}"
+    if purposes is not None and not set(LEAF_EXTENDED_KEY_USAGE) <= set(purposes):
+        return "has an Extended Key Usage without clientAuth or serverAuth"
+    if unknown := set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}:
+        return f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})"
+    refused = next((each for each in names if limits is not None and not permits_name(limits, each)), None)
+    return None if refused is None else f"has Name Constraints that exclude {refused.value}"
+
+
+def _names(certificate: x509.Certificate) -> list[x509.GeneralName]:
+    return list(extension(certificate, x509.SubjectAlternativeName) or ())
+
+
+def has_strong_hash(certificate: x509.Certificate) -> bool:
+    """Return whether the signature uses a hash that every verifier accepts."""
+    try:
+        return isinstance(certificate.signature_hash_algorithm, hashes.SHA256 | hashes.SHA384 | hashes.SHA512)
+    except UnsupportedAlgorithm:
+        return False

@@ -1,0 +1,179 @@
+"""The proof against the programs Go and OpenSSL, over generated hierarchies: it accepts nothing that one of them refuses."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+import subprocess
+from dataclasses import dataclass
+from datetime import timedelta
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.name import _ASN1Type
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec.structs import replace
+
+from caserver.pki import keys
+from caserver.pki.certificates import LEAF_KEY_USAGE, ROOT_KEY_USAGE, load_certificate, to_pem
+from caserver.pki.leaf_der import Issuer
+from caserver.pki.paths import leaf_refusal
+from caserver.pki.proof import Cell, Endpoint, prove
+from tests.testkit import mesh
+from tests.testkit.keys import private_key
+from tests.testkit.mesh import NOW, TRUST_DOMAIN
+from tests.testkit.seeds import seeded
+
+pytestmark = pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")
+
+HIERARCHIES = 150
+AT = int(NOW.timestamp())
+KEY = keys.pkcs8_pem(private_key(mesh.LEAF_KEY))
+URI, DNS, MAIL, IP = x509.UniformResourceIdentifier, x509.DNSName, x509.RFC822Name, x509.IPAddress
+SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+SUBTREES = [
+    *map(URI, (TRUST_DOMAIN, "consul", ".consul", ".other", "")),
+    *map(DNS, ("consul", ".consul", "service.consul", "example.com", "example.com.", "")),
+    *map(MAIL, ("example.com", "ca@it.example.com")),
+    IP(ip_network("10.0.0.0/8")),
+    x509.DirectoryName(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Other")])),
+]
+NAMES = [
+    *map(URI, (f"spiffe://{TRUST_DOMAIN}", "spiffe://a.other", "urn:ca", "https://10.0.0.1/ca")),
+    *map(DNS, ("ca.example.com", "ca.consul", "Company Root")),
+    MAIL("ca@it.example.com"),
+    *(IP(ip_address(each)) for each in ("10.0.0.1", "192.0.2.1", "::1")),
+]
+ODD_EXTENSIONS = [
+    x509.InhibitAnyPolicy(1),
+    x509.PolicyConstraints(None, 3),
+    x509.CertificatePolicies([x509.PolicyInformation(x509.ObjectIdentifier("2.999.1"), None)]),
+    x509.UnrecognizedExtension(x509.ObjectIdentifier("2.999.2"), b"\x05\x00"),
+]
+PURPOSES = [[SERVER, CLIENT], [SERVER], [CLIENT], [ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE]]
+
+
+@dataclass
+class Authority:
+    name: str
+    key: ec.EllipticCurvePrivateKey
+    extensions: list[tuple[x509.ExtensionType, bool]]
+
+
+@dataclass
+class Question:
+    chain: list[str]
+    roots: list[str]
+
+    def proof(self) -> list[str]:
+        return prove([Cell("leaf", Endpoint("".join(self.chain), KEY), tuple(self.roots))], NOW)
+
+    def by_rules(self) -> str | None:
+        leaf, *chain = map(load_certificate, self.chain)
+        return leaf_refusal(leaf, chain, [*map(load_certificate, self.roots)])
+
+
+def authority(chance: random.Random, name: str, oddness: float) -> Authority:
+    def rarely(factor: float = 1) -> bool:
+        return chance.random() < oddness * factor
+
+    key = ec.derive_private_key(chance.getrandbits(200) + 1, ec.SECP256R1())
+    found = [(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)]
+    if not rarely(0.1):
+        found.append((x509.BasicConstraints(True, chance.randrange(4) if rarely(2) else None), True))
+    if not rarely():
+        found.append((LEAF_KEY_USAGE if rarely(0.2) else ROOT_KEY_USAGE, True))
+    if rarely(0.5):
+        found.append((x509.ExtendedKeyUsage(chance.choice(PURPOSES)), False))
+    if rarely(0.5):
+        found.append((chance.choice(ODD_EXTENSIONS), chance.random() < 0.5))
+    if rarely(2.5):
+        subtrees = chance.sample(SUBTREES, chance.randint(1, 2))
+        found.append((x509.NameConstraints(*chance.choice([(subtrees, None), (None, subtrees)])), True))
+    found.append((x509.SubjectAlternativeName(chance.sample(NAMES, 2) if rarely(3) else NAMES[:1]), False))
+    return Authority(name, key, found)
+
+
+def certify(subject: Authority, issuer: Authority, *, kind=_ASN1Type.PrintableString, digest=hashes.SHA256) -> str:
+    builder = x509.CertificateBuilder(
+        issuer_name=x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, issuer.name, _ASN1Type.PrintableString)]),
+        subject_name=x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject.name, kind)]),
+        public_key=subject.key.public_key(),
+        serial_number=1,
+        not_valid_before=NOW - timedelta(days=1),
+        not_valid_after=NOW + timedelta(days=9),
+    ).add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key()), False)
+    for extension, critical in subject.extensions:
+        builder = builder.add_extension(extension, critical)
+    return to_pem(builder.sign(issuer.key, digest()))
+
+
+def hierarchy(chance: random.Random) -> list[Question]:
+    """Rotate up to eight times, sometimes back to a former root; ask with two roots alone, and with all of them."""
+    rotations, same_names = chance.choice((0, 1, 1, 2, 2, 3, 8)), chance.random() < 0.4
+    oddness = 0.4 / (rotations + 2)
+    roots, chain = [authority(chance, "root", oddness)], []
+    active = roots[0]
+    for number in range(rotations):
+        former, others = active, [each for each in roots if each is not active]
+        if others and chance.random() < 0.25:
+            active = chance.choice(others)
+        else:
+            roots.append(active := authority(chance, "root" if same_names else f"root {number}", oddness))
+        kind = _ASN1Type.UTF8String if chance.random() < oddness / 3 else _ASN1Type.PrintableString
+        digest = hashes.SHA224 if chance.random() < oddness / 3 else hashes.SHA256
+        chain.insert(0, certify(active, former, kind=kind, digest=digest))
+    issuer = active
+    if chance.random() < 0.5:
+        issuer = authority(chance, chance.choice((active.name, "intermediate")), oddness)
+        chain.insert(0, certify(issuer, active))
+    order = replace(mesh.order(), dns_names=chance.choice(((), ("web.service.consul",))))
+    chain.insert(0, Issuer(certify(issuer, active), issuer.key).sign(order))
+    pems = [certify(each, each) for each in roots]
+    return [Question(chain, list(bundle)) for bundle in dict.fromkeys(((pems[0],), (chance.choice(pems),), (*pems,)))]
+
+
+def go_errors(questions: list[Question]) -> list[str]:
+    asked = json.dumps([{"Chain": each.chain, "Roots": each.roots, "At": AT} for each in questions])
+    program = Path(__file__).with_name("verify.go")
+    return json.loads(
+        subprocess.run(["go", "run", program], input=asked, stdout=subprocess.PIPE, text=True, check=True).stdout
+    )
+
+
+def openssl_accepts(question: Question, directory: Path) -> bool:
+    chain, roots = directory / "chain", directory / "roots"
+    chain.write_text("".join(question.chain))
+    roots.write_text("".join(question.roots))
+    command = ["openssl", "verify", "-attime", str(AT), "-trusted", roots, "-untrusted", chain, "-purpose"]
+    return all(
+        subprocess.run([*command, purpose, chain], capture_output=True, check=False).returncode == 0
+        for purpose in ("sslserver", "sslclient")
+    )
+
+
+def test_the_proof_accepts_nothing_that_go_or_openssl_refuses(tmp_path: Path):
+    chance = random.Random(seeded(1))
+    questions = [each for _ in range(HIERARCHIES) for each in hierarchy(chance)]
+    accepted, only_go_refuses, only_we_refuse = 0, 0, []
+
+    for question, error in zip(questions, go_errors(questions), strict=True):
+        failures = question.proof()
+        if error:
+            assert failures, f"Go says {error}: {question}"
+            assert question.by_rules(), f"doctor misses {error}: {question}"
+            only_go_refuses += "handshake" not in failures[0]
+        elif not failures:
+            assert openssl_accepts(question, tmp_path), question
+            accepted += 1
+        elif "handshake" not in failures[0]:
+            only_we_refuse.append(failures[0])
+
+    assert accepted > len(questions) / 4
+    assert only_go_refuses > len(questions) / 50
+    assert len(only_we_refuse) < len(questions) / 20, only_we_refuse  # cautious in rare cases only
