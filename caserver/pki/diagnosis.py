@@ -20,12 +20,13 @@ from caserver.pki.certificates import extension, format_time, key_id, load_certi
 from caserver.pki.chain import leads_to, time_fault, unexpired
 from caserver.pki.csr import read_csr
 from caserver.pki.paths import leaf_refusal, refusal
-from caserver.pki.spiffe import ServiceID, parse_service_uri
+from caserver.pki.spiffe import PORTABLE_NAME, ServiceID, parse_service_uri
 from caserver.quoting import last_argument
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+_NAMES_SHOWN = 5
 _GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 # Errors of OpenSSL for an answer without TLS; the name depends on its version.
@@ -39,6 +40,7 @@ class Check(Struct, frozen=True, rename="pascal"):
     result: str  # a fact, or the problem
     remedy: str = ""  # what to do; empty if nothing is wrong
     fails_at: datetime | None = None  # when the problem makes something fail; it may be past
+    is_warning: bool = False  # the problem concerns only some programs, and fails no check
 
 
 class Root(Struct, frozen=True):
@@ -130,7 +132,17 @@ def check_certificate(pem: str, bundle: TrustBundle, now: datetime, *, key: Secr
         service = parse_service_uri(uri_sans(leaf)[0]).service
         renewal = f"get a new leaf, and let the service load it: {_GET_LEAF} {last_argument(service)}"
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
+        checks += check_service_names([service])
     return checks if key is None else [*checks, _check_key(public_key_der(leaf), key)]
+
+
+def check_service_names(services: Iterable[str]) -> list[Check]:
+    """Return a warning if SPIFFE does not allow some of these names."""
+    odd = [f'"{each}"' for each in services if not PORTABLE_NAME.fullmatch(each)]
+    shown = ", ".join(odd[:_NAMES_SHOWN]) + (f" and {len(odd) - _NAMES_SHOWN} more" if odd[_NAMES_SHOWN:] else "")
+    problem = f"strict SPIFFE libraries reject the leaves of these services: {shown}"
+    remedy = "use only letters, digits, dots, hyphens and underscores in names"
+    return [Check("names", problem, remedy, is_warning=True)] if odd else []
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:
@@ -219,8 +231,9 @@ def check_csr(pem: str, *, trust_domain: str, datacenter: str, key: Secret | Non
             f'-nodes -keyout web.key -out web.csr -subj / -addext "subjectAltName=critical,URI:{uri}"'
         )
         return [Check("CSR", exc.detail, remedy)]
-    good = Check("CSR", f"the CA can sign it for the service {named.service_id.service}")
-    return [good] if key is None else [good, _check_key(public_key, key)]
+    service = named.service_id.service
+    checks = [Check("CSR", f"the CA can sign it for the service {service}"), *check_service_names([service])]
+    return checks if key is None else [*checks, _check_key(public_key, key)]
 
 
 def check_connection(error: OSError, address: str) -> Check:

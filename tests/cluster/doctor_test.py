@@ -140,3 +140,16 @@ def test_a_leaf_under_a_distrusted_root_is_a_problem(tmp_path, capsys):
         codes = [main([*command, f"-cert={tmp_path / name}"], {}) for name in ("cross-signer", "old", "new")]
     assert codes == [1, 1, 0]
     assert "the withdrawal of the distrusted root" in capsys.readouterr().out
+
+
+def test_a_name_outside_the_alphabet_of_spiffe_is_a_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with Cluster(tmp_path, ["n1"], dev=True).start_ready() as cluster:
+        (node,) = cluster.nodes
+        for name in ("Web_1.a-b", "a:b", "a%20b"):
+            (tmp_path / "leaf").write_text(node.get(f"/v1/agent/connect/ca/leaf/{name}").json()["CertPEM"])
+        command = ["connect", "ca", "doctor", f"-http-addr={node.url}"]
+
+        codes = [main(command, {}), main([*command, f"-cert={tmp_path}/leaf"], {})]
+
+    warned = [line.rpartition(": ")[2] for line in capsys.readouterr().out.splitlines() if line.startswith("WARN")]
+    assert (codes, warned) == ([0, 0], ['"a b", "a:b"', '"a b"'])

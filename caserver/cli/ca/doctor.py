@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
+_PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 
 
 def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -76,7 +77,7 @@ def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
 
 def _check_cluster(api: API) -> list[Check]:
     from caserver.client.ca_health import check_expiry, check_problems, check_releases, check_servers  # noqa: PLC0415 - as above
-    from caserver.pki.diagnosis import Check  # noqa: PLC0415
+    from caserver.pki.diagnosis import Check, check_service_names  # noqa: PLC0415
 
     problems = _document(api, "/v1/status/ready")["Degraded"]
     is_led = all(each["Code"] != "NoLeader" for each in problems)
@@ -100,7 +101,18 @@ def _check_cluster(api: API) -> list[Check]:
         *(check_problems("CA", known) if is_led else ()),
         *check_problems("this server", problems),
         *check_expiry(forecast),
+        *check_service_names(_services(api)),
     ]
+
+
+def _services(api: API) -> Iterator[str]:
+    """Yield the names of services with live leaves; none if the server cannot list them."""
+    with contextlib.suppress(CommandFailed):
+        for offset in range(0, _SERVICES_MAX, _PAGE):
+            page = api.get("", "/v1/connect/ca/leaves", stale="", limit=str(_PAGE), offset=str(offset))["Leaves"]
+            yield from (each["Service"] for each in page)
+            if len(page) < _PAGE:
+                return
 
 
 def _document(api: API, path: str, **query: str) -> Any:
@@ -157,7 +169,7 @@ def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
     """Print the checks and return the exit code."""
     from msgspec import to_builtins  # noqa: PLC0415 - as above
 
-    healthy = not any(each.remedy for each in checks)
+    healthy = not any(each.remedy and not each.is_warning for each in checks)
     document = {"Healthy": healthy, "Checks": to_builtins(checks)}
     show(parsed, document, lambda _: "".join(_lines(each, now) for each in checks))
     return 0 if healthy else 1
@@ -165,7 +177,8 @@ def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
 
 def _lines(check: Check, now: datetime) -> str:
     """Return one line for a check, and a second one with the remedy if something is wrong."""
-    text = f"{'FAIL' if check.remedy else 'OK':6}{check.name:13}{_one_line(check.result)}"
+    verdict = "WARN" if check.is_warning else "FAIL" if check.remedy else "OK"
+    text = f"{verdict:6}{check.name:13}{_one_line(check.result)}"
     if check.fails_at is not None:
         text += " (broken now)" if check.fails_at <= now else f" (breaks in {left(check.fails_at.isoformat(), now)})"
     return text + (f"\n{'':19}-> {_one_line(check.remedy)}\n" if check.remedy else "\n")

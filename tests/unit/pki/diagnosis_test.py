@@ -147,7 +147,7 @@ def test_a_command_quotes_the_name_of_a_foreign_service() -> None:
     uri = ServiceID(TRUST_DOMAIN, "dc1", "web; reboot").uri
     hostile = mesh.leaf(NEW, "rsa-2048", replace(order(), spiffe_uri=uri)) + CROSSED
 
-    _, validity, _ = check_certificate(hostile, ROTATED, NOW + timedelta(days=4))
+    _, validity, *_ = check_certificate(hostile, ROTATED, NOW + timedelta(days=4))
 
     assert validity.remedy.endswith("-key-out=web.key 'web; reboot'")
 
