@@ -38,6 +38,7 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, ThreadWorkers, first
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.net.descriptors import Shares, raise_limit
+from caserver.net.service_manager import notify, release_reloads
 from caserver.node.to_leader import NoPeers
 from caserver.providers.registry import config_formats
 from caserver.raft.storage.journal import JournalFailed
@@ -94,8 +95,10 @@ class _Agent:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop)
         loop.add_signal_handler(signal.SIGHUP, self._start_reload)
+        release_reloads()
         async with AsyncExitStack() as stack:
             log = await self._start(stack)
+            notify(os.environ, "READY=1")  # without a leader, too: the other servers may start later
             collect_garbage_rarely()
             try:
                 await first(self._stopping.wait(), asyncio.shield(log.fatal), asyncio.shield(self._supervisor.failed))
@@ -103,6 +106,7 @@ class _Agent:
                 self._failed = True
                 _log.error("the agent stops, it cannot continue", reason=explain(exc))
                 return EXIT_FAILED
+            notify(os.environ, "STOPPING=1")
             _log.info("stopping")
             await log.step_aside()  # while everything still runs: clients notice a pause at most
         _log.info("stopped")

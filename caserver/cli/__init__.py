@@ -12,6 +12,12 @@ import pkgutil
 import sys
 from collections.abc import Mapping, Sequence
 
+from caserver.net.service_manager import hold_reloads
+
+# Before the slow imports: configuration tools send a reload right after the start. Every entry point imports this module.
+if sys.argv[1:2] in (["agent"], ["workload"]):
+    hold_reloads()
+
 from caserver.cli import agent, completion
 from caserver.cli.api import described
 from caserver.cli.flags import Command, CommandFailed, UsageError

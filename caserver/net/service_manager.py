@@ -1,10 +1,25 @@
-"""Messages to systemd about the state of this process (``Type=notify``)."""
+"""Messages to systemd about the state of this process (``Type=notify``), and its signal for a reload."""
 
 from __future__ import annotations
 
 import contextlib
+import signal
 import socket
 from collections.abc import Mapping
+
+_held: set[int] = set()  # signals that came before their handler
+
+
+def hold_reloads() -> None:
+    """Keep SIGHUP for ``release_reloads``, so that it does not end a process that still starts."""
+    # A handler, because child processes would inherit a blocked or ignored signal.
+    signal.signal(signal.SIGHUP, lambda number, _: _held.add(number))
+
+
+def release_reloads() -> None:
+    """Raise a held SIGHUP again. Call this when its handler is set."""
+    if _held:
+        signal.raise_signal(_held.pop())
 
 
 def notify(environ: Mapping[str, str], *facts: str) -> None:
