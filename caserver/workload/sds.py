@@ -48,7 +48,8 @@ class Subscription:
 
     def receive(self, request: Any) -> bool:
         """Take a request; return whether it needs an answer."""
-        if request.response_nonce != self._nonce:
+        # Older versions of Envoy begin a stream with the last nonce of the former one.
+        if self._nonce and request.response_nonce != self._nonce:
             return False  # it belongs to an older answer; the client will also react to the last one
         if request.HasField("node"):  # later requests may lack it
             fields = request.node.metadata.fields
@@ -122,7 +123,6 @@ async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Async
     """Answer one request."""
     granted = caller.granted(needs_leaf=False)
     request = read_discovery_request(await anext(requests, b""))
-    request.response_nonce = ""
     subscription = Subscription(caller.user)
     subscription.receive(request)
     answer = subscription.answer(granted)

@@ -184,6 +184,17 @@ async def test_a_new_stream_gets_an_answer_even_if_the_client_knows_the_version(
     assert again.version_info == before.version_info
 
 
+async def test_a_new_stream_may_begin_with_the_nonce_of_a_former_one() -> None:
+    host = Host("web", "api")
+    before = await Envoy(host).ask(request("default"))
+    envoy = Envoy(host)
+
+    again = await envoy.ask(request("default", answer=before))
+
+    assert secrets(again) == secrets(before)
+    assert await envoy.ask(request("default", answer=again)) is None
+
+
 async def test_the_stream_ends_with_the_requests() -> None:
     assert await Envoy(Host("web", "api")).ask(None) == "end"
 
