@@ -26,6 +26,9 @@ from caserver.workload.access import Access, HostKey, PlatformLogin
 _KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+\.consul")
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
+# Of a shell, at the beginning or end of a word. Inside a word, as in a URL, these characters are text.
+_OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|(?:;|&&)(?!\S)")
 _KEY_MODE = 0o600
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
 _UNMAPPED_USER = 65534
@@ -220,6 +223,9 @@ def _command(fields: Fields) -> tuple[str, ...]:
     """Return a program with its arguments, given as a list or as one text with quotes like those of a shell."""
     given = fields.texts("exec")
     if isinstance(fields.raw("exec"), str):
+        if operator := _OPERATOR.search(_QUOTED.sub("_", given[0])):
+            remedy = "write sh -c 'COMMAND', or put it in quotes if it is an argument"
+            fields.fault("exec", f'"{operator[0]}" needs a shell, and the command runs without one', remedy)
         try:
             given = tuple(shlex.split(given[0]))
         except ValueError as exc:

@@ -166,3 +166,39 @@ def test_a_socket_path_must_fit_the_kernel(tmp_path: Path) -> None:
     (fault,) = faults(tmp_path, f'socket = "/{"x" * 107}"\nworkload "web" {{ directory = "/run/web" }}')
 
     assert fault.endswith("is too long; use up to 107 bytes")
+
+
+@pytest.mark.parametrize(
+    ("command", "operator"),
+    [
+        ("true one && true two", "&&"),
+        ("true 'a' || true", "||"),
+        ("true | true", "|"),
+        ("true -t; true", ";"),
+        ("true &", "&"),
+        ("true >/dev/null", ">"),
+        ("true 2>&1", "2>&"),
+        ('true "it\'s" < file', "<"),
+    ],
+)
+def test_a_shell_operator_is_refused(command: str, operator: str) -> None:
+    with pytest.raises(InvalidConfig) as caught:
+        read_settings([], client=CLIENT, workloads={"web": {"directory": "/web", "exec": command}})
+
+    assert f'workload.web.exec: "{operator}" needs a shell' in caught.value.detail
+    assert "sh -c" in caught.value.detail
+
+
+@pytest.mark.parametrize(
+    ("command", "arguments"),
+    [
+        ("true -c 'a && b > c'", ("-c", "a && b > c")),
+        (r'true "\" ; " \; "|"', ('" ; ', ";", "|")),
+        ("true http://a/?b=1&c=2 a|b 5|6 s|a|b|", ("http://a/?b=1&c=2", "a|b", "5|6", "s|a|b|")),
+        (["true", "&&"], ("&&",)),
+    ],
+)
+def test_an_operator_in_quotes_or_inside_a_word_is_an_argument(command: object, arguments: tuple[str, ...]) -> None:
+    found = read_settings([], client=CLIENT, workloads={"web": {"directory": "/web", "exec": command}})
+
+    assert found.workloads[0].command == ("true", *arguments)
