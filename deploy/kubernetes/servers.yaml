@@ -6,7 +6,8 @@ metadata:
 spec:
   replicas: 3
   serviceName: caserver-peers
-  # The first election waits for all servers, so they start together. Later changes replace one pod at a time.
+  # The first election waits for all servers, so they start together. Later changes replace one pod at a time,
+  # even while another one is down: check that all are ready first; see `caserver help containers`.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate

@@ -20,6 +20,7 @@ from caserver.client import ClientSettings
 from caserver.config.listener_tls import dns_names
 from caserver.environment import release
 from caserver.workload.settings import read_settings
+from tests.testkit.manual import section
 
 ROOT = Path(__file__).resolve().parents[3]
 DEPLOY = ROOT / "deploy"
@@ -198,3 +199,15 @@ def test_images_have_the_version_of_the_package() -> None:
     text = MANUAL + "".join(file.read_text() for file in KUBERNETES.glob("*.yaml"))
 
     assert set(re.findall(r"(?:caserver:|newTag: )(\d+\.\S+)", text)) == {release()}
+
+
+@pytest.mark.parametrize("down", ["none", "caserver-0", "caserver-1", "caserver-2"])
+def test_a_rollout_begins_only_while_every_server_is_ready(down: str) -> None:
+    text = section("containers.md#upgrade-back-up-repair")
+    typed = re.sub(r"^\$ ", "", "".join(re.findall(r"```console\n(.+?)```", text, re.DOTALL)), flags=re.MULTILINE)
+    kubectl = f'kubectl() {{ echo "$*"; [[ "$*" != *" wait "*"pod/{down}"* ]]; }}\n'
+
+    ran = subprocess.run(["bash", "-c", kubectl + typed], capture_output=True, text=True, check=False).stdout
+
+    rollouts = re.compile(r"apply -k|rollout\s+restart")
+    assert rollouts.findall(ran) == (rollouts.findall(text) if down == "none" else [])
