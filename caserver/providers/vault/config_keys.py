@@ -235,10 +235,13 @@ class Completion(Struct, frozen=True):
             return
         if not _PATH.fullmatch(auth.mount_path):
             self.reader.fault("AuthMethod", f"MountPath {quoted(auth.mount_path)} is no path", "give it as in Vault")
-        given = dict(auth.params)
-        for group in AUTH_KINDS[auth.type].needs:
+        given, kind = dict(auth.params), AUTH_KINDS[auth.type]
+        for group in kind.needs:
             if not any(name in given for name in group):
-                self.reader.fault("AuthMethod", f"Params lack {' or '.join(group)}", f"{auth.type} needs it")
+                remedy = f"{auth.type} needs it"
+                if kind.params[group[-1]] is Holds.FILE:  # Consul has defaults, which any Address would receive
+                    remedy += f"; {group[-1]} has no default, and names a file below connect {{ file_dir }}"
+                self.reader.fault("AuthMethod", f"Params lack {' or '.join(group)}", remedy)
 
     def _check_paths(self, complete: VaultConfiguration) -> None:
         for key, path, heading in (

@@ -330,6 +330,10 @@ class TestRefused:
                 {"Address": URL, **PATHS, "AuthMethod": {"Type": "approle", "Params": {}}},
                 "Config.AuthMethod: Params lack role_id or role_id_file_path",
             ),
+            (
+                {"Address": URL, **PATHS, "AuthMethod": {"Type": "kubernetes", "Params": {"role": "ca"}}},
+                "kubernetes needs it; token_path has no default, and names a file below connect { file_dir }",
+            ),
         ],
         ids=str,
     )
