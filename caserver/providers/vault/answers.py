@@ -22,6 +22,7 @@ class Answer:
     auth: Mapping[str, Any] = field(default_factory=dict, repr=False)  # of a login or renewal
     text: str = field(default="", repr=False)  # the body, if it is not JSON
     errors: str = ""  # of a refusal, in the words of the server
+    invalid_token: bool = False  # it was denied, and so is the lookup of the token itself
 
     @property
     def ok(self) -> bool:
@@ -66,7 +67,7 @@ def parse_answer(status: int, content_type: str, body: bytes) -> Answer:
         return Answer(status, data=_mapping(document.get("data")), errors=said)
     return Answer(
         status,
-        data=_mapping(document.get("data")),
+        data=_mapping(document.get("data", document)),  # sys/health has no envelope
         auth=_mapping(document.get("auth")),
         text="" if document else text,
     )

@@ -28,6 +28,7 @@ from caserver.providers.vault.tls_files import Certificates, read_certificates, 
 
 CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
 BODY_MAX = 8 << 20  # bytes; the longest answer is a list of thousands of issuers
+REDIRECTS = "redirects ({}), which is not followed: set the address of the active server or of a load balancer"
 _CHUNK = 64 << 10
 
 _log = structlog.get_logger(__name__)
@@ -137,10 +138,10 @@ class Connection:
 
     def _answer(self, response: requests.Response, token: Secret | None, ends: float) -> Answer:
         status = response.status_code
+        if status == HTTPStatus.TEMPORARY_REDIRECT:  # of a standby; the session asks it again
+            return Answer(status)
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-            raise self._unavailable(
-                f"redirects ({status}), which is not followed: set the address of the active server or of a load balancer"
-            )
+            raise self._unavailable(REDIRECTS.format(status))
         if status == HTTPStatus.TOO_MANY_REQUESTS:
             raise self._unavailable("refuses requests: its rate limit is reached")
         if response.headers.get("Content-Encoding", "identity") != "identity":

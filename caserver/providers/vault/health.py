@@ -83,7 +83,11 @@ class HealthCheck:
         if lease is None:
             return []
         if self._token_life == 0.0 or self._needs_renewal(lease):
-            await self._renew_token(lease)
+            try:
+                await self._renew_token(lease)
+            except ProviderRefused as exc:  # the login
+                ends = format_time(self._expiry(lease, now))
+                return [("VaultTokenExpiring", f"no leaf can be signed after {ends}: {exc.detail}")]
         return self._expiry_problems(now)
 
     def _needs_renewal(self, lease: Lease) -> bool:

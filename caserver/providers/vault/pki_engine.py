@@ -337,7 +337,9 @@ class PKIEngine:
             return
         where = f" in namespace {self.namespace}" if self.namespace else ""
         text = f"Vault at {self.session.endpoint.address} refused {method.upper()} {path}{where}: {answer.reason}"
-        if answer.denied:
+        if answer.invalid_token:
+            text += "\nthe token has expired or was revoked: set the configuration with a new Token"
+        elif answer.denied:
             text += f"\nthe policy of the token needs this line:\n{policy_line(method, path)}"
         raise ProviderRefused(text)
 

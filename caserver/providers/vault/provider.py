@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -30,7 +31,7 @@ from caserver.providers.vault.cross_signing import cross_sign, make_root_csr
 from caserver.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
 from caserver.providers.vault.pki_engine import Issuer, Mount, PKIEngine, Presence, intermediate_engine, root_engine
 from caserver.providers.vault.root_checks import expiry_warnings, root_faults
-from caserver.providers.vault.session import Sessions, VaultSession
+from caserver.providers.vault.session import HEALTH_PATH, Sessions, VaultSession
 from caserver.providers.vault.settings import VaultConfiguration
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, RootID
@@ -81,6 +82,14 @@ class VaultProvider:
 
     async def inspect(self) -> Inspection:
         """Find the root, and check token, paths and permissions without writing anything."""
+        try:
+            return await self._inspect()
+        except InvalidConfig:
+            if not await self._session.try_log_in():
+                raise
+        return await self._inspect()
+
+    async def _inspect(self) -> Inspection:
         await permissions.check_token(self._session)
         survey = await self._survey()
         pem = survey.root_pem if self._issuers is None else self._issuers.root_pem
@@ -198,12 +207,15 @@ class VaultProvider:
     async def _survey(self) -> _Survey:
         """Look at both paths; InvalidConfig with every fault."""
         root, intermediate = self._root_engine, self._intermediate_engine
+        server = (await self._session.call("get", HEALTH_PATH, namespace="")).data
+        _require_version(str(server.get("version")), self._session.endpoint.address)
         root_mount, intermediate_mount = await asyncio.gather(root.mount(), intermediate.mount())
         faults = [
             *_mount_faults("RootPKIPath", root, root_mount),
             *_mount_faults("IntermediatePKIPath", intermediate, intermediate_mount),
         ]
-        if root.full_path == intermediate.full_path:
+        ignores_namespaces = server.get("enterprise") is False  # HashiCorp's community edition
+        if root.full_path == intermediate.full_path or (ignores_namespaces and root.path == intermediate.path):
             # Cleaning up an intermediate there would delete the key of the root.
             faults.append(Fault("IntermediatePKIPath", "is the same engine as RootPKIPath", "set another path"))
         pem = await root.default_pem() if root_mount.is_pki else None
@@ -348,6 +360,12 @@ def _issuers_of(root: CARoot) -> _Issuers | None:
     pems = (pem for pem in root.intermediates if describe(pem).signing_key_id == root.signing_key_id)
     intermediate = next(pems, root.pem)
     return _Issuers(root.pem, intermediate, backend["root_issuer"], backend["issuer"], backend["key"], backend["role"])
+
+
+def _require_version(version: str, address: str) -> None:
+    """Refuse a Vault whose engines have only one issuer. A server may hide its version; OpenBao began with 2.0."""
+    if re.fullmatch(r"(0\.\d+|1\.\d|1\.10)\.[\w.+-]{1,30}", version):
+        raise InvalidConfig(str(Fault("Address", f"{address} is Vault {version}", "upgrade it to 1.11 or later")))
 
 
 def _shown(engine: PKIEngine) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -16,14 +18,19 @@ from caserver.environment import Clock, Workers, within
 from caserver.errors import InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.fields import Secret
 from caserver.providers.vault.answers import Answer
-from caserver.providers.vault.connection import Connection
+from caserver.providers.vault.connection import REDIRECTS, Connection
 from caserver.providers.vault.endpoint import Endpoint, resolve
+from caserver.providers.vault.lockout import RefusedLogins
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal, token_problem
 from caserver.providers.vault.tls_files import read_text
 
 DEADLINE = 10.0  # seconds for a request, including the wait for a thread
 LOGIN_PAUSE = 5.0  # seconds between two logins; otherwise each refused request would cause one
+HEALTH_PATH = "sys/health?standbyok=true"
 _SLACK = 0.5  # seconds; the deadline of the event loop comes first, because its message names the timeout
+_ELECTION = 2.0  # seconds for which a standby may redirect while Vault changes its leader
+_ELECTION_PAUSE = 0.1  # seconds
+_LOOKUP = "auth/token/lookup-self"
 _HEALTH: Mapping[int, str] = {
     HTTPStatus.SERVICE_UNAVAILABLE: "is sealed",
     HTTPStatus.NOT_IMPLEMENTED: "is not initialized",
@@ -37,9 +44,9 @@ class Sessions:
 
     def __init__(self, local: VaultLocal, *, clock: Clock, workers: Workers, pool_size: int) -> None:
         self._local = local
-        self._clock = clock
-        self._workers = workers
-        self._pool_size = pool_size
+        self._new = partial(
+            VaultSession, clock=clock, workers=workers, pool_size=pool_size, refused=RefusedLogins(clock)
+        )
         self._open: WeakValueDictionary[Endpoint, VaultSession] = WeakValueDictionary()
 
     def get(self, vault: VaultConfiguration) -> VaultSession:
@@ -47,8 +54,7 @@ class Sessions:
         endpoint = resolve(vault, self._local)
         session = self._open.get(endpoint)
         if session is None:
-            session = VaultSession(endpoint, clock=self._clock, workers=self._workers, pool_size=self._pool_size)
-            self._open[endpoint] = session
+            session = self._open[endpoint] = self._new(endpoint)
         return session
 
 
@@ -67,7 +73,15 @@ class Lease(Struct, frozen=True):
 class VaultSession:
     """Requests to one server with one token."""
 
-    def __init__(self, endpoint: Endpoint, *, clock: Clock, workers: Workers, pool_size: int) -> None:
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        *,
+        clock: Clock,
+        workers: Workers,
+        pool_size: int,
+        refused: RefusedLogins | None = None,
+    ) -> None:
         self.endpoint = endpoint
         self.lease: Lease | None = None  # None: not known yet, or the token never expires
         self._clock = clock
@@ -77,7 +91,9 @@ class VaultSession:
         self._connecting = asyncio.Lock()
         self._token: Secret | None = endpoint.token
         self._logged_in_at: float | None = None
+        self._login_error = ""  # of the latest login
         self._login_lock = asyncio.Lock()
+        self._refused = refused or RefusedLogins(clock)
 
     @property
     def can_log_in(self) -> bool:
@@ -93,10 +109,10 @@ class VaultSession:
         namespace: str | None = None,
         deadline: float = DEADLINE,
     ) -> Answer:
-        """Send a request below ``/v1/``, and log in again if the token was refused.
+        """Send a request below ``/v1/``, and log in again if the token is invalid.
 
         A refusal (status 400, 403, 404) is an answer. ProviderUnavailable if the server cannot be reached, fails or is
-        sealed. InvalidConfig if a file of this server is not usable.
+        sealed. ProviderRefused if the login is refused. InvalidConfig if a file of this server is not usable.
         """
         ends = self._clock.monotonic() + deadline
         try:
@@ -106,7 +122,7 @@ class VaultSession:
 
     async def look_up_token(self) -> Answer:
         """Ask the server for the expiry of the token."""
-        answer = await self.call("get", "auth/token/lookup-self")
+        answer = await self.call("get", _LOOKUP)
         if answer.ok:
             expires = answer.data.get("expire_time") is not None  # in its last second, a token also has the ttl 0
             self._set_lease(answer.data.get("ttl") if expires else None, answer.data.get("renewable"))
@@ -127,6 +143,12 @@ class VaultSession:
             except TimeoutError:
                 raise self._unavailable(f"did not answer within {DEADLINE:g} s") from None
 
+    async def try_log_in(self) -> bool:
+        """Replace a valid token if that is possible, because it keeps the policies of its login."""
+        with suppress(ProviderRefused):
+            return self.can_log_in and await self._replace_token(self._token, self._clock.monotonic() + DEADLINE)
+        return False
+
     async def reload_certificates(self) -> None:
         """Use changed certificate files; InvalidConfig if they are not usable, then the old ones stay in use."""
         async with self._connecting:
@@ -143,28 +165,41 @@ class VaultSession:
         if self._token is None:
             await self._replace_token(None, ends)
         token = self._token
-        answer = await self._send(method, path, body, namespace=namespace, token=token, ends=ends)
-        if answer.denied and self.can_log_in and await self._replace_token(token, ends):
-            answer = await self._send(method, path, body, namespace=namespace, token=self._token, ends=ends)
-        if answer.failed:
-            health = await self._send("get", "sys/health?standbyok=true", None, namespace="", token=None, ends=ends)
-            raise self._unavailable(_HEALTH.get(health.status, "failed; see its log"))
+        send = partial(self._send, ends=ends)
+        answer = await send(method, path, body, namespace=namespace, token=token)
+        # Vault answers 403 both to an invalid token and to a missing permission.
+        if answer.denied and (path == _LOOKUP or (await send("get", _LOOKUP, token=token)).denied):
+            answer = replace(answer, invalid_token=True)
+        is_replaceable = self.endpoint.token_file is not None or (answer.invalid_token and self.can_log_in)
+        if answer.denied and is_replaceable and await self._replace_token(token, ends):
+            answer = await send(method, path, body, namespace=namespace, token=self._token)
+        await self._require_working(answer, ends)
         return answer
+
+    async def _require_working(self, answer: Answer, ends: float) -> None:
+        if answer.failed:
+            health = await self._send("get", HEALTH_PATH, namespace="", ends=ends)
+            raise self._unavailable(_HEALTH.get(health.status, "failed; see its log"))
 
     async def _send(
         self,
         method: str,
         path: str,
-        body: Mapping[str, Any] | None,
+        body: Mapping[str, Any] | None = None,
         *,
-        namespace: str | None,
-        token: Secret | None,
+        namespace: str | None = None,
+        token: Secret | None = None,
         ends: float,
     ) -> Answer:
         connection = await self._connect()
         namespace = self.endpoint.namespace if namespace is None else namespace
         send = partial(connection.send, method, path, body, namespace=namespace, token=token, ends=ends + _SLACK)
-        return await self._workers.run(send)
+        gives_up = self._clock.monotonic() + _ELECTION
+        while (answer := await self._workers.run(send)).status == HTTPStatus.TEMPORARY_REDIRECT:
+            if self._clock.monotonic() > gives_up:
+                raise self._unavailable(REDIRECTS.format(answer.status))
+            await self._clock.sleep(_ELECTION_PAUSE)
+        return answer
 
     async def _connect(self) -> Connection:
         if self._connection is not None:
@@ -181,9 +216,10 @@ class VaultSession:
             if self._token is not None and self._token != refused:
                 return True
             last = self._logged_in_at
-            if last is not None and self._clock.monotonic() - last < LOGIN_PAUSE:
-                return False
-            await self._log_in(ends)
+            if last is None or self._clock.monotonic() - last >= LOGIN_PAUSE:
+                await self._log_in(ends)
+            elif self._login_error:
+                raise ProviderRefused(self._login_error)
             return self._token != refused
 
     async def _log_in(self, ends: float) -> None:
@@ -193,19 +229,23 @@ class VaultSession:
             if token_file is not None:
                 self._token = Secret(_valid_token(await self._workers.run(read_text, token_file, "TokenFile")))
             return
-        self._logged_in_at = self._clock.monotonic()
         params = {key: secret.reveal() for key, secret in login.params}
         for key, file in login.files:
             params[key] = (await self._workers.run(read_text, file, f"AuthMethod.Params, file of {key}")).strip()
         path = f"auth/{login.mount_path}/login"
         if login.type == "userpass":
             path += f"/{params.pop('username')}"
-        answer = await self._send("post", path, params, namespace=None, token=None, ends=ends)
+        attempt = Secret(repr((self.endpoint.address, self.endpoint.namespace, path, sorted(params.items()))))
+        self._refused.require_untried(attempt)
+        answer = await self._send("post", path, params, ends=ends)
+        await self._require_working(answer, ends)
+        self._logged_in_at, self._login_error = self._clock.monotonic(), ""
         token = answer.auth.get("client_token")
         if not answer.ok or not isinstance(token, str) or token_problem(token) is not None:
-            raise ProviderRefused(
-                f"Vault at {self.endpoint.address} refused the {login.type} login at auth/{login.mount_path}: status {answer.status}"
-            )
+            what = f"the {login.type} login at auth/{login.mount_path}"
+            problem = f"Vault at {self.endpoint.address} refused {what}: status {answer.status}"
+            self._login_error = self._refused.explain(attempt, login.type, answer, problem)
+            raise ProviderRefused(self._login_error)
         self._token = Secret(token)
         self._set_lease(answer.auth.get("lease_duration") or None, answer.auth.get("renewable"))
         _log.info("logged in to Vault", address=self.endpoint.address, method=login.type)

@@ -75,7 +75,7 @@ async def test_slow_bodies_block_no_thread(session: Callable[..., VaultSession])
     ("script", "problem"),
     [
         (flooding(OK + b"Connection: close\r\n\r\n"), "more than 8 MiB"),
-        (flooding(b"HTTP/1.1 307 X\r\nLocation: /\r\nConnection: close\r\n\r\n"), "redirects"),
+        (flooding(b"HTTP/1.1 308 X\r\nLocation: /\r\nConnection: close\r\n\r\n"), "redirects"),
         (saying(OK + b"Content-Encoding: gzip\r\nContent-Length: 4\r\n\r\n\x1f\x8b\x08\x00"), "compresses"),
     ],
     ids=["huge answer", "huge redirect", "compressed answer"],
@@ -103,3 +103,14 @@ async def test_a_session_recovers_from_unusable_answers(session: Callable[..., V
             with pytest.raises(ProviderUnavailable):
                 await one.call("get", "x", deadline=deadline)
         assert (await one.call("get", "x", deadline=LONG)).data == {"x": "y"}
+
+
+async def test_a_standby_is_asked_again_while_vault_elects_a_leader(session: Callable[..., VaultSession]) -> None:
+    redirect = b"HTTP/1.1 307 X\r\nLocation: /\r\nContent-Length: 0\r\n\r\n"
+    replies = iter([redirect, redirect, GOOD])
+
+    def script(connection: socket.socket, over: threading.Event) -> None:
+        saying(next(replies))(connection, over)
+
+    with serving(script) as address:
+        assert (await session(address).call("get", "x", deadline=LONG)).data == {"x": "y"}

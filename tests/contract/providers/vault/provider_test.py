@@ -433,6 +433,7 @@ async def test_cross_signing_names_the_missing_permission(vault: VaultLab) -> No
     old = await prepared_on(vault, former)
     root, intermediate = path_of(former)
     policy = f"""
+        path "auth/token/lookup-self" {{ capabilities = ["read"] }}
         path "{root}/issuer/+/sign-intermediate" {{ capabilities = ["update"] }}
         path "{intermediate}/*" {{ capabilities = ["update", "list"] }}
     """

@@ -27,6 +27,7 @@ from tests.testkit.cluster import LOOPBACK, free_ports
 from tests.testkit.keys import private_key
 from tests.testkit.openbao import Server, unique
 from tests.testkit.vault import now
+from tests.testkit.vault_programs import both_programs
 
 SESAME = "s.sesame"
 
@@ -206,20 +207,22 @@ def approle(server: Server, **options: object) -> tuple[Login, str]:
     return Login("approle", mount, (("role_id", Secret(role_id)), ("secret_id", Secret(secret_id)))), path
 
 
-async def test_a_login_returns_a_token_and_its_lease(openbao: Server) -> None:
-    login, _ = approle(openbao)
-    async with session(Endpoint(openbao.address, login=login)) as opened:
+@both_programs
+async def test_a_login_returns_a_token_and_its_lease(vault_server: Server) -> None:
+    login, _ = approle(vault_server)
+    async with session(Endpoint(vault_server.address, login=login)) as opened:
         assert (await opened.look_up_token()).ok
         assert opened.lease is not None
         assert (opened.lease.renewable, 3500 < opened.lease.ttl <= 3600) == (True, True)
 
 
-async def test_a_revoked_token_is_replaced_by_one_login(openbao: Server) -> None:
-    login, _ = approle(openbao)
-    async with session(Endpoint(openbao.address, login=login)) as opened:
+@both_programs
+async def test_a_revoked_token_is_replaced_by_one_login(vault_server: Server) -> None:
+    login, _ = approle(vault_server)
+    async with session(Endpoint(vault_server.address, login=login)) as opened:
         first = (await opened.call("get", "auth/token/lookup-self")).data["id"]
         opened._logged_in_at = None  # allow a new login at once
-        openbao.ask("POST", "auth/token/revoke", {"token": first})
+        vault_server.ask("POST", "auth/token/revoke", {"token": first})
         answers = await asyncio.gather(*(opened.call("get", "auth/token/lookup-self") for _ in range(6)))
         assert all(answer.ok for answer in answers)
         assert len({answer.data["id"] for answer in answers} - {first}) == 1
@@ -236,22 +239,30 @@ async def test_a_missing_permission_does_not_cause_repeated_logins(openbao: Serv
         assert len(tokens) == 1
 
 
-async def test_a_refused_login_names_the_path_and_no_secret(openbao: Server) -> None:
-    login, _ = approle(openbao)
+@both_programs
+async def test_a_refused_login_names_the_path_and_no_secret(vault_server: Server) -> None:
+    login, _ = approle(vault_server)
     wrong = Login(login.type, login.mount_path, (login.params[0], ("secret_id", Secret(SESAME))))
-    async with session(Endpoint(openbao.address, login=wrong)) as opened:
+    async with session(Endpoint(vault_server.address, login=wrong)) as opened:
         with pytest.raises(ProviderRefused) as caught:
             await opened.look_up_token()
     assert f"auth/{login.mount_path}" in caught.value.detail
     assert SESAME not in caught.value.detail
 
 
-async def test_a_userpass_login(openbao: Server) -> None:
+async def test_a_server_that_fails_has_not_refused_the_login() -> None:
+    login = Login("approle", "approle", (("role_id", Secret("ca")), ("secret_id", Secret(SESAME))))
+    with FixedServer(json_reply("503 Unavailable", '{"errors": ["Vault is sealed"]}')) as server:
+        assert (await failure(Endpoint(server.address, login=login))).endswith("is sealed")
+
+
+@both_programs
+async def test_a_userpass_login(vault_server: Server) -> None:
     mount = unique("userpass")
-    openbao.ask("POST", f"sys/auth/{mount}", {"type": "userpass"})
-    openbao.ask("POST", f"auth/{mount}/users/ca", {"password": SESAME, "token_policies": ["default"]})
+    vault_server.ask("POST", f"sys/auth/{mount}", {"type": "userpass"})
+    vault_server.ask("POST", f"auth/{mount}/users/ca", {"password": SESAME, "token_policies": ["default"]})
     login = Login("userpass", mount, (("password", Secret(SESAME)), ("username", Secret("ca"))))
-    async with session(Endpoint(openbao.address, login=login)) as opened:
+    async with session(Endpoint(vault_server.address, login=login)) as opened:
         assert (await opened.look_up_token()).ok
 
 
@@ -270,17 +281,18 @@ def signed_jwt(**claims: object) -> str:
     return f"{text}.{encoded(r.to_bytes(32, 'big') + s.to_bytes(32, 'big'))}"
 
 
-async def test_a_jwt_file_is_read_for_each_login(openbao: Server, tmp_path: Path) -> None:
+@both_programs
+async def test_a_jwt_file_is_read_for_each_login(vault_server: Server, tmp_path: Path) -> None:
     mount = unique("jwt")
-    openbao.ask("POST", f"sys/auth/{mount}", {"type": "jwt"})
+    vault_server.ask("POST", f"sys/auth/{mount}", {"type": "jwt"})
     public = private_key("ec-256").public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
-    openbao.ask("POST", f"auth/{mount}/config", {"jwt_validation_pubkeys": [public]})
+    vault_server.ask("POST", f"auth/{mount}/config", {"jwt_validation_pubkeys": [public]})
     role = {"role_type": "jwt", "user_claim": "sub", "bound_audiences": ["mesh"], "token_policies": ["default"]}
-    openbao.ask("POST", f"auth/{mount}/role/ca", role)
+    vault_server.ask("POST", f"auth/{mount}/role/ca", role)
     file = tmp_path / "token"
     file.write_text("no token yet")
     login = Login("jwt", mount, (("role", Secret("ca")),), (("jwt", file),))
-    async with session(Endpoint(openbao.address, login=login)) as opened:
+    async with session(Endpoint(vault_server.address, login=login)) as opened:
         with pytest.raises(ProviderRefused, match=f"refused the jwt login at auth/{mount}"):
             await opened.look_up_token()
         at = int(now().timestamp())
