@@ -148,10 +148,14 @@ def ready_leaf(node: NodeView, call: Call) -> Reply | None:
 
 
 def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
-    node.receipts.note(cached.leaf, call.holder(node), cached=True)
+    holder = call.holder(node)
+
+    def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
+        node.receipts.note(cached.leaf, holder if is_sent else "", cached=True)
+
     headers = _cache_headers(hit=cached.hit, age=cached.age) | {"X-Consul-Index": str(cached.leaf.index)}
     headers |= renew_after(cached.renew_after + _RENEWAL)
-    return Reply(_leaf_body(cached, pretty=call.is_pretty(node)), headers)
+    return Reply(_leaf_body(cached, pretty=call.is_pretty(node)), headers, on_end=note)
 
 
 def _leaf_body(cached: CachedLeaf, *, pretty: bool) -> Body:

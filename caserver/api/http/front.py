@@ -9,6 +9,7 @@ reads it. Other bytes wait up to a limit; above it, reading pauses. A client tha
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -31,6 +32,7 @@ LINGER_SECONDS = 2.0
 KNOWN_MAX = 1024  # remembered reads of each listener
 KNOWN_BYTES = 1024  # size of the largest one
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_BLOCKING = re.compile(r"[?&]index=0*[1-9]")  # in the target of a blocking query
 
 
 class SlowBody(CaserverError):
@@ -106,6 +108,7 @@ class Connection(asyncio.BufferedProtocol):
         self.remote = ""  # with the port
         self.request: Request | None = None  # the current one
         self.task: asyncio.Task[None] | None = None  # that answers it; cancelled if the client disconnects
+        self.has_eof = False  # the client sends nothing more; it may still read, or be gone
         self._front = front
         self._loop = asyncio.get_running_loop()
         self._incoming = Incoming()
@@ -142,6 +145,12 @@ class Connection(asyncio.BufferedProtocol):
         incoming.waiting += data
         self._advance(data if is_next else b"")
 
+    def eof_received(self) -> bool:
+        """Answer the requests that have arrived, then close. Over TLS, asyncio always closes at once."""
+        self.has_eof = True
+        self._advance()
+        return self._linger is None and bool(self.transport.can_write_eof())
+
     def _advance(self, whole: bytes = b"") -> None:
         """Begin the next request if it is its turn; ``whole`` may be one complete request.
 
@@ -158,6 +167,10 @@ class Connection(asyncio.BufferedProtocol):
                     if len(whole) <= KNOWN_BYTES and self._incoming.is_empty and request.method == "GET":
                         request.raw = whole
                     self._begin(request)
+                elif self.has_eof:
+                    self.transport.close()
+        if self.has_eof and self.request is not None and _BLOCKING.search(self.request.target):
+            self.transport.close()  # it would wait long for a client that is probably gone
         if self._arrival is not None and not self._arrival.done():
             self._arrival.set_result(None)
         self._regulate()
@@ -203,6 +216,8 @@ class Connection(asyncio.BufferedProtocol):
 
     async def _collect_all(self, parts: list[bytes], limit: int) -> None:
         while not self._collect(parts, limit):
+            if self.has_eof:
+                raise InvalidRequest("the request body is incomplete; send all of it before you close the connection")
             self._arrival = self._loop.create_future()
             try:
                 await self._arrival
@@ -248,7 +263,7 @@ class Connection(asyncio.BufferedProtocol):
         self.entrance.listening.request_ended(self)
         if is_last:
             self._close()
-        elif self._incoming.waiting or self._is_full:
+        elif self._incoming.waiting or self._is_full or self.has_eof:
             self._loop.call_soon(self._advance)
 
     def _close(self) -> None:

@@ -320,7 +320,7 @@ class Responder:
         """Send a reply, and return its bytes."""
         self._count_end()
         if reply.on_end is not None:
-            reply.on_end(connection.request is request)
+            reply.on_end(connection.request is request and not connection.has_eof)
         if connection.request is not request:  # the client of a write is gone
             return b""
         is_last = self._is_last(connection)

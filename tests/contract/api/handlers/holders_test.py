@@ -63,7 +63,8 @@ def two_servers(level=2):
 
 async def get_at_the_other_server(world):
     node = world.hop.servers["n2"].node
-    await get_leaf(node, Call(Options(), "127.0.0.1:1", tail="web"))
+    reply = await get_leaf(node, Call(Options(), "127.0.0.1:1", tail="web"))
+    reply.on_end(True)
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"])
@@ -127,7 +128,8 @@ async def test_a_holder_has_the_leaf_that_it_got_last_from_any_server():
         assert await behind(world) == [HERE]
 
 
-async def test_a_leaf_that_was_signed_after_its_client_left_does_not_count():
+@pytest.mark.parametrize("line", ["PUT /v1/connect/ca/sign", "GET /v1/agent/connect/ca/leaf/web"])
+async def test_a_leaf_that_was_signed_after_its_client_left_does_not_count(line):
     async with two_servers() as world:
         await put(world, "sign", json.dumps({"CSRs": [csr(world)]}).encode())
         await put(world, "rotate")
@@ -135,9 +137,7 @@ async def test_a_leaf_that_was_signed_after_its_client_left_does_not_count():
         world.hop.before = sent.set
         _, writer = await asyncio.open_connection(*world.server.addresses[0])
         body = csr(world)
-        writer.write(
-            f"PUT /v1/connect/ca/sign HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
-        )
+        writer.write(f"{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
         await sent.wait()
         await closed(writer)
         await world.fetch("GET", f"{STATUS}?stale")

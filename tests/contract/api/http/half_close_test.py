@@ -1,0 +1,37 @@
+"""A client that closes its sending side, as netcat does, still gets its answers."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+
+import pytest
+
+from tests.contract.world import closed, running
+
+ROOTS = b"GET /v1/connect/ca/roots HTTP/1.1\r\nHost: x\r\n\r\n"
+LEAF = b"GET /v1/agent/connect/ca/leaf/web?index=0 HTTP/1.1\r\nHost: x\r\n\r\n"
+WRITE = b"PUT /v1/connect/ca/deny?service=db HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}"
+BLOCKING = b"GET /v1/connect/ca/roots?stale&index=1000000 HTTP/1.1\r\nHost: x\r\n\r\n"
+CASES = {
+    "nothing": (b"", []),
+    "read": (ROOTS, [200]),
+    "write": (WRITE, [200]),
+    "pipelined": (LEAF + ROOTS + WRITE + ROOTS, [200] * 4),
+    "half a head": (LEAF + ROOTS[:-2], [200]),
+    "half a body": (WRITE[:-1], [400]),
+    "blocking query": (BLOCKING, []),
+    "pipelined blocking query": (LEAF + BLOCKING, [200]),
+}
+
+
+@pytest.mark.parametrize(("sent", "statuses"), CASES.values(), ids=CASES)
+async def test_requests_before_a_half_close_are_answered_unless_they_block(sent: bytes, statuses: list[int]) -> None:
+    async with running(dev=False, node="n2") as world:
+        reader, writer = await asyncio.open_connection(*world.server.addresses[0])
+        writer.write(sent)
+        writer.write_eof()
+        answers = await asyncio.wait_for(reader.read(), 10)
+        await closed(writer)
+
+    assert [int(each) for each in re.findall(rb"HTTP/1.1 (\d+) ", answers)] == statuses
