@@ -138,7 +138,7 @@ class Incoming:
             try:
                 self._parser.feed_data(self._take(size))
             except HttpParserUpgrade:
-                _check_coding(self._head)
+                pass
             except HttpParserError:
                 raise InvalidHTTP(HTTPStatus.BAD_REQUEST) from None
             if self._head.is_complete:
@@ -197,13 +197,6 @@ class Incoming:
         return part
 
 
-def _check_coding(head: _Head) -> None:
-    """InvalidHTTP unless the last transfer coding, if any, is chunked. The parser omits this check for an upgrade."""
-    for name, value in head.fields:
-        if name.lower() == b"transfer-encoding" and value.rpartition(b",")[2].strip().lower() != b"chunked":
-            raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
-
-
 def _request(parser: HttpRequestParser, head: _Head) -> Request:
     headers: dict[str, str] = {}
     for name, value in head.fields:
@@ -215,8 +208,13 @@ def _request(parser: HttpRequestParser, head: _Head) -> Request:
         elif key in _ONCE:
             raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
     version = parser.get_http_version()
-    if version not in _VERSIONS:
+    *codings, last = (
+        headers.get("transfer-encoding", "chunked").lower().split(",")
+    )  # for an upgrade, the parser takes any
+    if version not in _VERSIONS or (version == "1.1" and "host" not in headers) or last.strip(_BLANKS) != "chunked":
         raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
+    if codings:
+        raise InvalidHTTP(HTTPStatus.NOT_IMPLEMENTED)
     return Request(
         parser.get_method().decode("ascii"), head.target.decode("utf-8", "surrogateescape"), version, headers
     )

@@ -35,7 +35,6 @@ WORDS = (
 )
 # Why aiohttp refuses a request that we accept (a pattern for its message) -> why we accept it.
 _TOLERATED = {
-    "head: .*Missing 'Host' header": "a server has one site, so the host selects nothing",
     "head: .*Duplicate '(?!(?i:Host|Content-Length|Transfer-Encoding)')": "the first field counts, as in Go",
     "head: .*(?i:Sec-WebSocket-Key1)": "the API has no WebSocket, and ignores the fields of all its versions",
     "head: InvalidURLError": "the front passes every target on; the table of routes decides",
@@ -112,7 +111,7 @@ def _check_as_body(content: bytes, size: int) -> None:
     """Any bytes must arrive as the body of a valid request; refusing everything would pass the other checks."""
     chunks = [content[at : at + size] for at in range(0, len(content), size)]
     body = b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in (*chunks, b""))
-    readings, _ = _split(_CHUNKED + body + b"PUT / HTTP/1.1\r\nContent-Length: %d\r\n\r\n%b" % (len(content), content))
+    readings, _ = _split(_CHUNKED + body + b"PUT / HTTP/1.0\r\nContent-Length: %d\r\n\r\n%b" % (len(content), content))
     require_equal([each.body for each in readings], [content, content], "a valid body does not arrive")
 
 

@@ -64,7 +64,7 @@ async def test_a_tls_client_that_leaves_while_reading_is_paused_leaves_nothing_b
         await world.server.close()
         world.server = ApiServer(world.node, [Listener("127.0.0.1", 0, context)], idle_deadline=0.2)
         await world.server.start()
-        waiting = b"GET /v1/connect/ca/roots?index=%d&wait=1s HTTP/1.1\r\nConnection: close\r\n\r\n"
+        waiting = b"GET /v1/connect/ca/roots?index=%d&wait=1s HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
         _, writer = await asyncio.open_connection(
             *world.server.addresses[0], ssl=client_context(ca.file), server_hostname="localhost"
         )

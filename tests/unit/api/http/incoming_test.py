@@ -74,7 +74,7 @@ def test_names_are_in_lower_case_and_the_first_field_counts() -> None:
 def test_the_client_decides_whether_the_connection_goes_on(version: str, connection: str, is_last: bool) -> None:
     field = f"Connection: {connection}\r\n" if connection else ""
 
-    assert head(f"GET / HTTP/{version}\r\n{field}\r\n".encode()).is_last is is_last
+    assert head(f"GET / HTTP/{version}\r\nHost: x\r\n{field}\r\n".encode()).is_last is is_last
 
 
 @pytest.mark.parametrize(
@@ -87,8 +87,10 @@ def test_the_client_decides_whether_the_connection_goes_on(version: str, connect
         (b"GET / HTTP/1.1\r\nHost: x\r\nHost: x\r\n\r\n", HTTPStatus.BAD_REQUEST),
         (b"GET / HTTP/1.1\r\nX: " + b"x" * HEAD_MAX, HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE),
         (b"GET / HTTP/1.1\r\n" + b"X: x\r\n" * LINES_MAX + b"\r\n", HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE),
+        (b"GET / HTTP/1.1\r\n\r\n", HTTPStatus.BAD_REQUEST),
+        (b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: gzip, chunked\r\n\r\n", HTTPStatus.NOT_IMPLEMENTED),
     ],
-    ids=["no HTTP", "bare newlines", "no version", "HTTP/2", "two hosts", "too large", "too many lines"],
+    ids=["no HTTP", "bare newlines", "no version", "HTTP/2", "two hosts", "too large", "many lines", "no host", "gzip"],
 )
 def test_an_invalid_head_is_refused(raw: bytes, status: HTTPStatus) -> None:
     incoming = Incoming()
@@ -110,7 +112,7 @@ def test_an_invalid_head_is_refused(raw: bytes, status: HTTPStatus) -> None:
 )
 def test_a_body_in_chunks_ends_with_an_empty_line(body: bytes) -> None:
     incoming = Incoming()
-    incoming.waiting += b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + body
+    incoming.waiting += b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + body
     assert incoming.head() is not None
 
     assert incoming.body() == b"hi"
@@ -137,7 +139,7 @@ def test_a_body_in_chunks_ends_with_an_empty_line(body: bytes) -> None:
 )
 def test_invalid_chunks_are_refused(body: bytes) -> None:
     incoming = Incoming()
-    incoming.waiting += b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + body
+    incoming.waiting += b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + body
     assert incoming.head() is not None
     with pytest.raises(InvalidRequest, match="invalid chunks"):
         incoming.body()
@@ -145,7 +147,7 @@ def test_invalid_chunks_are_refused(body: bytes) -> None:
 
 def test_an_endless_line_between_chunks_is_refused() -> None:
     incoming = Incoming()
-    incoming.waiting += b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2;" + b"x" * OVERHEAD_MAX
+    incoming.waiting += b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2;" + b"x" * OVERHEAD_MAX
     assert incoming.head() is not None
     with pytest.raises(InvalidRequest, match="too much chunk overhead"):
         incoming.body()
@@ -156,7 +158,7 @@ def test_an_endless_line_between_chunks_is_refused() -> None:
 def test_a_line_between_chunks_that_would_pause_reading_is_refused(before: bytes, end: bytes) -> None:
     """The end of the line would never be read, and the request would hang until its deadline."""
     incoming = Incoming()
-    incoming.waiting += b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + before
+    incoming.waiting += b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + before
     incoming.waiting += b"2;".ljust(AHEAD_MAX, b"x") + end
     assert incoming.head() is not None
     with pytest.raises(InvalidRequest, match="too much chunk overhead"):
@@ -169,7 +171,7 @@ def test_a_line_between_chunks_that_would_pause_reading_is_refused(before: bytes
 )
 def test_the_body_of_an_upgrade_is_a_body(method: bytes, body: bytes) -> None:
     incoming = Incoming()
-    incoming.waiting += method + b" HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n" + body + READ
+    incoming.waiting += method + b" HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n" + body + READ
     assert incoming.head() is not None
 
     assert incoming.body() == b"hi"
@@ -180,16 +182,16 @@ def test_the_body_of_an_upgrade_is_a_body(method: bytes, body: bytes) -> None:
 @pytest.mark.parametrize("coding", [b"gzip", b"identity", b"xchunked"])
 def test_an_upgrade_with_a_body_of_unknown_length_is_refused(start: bytes, coding: bytes) -> None:
     with pytest.raises(InvalidHTTP):
-        head(start + b"\r\nTransfer-Encoding: " + coding + b"\r\n\r\n")
+        head(start + b"\r\nHost: x\r\nTransfer-Encoding: " + coding + b"\r\n\r\n")
 
-    assert head(start + b"\r\nTransfer-Encoding: " + coding + b", Chunked\r\n\r\n").length is None
+    assert head(start + b"\r\nHost: x\r\nTransfer-Encoding: Chunked\r\n\r\n").length is None
 
 
 @pytest.mark.parametrize("size", [1, 7, HEAD_MAX])
 @pytest.mark.parametrize(("before", "field"), [(b"", b"X: x\r\n"), (b"\r\n", b"")], ids=["fields", "empty lines"])
 def test_the_limit_of_lines_is_the_same_in_any_pieces(size: int, before: bytes, field: bytes) -> None:
     def received(lines: int) -> Request | None:
-        raw = before * (lines - 2) + b"GET / HTTP/1.1\r\n" + field * (lines - 2) + b"\r\n"
+        raw = before * (lines - 2) + b"GET / HTTP/1.0\r\n" + field * (lines - 2) + b"\r\n"
         incoming, request = Incoming(), None
         for at in range(0, len(raw), size):
             incoming.waiting += raw[at : at + size]
