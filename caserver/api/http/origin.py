@@ -18,6 +18,8 @@ _SAFE_METHODS = {"GET", "HEAD", "OPTIONS"}
 _OWN_SITES = {"same-origin", "none"}  # values of Sec-Fetch-Site; none: typed by the user
 # Browsers omit the others for same-origin reads over plain HTTP, but always send Accept-Language.
 _OF_BROWSERS = ("origin", "sec-fetch-site", "sec-fetch-mode", "sec-fetch-dest", "accept-language")
+# Node's fetch. A page can set Accept-Language, too, but a browser never sends Sec-Fetch-Mode without Sec-Fetch-Site.
+_OF_NODE = {"sec-fetch-mode": "cors", "accept-language": "*"}
 
 
 class Hosts:
@@ -30,14 +32,18 @@ class Hosts:
 
     def check(self, method: str, headers: Mapping[str, str]) -> None:
         """Raise Misdirected if a browser used an unknown name, PermissionDenied for a write from a foreign page."""
-        if not any(name in headers for name in _OF_BROWSERS):
+        marks = {name: headers[name] for name in _OF_BROWSERS if name in headers}
+        if not marks or marks == _OF_NODE:
             return
         host = headers.get("host", "")
         name = _name_of(host)
-        if not (_is_address(name) or _among(name, self._known)):
+        # nginx sends the name of its upstream block. No public site has a name without a dot, and DNS rebinding needs
+        # plain HTTP to another name than localhost, where browsers send no Sec-Fetch-Site.
+        is_upstream = name and "." not in name and "sec-fetch-site" in marks
+        if not (is_upstream or _is_address(name) or _among(name, self._known)):
             raise Misdirected(
                 f'"{host[:253]}" is not a known name of this server; use its address, '
-                "or add the name to http_config { allowed_hosts = [...] }"
+                "or add the name to http_config { allowed_hosts = [...] }; a proxy must pass on the browser's Host header"
             )
         if method not in _SAFE_METHODS and self._is_foreign(host, headers):
             raise PermissionDenied(
@@ -46,13 +52,13 @@ class Hosts:
             )
 
     def _is_foreign(self, host: str, headers: Mapping[str, str]) -> bool:
-        origin, site = headers.get("origin"), headers.get("sec-fetch-site", "none")
-        if origin is None:
-            return site.lower() not in _OWN_SITES
+        origin, site = headers.get("origin"), headers.get("sec-fetch-site", "none").lower()
+        if origin is None or site == "same-origin":  # the browser knows the origin also if a proxy replaced the host
+            return site not in _OWN_SITES
         authority = origin.partition("://")[2].lower()
         if _among(_name_of(authority), self._trusted):
             return False
-        return authority != host.lower() or site.lower() not in _OWN_SITES
+        return authority != host.lower() or site not in _OWN_SITES
 
 
 class Restrictions(Struct, frozen=True):

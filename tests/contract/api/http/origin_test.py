@@ -15,6 +15,7 @@ HOSTS = Hosts({"ca1", "ca2.example.org."}, trusted={"ca.example.com", "*.mesh.ex
 CONFIGURATION = "/v1/connect/ca/configuration"
 LEAF = "/v1/agent/connect/ca/leaf/web"
 BROWSER = {"Accept-Language": "en", "Sec-Fetch-Mode": "cors"}
+NODE = {"Accept-Language": "*", "Sec-Fetch-Mode": "cors"}
 
 
 def refusal(method: str, headers: Mapping[str, str]) -> type[Exception] | None:
@@ -52,8 +53,30 @@ def test_a_browser_with_an_unknown_name_is_refused(host: str, mark: str) -> None
     assert refusal("GET", {"Host": host, mark: "x"}) is Misdirected
 
 
-def test_a_program_may_use_any_name() -> None:
-    assert refusal("PUT", {"Host": "ca.service.consul:8500", "User-Agent": "Go-http-client/1.1"}) is None
+@pytest.mark.parametrize("headers", [{"User-Agent": "Go-http-client/1.1"}, NODE])
+def test_a_program_may_use_any_name(headers: dict[str, str]) -> None:
+    assert refusal("PUT", {"Host": "ca.service.consul:8500", **headers}) is None
+
+
+@pytest.mark.parametrize("headers", [{"Accept-Language": "*"}, {**NODE, "Sec-Fetch-Site": "same-origin"}])
+def test_a_page_cannot_pass_for_node(headers: dict[str, str]) -> None:
+    assert refusal("GET", {"Host": "evil.example", **headers}) is Misdirected
+
+
+@pytest.mark.parametrize(
+    ("host", "site", "refused"),
+    [
+        ("upstream", {"Sec-Fetch-Site": "same-origin"}, None),
+        ("127.0.0.1:8500", {"Sec-Fetch-Site": "same-origin"}, None),
+        ("upstream", {"Sec-Fetch-Site": "cross-site"}, PermissionDenied),
+        ("upstream", {}, Misdirected),
+        ("127.0.0.1:8500", {}, PermissionDenied),
+    ],
+)
+def test_if_a_proxy_replaces_the_host_the_browser_must_confirm_the_origin(
+    host: str, site: dict[str, str], refused: type[Exception] | None
+) -> None:
+    assert refusal("PUT", {"Host": host, "Origin": "https://proxy.example", **site}) is refused
 
 
 @pytest.mark.parametrize(
