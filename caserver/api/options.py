@@ -17,8 +17,9 @@ _INDEX_MAX = 1 << 64
 _TOKEN_HEADER = "x-consul-token"  # noqa: S105 the header's name
 _TOKEN_MAX = 256  # characters of the longest valid token, see ``config.acl_settings``
 _NAMESPACE_HEADER = "X-Consul-Namespace"
+_OPTION_HEADERS = ("cache-control", _NAMESPACE_HEADER.lower(), "x-consul-partition")
 _DIGITS_MAX = 9  # of a parameter that is a number
-_COMMON = {"dc", "ns", "pretty", "stale", "consistent"}  # parameters that every client may send
+_COMMON = {"dc", "ns", "partition", "pretty", "stale", "consistent"}  # parameters that every client may send
 _TRUE = {"", "1", "t", "true"}
 _FALSE = {"0", "f", "false"}
 _SECONDS = re.compile(r"[-+]?[0-9]+")
@@ -75,10 +76,12 @@ def parse(query: str, headers: Mapping[str, str], *, reading: bool = True) -> Op
     invalid ones.
     """
     token = _token("", headers)
-    if not query and "cache-control" not in headers and _NAMESPACE_HEADER.lower() not in headers:
+    if not query and headers.keys().isdisjoint(_OPTION_HEADERS):
         return _PLAIN_OPTIONS if token is None else Options(token=token)
     flags = _flags(query)
     token = _token(flags.pop("token", ""), headers)
+    if (partition := flags.get("partition") or headers.get("x-consul-partition", "")) not in {"", "default"}:
+        raise InvalidQuery(f"Invalid partition {json.dumps(partition)}: there are no partitions; leave it out")
     options = Options(
         pretty="pretty" in flags,
         datacenter=flags.get("dc", ""),

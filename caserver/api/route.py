@@ -67,6 +67,7 @@ class Route(Struct, frozen=True):
     media_answer: str = ""  # media type of another form of the answer
     media_takes: str = ""  # media type of another form of the request body
     variable: str = ""  # name of the rest of the path; the route covers everything below ``path``
+    aliases: tuple[str, ...] = ()  # further methods with the same answer, for health checks
     parameters: tuple[Parameter, ...] = ()
     other_statuses: Mapping[int, str] = field(default_factory=dict)  # statuses with the body of a success, described
     body_max: int = BODY_MAX

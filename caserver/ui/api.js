@@ -2,6 +2,9 @@
 
 const TIMEOUT = 15e3;
 
+/** Address of the API. A proxy may serve it below a path. */
+export const API = location.origin + location.pathname.replace(/\/ui\/[^/]*$/, '');
+
 let token = ''; // only here: it is gone when the page is closed
 let skew = 0; // milliseconds that the server's clock is ahead of this one
 
@@ -12,15 +15,15 @@ export const setToken = (secret) => { token = secret; };
 /** Send a request. `data` is null if the answer is not JSON, as errors are. Throws if the server does not answer in time. */
 export async function ask(path, { method = 'GET', body, signal, timeout = TIMEOUT, secret = token } = {}) {
   const headers = secret ? { 'X-Consul-Token': secret } : {};
-  const response = await fetch(path, {
+  const response = await fetch(API + path, {
     method, headers, body: body && JSON.stringify(body), cache: 'no-store',
     signal: AbortSignal.any([AbortSignal.timeout(timeout), ...(signal ? [signal] : [])]),
   });
-  const text = await response.text();
+  const text = await response.text(), type = response.headers.get('Content-Type') ?? '';
+  if (type.startsWith('text/html')) throw new Error(`a proxy answered ${response.status} instead of the server`);
   const ahead = Date.parse(response.headers.get('Date')) - Date.now();
   if (Math.abs(ahead - skew) > 2e3) skew = ahead; // the header has no fractions of a second
-  let data = null;
-  if (response.headers.get('Content-Type')?.startsWith('application/json')) data = JSON.parse(text);
+  const data = type.startsWith('application/json') ? JSON.parse(text) : null;
   return {
     ok: response.ok, status: response.status, text: text.trim(), data, index: Number(response.headers.get('X-Consul-Index')),
   };

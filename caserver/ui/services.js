@@ -1,6 +1,6 @@
 // Section "Services": live leaves by service, with search.
 
-import { serverTime } from './api.js';
+import { API, serverTime } from './api.js';
 import { lifetime } from './charts.js';
 import { $, answer, column, fill, h, patch, settled, table } from './dom.js';
 import { load, seen, setPath } from './live.js';
@@ -55,7 +55,7 @@ function list({ Total: total, Matched: matched, Leaves: leaves, Unknown: unknown
   if (!total) {
     return [
       h('p', null, 'No service has requested a leaf yet. Try one:'),
-      h('p', null, h('code', null, `curl ${location.origin}/v1/agent/connect/ca/leaf/web`)),
+      h('p', null, h('code', null, `curl ${API}/v1/agent/connect/ca/leaf/web`)),
     ];
   }
   if (!matched) {

@@ -22,9 +22,11 @@ _READ_ONLY = ("CreateIndex", "CreateTime", "Hash", "Legacy", "ModifyIndex")
 _UNSUPPORTED = {
     "Roles": "Roles are not supported; give the token policies or service identities",
     "NodeIdentities": "Node identities are not supported; give the token a policy with rules for the node",
+    "TemplatedPolicies": "Templated policies are not supported; give the token policies or service identities",
     "Rules": "Rules cannot be specified for this token",
     "Type": "Type cannot be specified for this token",
 }
+_READ_ONLY_POLICY = ("builtin/global-read-only", "00000000-0000-0000-0000-000000000002")  # of later versions of Consul
 
 
 class ModeChange(Document, frozen=True):
@@ -84,6 +86,8 @@ def decode_token(body: str) -> TokenFields:
     """Decode the body of a token; InvalidRequest."""
     heading = "Bad request: Token decoding failed: "
     given = decode(body, TokenChange, heading, ignored=_READ_ONLY, unsupported=_UNSUPPORTED)
+    if any(each.name in _READ_ONLY_POLICY or each.id in _READ_ONLY_POLICY for each in given.policies):
+        raise InvalidRequest(f'The policy {_READ_ONLY_POLICY[0]} does not exist; create one with operator = "read"')
     seconds = duration_seconds(given.expiration_ttl, heading)
     expires_at = 0 if given.expiration_time is None else int(given.expiration_time.timestamp())
     return TokenFields(

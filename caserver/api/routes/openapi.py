@@ -43,6 +43,7 @@ ERRORS = {
 PARAMETERS = (
     Parameter("dc", "Datacenter; only the server's own one is known."),
     Parameter("ns", "Namespace; there are none.", Annotated[str, Meta(max_length=0)]),
+    Parameter("partition", "Admin partition; there are no others.", Literal["", "default"]),
     Parameter("pretty", "Indents the answer.", Literal["", "true"]),
 )
 _SECURITY = {

@@ -251,12 +251,13 @@ ROUTES: tuple[Route, ...] = (
     # Operation of the cluster
     Route("GET", "/v1/status/leader", operator.get_leader, answer=str),
     Route("GET", "/v1/status/peers", operator.get_peers, answer=tuple[str, ...]),
-    Route("GET", "/v1/status/live", operator.get_live, answer=Live),
+    Route("GET", "/v1/status/live", operator.get_live, answer=Live, aliases=("HEAD",)),
     Route(
         "GET",
         "/v1/status/ready",
         operator.get_ready,
         answer=Readiness,
+        aliases=("HEAD", "OPTIONS"),  # HAProxy checks with OPTIONS by default
         other_statuses={HTTPStatus.SERVICE_UNAVAILABLE: "The server cannot serve; the body says why."},
     ),
     _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
@@ -336,7 +337,7 @@ ROUTES: tuple[Route, ...] = (
         answer=spiffe_bundle.SpiffeBundle,
         ready=spiffe_bundle.ready_bundle,
     ),
-    Route("GET", "/ui/", ui.get_file, media_answer=ui.HTML_TYPE, variable="file"),
+    Route("GET", "/ui/", ui.get_file, media_answer=ui.HTML_TYPE, variable="file", aliases=("HEAD",)),
     Route("GET", "/openapi.json", openapi.serving(lambda: ROUTES), answer=dict[str, Any]),
     *ACL_ROUTES,
 )

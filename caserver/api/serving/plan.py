@@ -77,7 +77,7 @@ def plan_of(connection: Connection, request: Request, hosts: Hosts, restrictions
         hosts.check(method, request.headers)
         if route.protected and connection.entrance.exposed:
             raise refuse_exposed(route.path)
-        options = parse(request.target.partition("?")[2], request.headers, reading=method == "GET")
+        options = parse(request.target.partition("?")[2], request.headers, reading=route.method == "GET")
     except CaserverError as exc:
         return Plan(endpoint, route, refusal=error_reply(exc))
     return Plan(endpoint, route, options, tail)

@@ -31,12 +31,13 @@ class Endpoint(Struct, frozen=True):
     @property
     def allow(self) -> str:
         """Value of the Allow header."""
-        return ",".join(("OPTIONS", *self.methods))
+        return ",".join(dict.fromkeys(("OPTIONS", *self.methods)))
 
 
 def _endpoints(*, subtrees: bool) -> dict[str, Endpoint]:
     paths = dict.fromkeys(route.path for route in ROUTES if bool(route.variable) is subtrees)
-    return {path: Endpoint(path, {each.method: each for each in ROUTES if each.path == path}) for path in paths}
+    methods = [(method, route) for route in ROUTES for method in (route.method, *route.aliases)]
+    return {path: Endpoint(path, {method: each for method, each in methods if each.path == path}) for path in paths}
 
 
 EXACT = _endpoints(subtrees=False)
@@ -56,8 +57,8 @@ def find(request: Request) -> tuple[Endpoint, str] | Reply:
     cleaned = _clean(decoded)
     if cleaned != decoded:
         return _redirect(request.method, cleaned, query) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
-    if decoded == "/":
-        return _redirect(request.method, "/ui/", query)
+    if decoded in {"/", "/ui"}:
+        return _redirect(request.method, "ui/", query)  # relative, because a proxy may serve the page below a path
     if endpoint := EXACT.get(decoded):
         return endpoint, ""
     for each in SUBTREES:

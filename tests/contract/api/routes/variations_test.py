@@ -49,11 +49,12 @@ async def server() -> AsyncIterator[World]:
 
 @pytest.mark.parametrize("endpoint", [*EXACT.values(), *SUBTREES], ids=lambda endpoint: endpoint.path)
 async def test_unsupported_methods_are_refused(server: World, endpoint: Endpoint) -> None:
-    allow = ",".join(("OPTIONS", *endpoint.methods))
+    allow = ",".join(("OPTIONS", *(each for each in endpoint.methods if each != "OPTIONS")))
     path = endpoint.path + ("x" if endpoint in SUBTREES else "")
-    offered = await server.fetch("OPTIONS", path)
-    assert (offered.status, offered.body, offered.headers["Allow"]) == (200, b"", allow)
-    assert "Content-Type" not in offered.headers
+    if path != "/v1/status/ready":
+        offered = await server.fetch("OPTIONS", path)
+        assert (offered.status, offered.body, offered.headers["Allow"]) == (200, b"", allow)
+        assert "Content-Type" not in offered.headers
 
     for method in METHODS:
         if method in endpoint.methods:
@@ -66,6 +67,25 @@ async def test_unsupported_methods_are_refused(server: World, endpoint: Endpoint
         assert answered.headers["Content-Type"] == "text/plain; charset=utf-8"
         assert answered.headers["Content-Length"] == str(len(text))
         assert answered.text == ("" if method == "HEAD" else text)
+
+
+@pytest.mark.parametrize("path", ["/v1/status/live", "/v1/status/ready", "/ui/", "/ui/none"])
+async def test_probes_and_the_page_answer_head_like_get(server: World, path: str) -> None:
+    got, head = await server.fetch("GET", path), await server.fetch("HEAD", path)
+
+    assert (head.status, head.headers, head.body) == (got.status, got.headers, b"")
+
+
+@pytest.mark.parametrize("path", [ROOTS, LEAF, CONFIGURATION])
+async def test_only_the_default_partition_exists(server: World, path: str) -> None:
+    method = "PUT" if path == CONFIGURATION else "GET"
+    by_parameter = await server.fetch(method, f"{path}?partition=other")
+    by_header = await server.fetch(method, path, {"X-Consul-Partition": "other"})
+
+    for each in (by_parameter, by_header):
+        assert (each.status, each.text) == (400, 'Invalid partition "other": there are no partitions; leave it out')
+    assert (await server.fetch("GET", f"{path}?partition=default")).status == 200
+    assert (await server.fetch("PUT", "/v1/connect/ca/rotate?plan&partition=default")).status == 200
 
 
 @pytest.mark.parametrize("path", EXACT)
@@ -92,7 +112,8 @@ async def test_only_the_exact_path_has_a_route(server: World, path: str) -> None
 async def test_a_subtree_without_its_slash_is_redirected(server: World, endpoint: Endpoint) -> None:
     moved = await server.fetch("GET", endpoint.path.rstrip("/") + "?a=b")
 
-    assert (moved.status, moved.headers["Location"]) == (301, endpoint.path + "?a=b")
+    location = "ui/" if endpoint.path == "/ui/" else endpoint.path  # the page also works below the path of a proxy
+    assert (moved.status, moved.headers["Location"]) == (301, location + "?a=b")
 
 
 @pytest.mark.parametrize("path", READ)

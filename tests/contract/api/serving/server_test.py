@@ -361,7 +361,7 @@ async def test_paths_are_cleaned_with_their_query_kept() -> None:
     assert encoded.headers["Location"] == "/v1/agent/connect/ca/leaf/a%20b"
     assert (put.status, put.body) == (301, b"")
     assert bare.headers["Location"] == LEAF
-    assert root.headers["Location"] == "/ui/"
+    assert root.headers["Location"] == "ui/"
 
 
 async def test_a_redirect_escapes_markup() -> None:
