@@ -21,7 +21,8 @@ API_FLAGS: tuple[Flag, ...] = (
     Flag(
         "http-addr",
         f"Address of the agent: host:port, a URL or unix:///path. The default is http://{DEFAULT_ADDRESS}. Also "
-        "CONSUL_HTTP_ADDR; with CONSUL_HTTP_SSL=true an address without a scheme means HTTPS.",
+        "CONSUL_HTTP_ADDR; with CONSUL_HTTP_SSL=true an address without a scheme means HTTPS. A URL may have the "
+        "path of a proxy; its user:password is in CONSUL_HTTP_AUTH.",
         placeholder="address",
     ),
     Flag(

@@ -10,6 +10,7 @@ import os
 import re
 import socket
 import ssl
+from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,6 +23,7 @@ from caserver.net.unix_socket import SCHEME as _UNIX
 
 if TYPE_CHECKING:
     from email.message import Message
+    from http.client import HTTPResponse
 
     from caserver.client.connection import Connection
 
@@ -31,10 +33,18 @@ CONNECT_TIMEOUT = 5.0  # seconds
 READ_TIMEOUT = 60.0
 ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
-_HTTP_OK = 200
+_HTTP_OK, _HTTP_ERROR = 200, 400
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TOKEN = re.compile(r"[\x20-\x7e]*")
 _UNFIT = re.compile(r"[\x00-\x20\x7f]")  # in an address; urlsplit silently drops some of them
+_UNANSWERED = "no server answered it, and a change may have been made"
+_PROXY_REMEDIES = {  # by the status of an error page in HTML, which no server sends
+    401: "set CONSUL_HTTP_AUTH to its user:password",
+    404: "check the path in the address",
+    413: "raise its limit, in nginx client_max_body_size",
+    502: _UNANSWERED,
+    504: _UNANSWERED,
+}
 
 
 class ClientError(Exception):
@@ -63,7 +73,7 @@ class ConnectionFailed(ClientError):
 class ClientSettings:
     """Address, token and TLS settings."""
 
-    address: str = DEFAULT_ADDRESS  # host:port, a URL, or unix:///path
+    address: str = DEFAULT_ADDRESS  # host:port, a URL, or unix:///path; the path of a URL precedes every request
     token: Secret | None = None
     https: bool = False  # for an address without a scheme
     ca_file: Path | None = None  # PEM; without ca_file and ca_path the trust store of the system
@@ -73,6 +83,7 @@ class ClientSettings:
     tls_server_name: str | None = None
     verify: bool = True
     read_timeout: float = READ_TIMEOUT  # seconds
+    http_auth: Secret | None = None  # user:password for a proxy with basic authentication
 
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> ClientSettings:
@@ -91,6 +102,7 @@ class ClientSettings:
             client_key=path("CLIENT_KEY"),
             tls_server_name=variable(environ, "TLS_SERVER_NAME") or None,
             verify=variable(environ, "HTTP_SSL_VERIFY").lower() not in ("0", "f", "false"),
+            http_auth=Secret(auth) if (auth := variable(environ, "HTTP_AUTH")) else None,
         )
 
 
@@ -131,9 +143,15 @@ class Client:
         self._open: set[Connection] = set()
         self._interrupted = False
         self._socket: str | None = None
+        self._prefix = self._port_hint = ""
         if settings.address.startswith(_UNIX):
             self._over_socket(settings.address.removeprefix(_UNIX))
             return
+        if "@" in settings.address:  # other errors and the log would show the password
+            auth, _, rest = settings.address.rpartition("@")
+            raise ClientError(
+                f'invalid address "{Secret(auth)}@{rest}"', "give user:password in CONSUL_HTTP_AUTH instead"
+            )
         scheme = "https" if settings.https else "http"
         address = settings.address if "://" in settings.address else f"{scheme}://{settings.address}"
         try:
@@ -146,6 +164,8 @@ class Client:
         self._https = parts.scheme == "https"
         self._host = host
         self._port = port or (443 if self._https else 8500)
+        self._port_hint = "" if port or self._https else " (an address without a port means 8500, not 80)"
+        self._prefix = quote(os.fsencode(parts.path.rstrip("/")), safe="/%")
         shown_host = f"[{self._host}]" if ":" in self._host else self._host
         self._authority = f"{shown_host}:{self._port}"
 
@@ -243,10 +263,7 @@ class Client:
 
         from caserver.client.connection import Connection, FileFailed, copy  # noqa: PLC0415
 
-        target = path + (f"?{urlencode(sorted(query.items()))}" if query else "")
-        headers = {"User-Agent": _AGENT, "Accept": "*/*"}
-        if self._settings.token is not None:
-            headers["X-Consul-Token"] = self._settings.token.reveal()
+        target = self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
         context = _tls_context(self._settings) if self._https else None
         name = self._settings.tls_server_name or self._host
         connection = Connection(
@@ -260,7 +277,7 @@ class Client:
         self._open.add(connection)
         try:
             self._connect(connection, method, target)
-            response = connection.exchange(method, target, body, headers)
+            response = connection.exchange(method, target, body, _headers(self._settings))
             answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
             if into is not None and response.status == _HTTP_OK:
                 copy(response, into)
@@ -274,8 +291,7 @@ class Client:
             self._open.discard(connection)
             connection.close()
         if response.status != _HTTP_OK:
-            text = answer.decode("utf-8", "replace").strip()
-            raise UnexpectedResponse(response.status, text, _seconds(response.headers.get("Retry-After", "")))
+            raise _unexpected(response, answer)
         return Answer(response.headers, _whole(answer))
 
     def check_tls(self) -> None:
@@ -297,7 +313,7 @@ class Client:
             raise ConnectionFailed(f"{self._shown(method, target)}: {_tls_reason(exc)}", remedy) from exc
         except OSError as exc:
             network = "tcp" if self._socket is None else "unix"
-            dial = f"dial {network} {self._authority}: {_dial_reason(exc)}"
+            dial = f"dial {network} {self._authority}: {_dial_reason(exc)}{self._port_hint}"
             raise ConnectionFailed(f"{self._shown(method, target)}: {dial}", _dial_remedy(exc)) from exc
         if self._interrupted:
             raise ConnectionFailed(f"{self._shown(method, target)}: interrupted")
@@ -328,8 +344,21 @@ def _whole(answer: bytes) -> bytes:
     return answer
 
 
-def _seconds(header: str) -> float | None:
-    return float(header) if _SECONDS.fullmatch(header) else None
+def _headers(settings: ClientSettings) -> dict[str, str]:
+    headers = {"User-Agent": _AGENT, "Accept": "*/*"}
+    if settings.token is not None:
+        headers["X-Consul-Token"] = settings.token.reveal()
+    if settings.http_auth is not None:
+        user, _, password = os.fsencode(settings.http_auth.reveal()).partition(b":")
+        headers["Authorization"] = f"Basic {b64encode(user + b':' + password).decode()}"
+    return headers
+
+
+def _unexpected(response: HTTPResponse, body: bytes) -> UnexpectedResponse:
+    text, retry_after = body.decode("utf-8", "replace").strip(), response.headers.get("Retry-After", "")
+    if response.headers.get_content_type() == "text/html" and response.status >= _HTTP_ERROR:
+        text = f"{response.reason}, from a proxy; {_PROXY_REMEDIES.get(response.status, 'see its log')}"
+    return UnexpectedResponse(response.status, text, float(retry_after) if _SECONDS.fullmatch(retry_after) else None)
 
 
 def _invalid(settings: ClientSettings) -> ClientError:

@@ -5,6 +5,7 @@ import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -49,6 +50,37 @@ def test_without_a_token_there_is_no_header(server: Scripted) -> None:
     client(server).call("GET", ROOTS)
 
     assert "X-Consul-Token" not in server.asked[0].headers
+
+
+@pytest.mark.parametrize(("path", "prefix"), [("/", ""), ("/ca", "/ca"), ("/a%20b/ü/", "/a%20b/%C3%BC")])
+def test_the_path_of_the_address_precedes_every_request(server: Scripted, path: str, prefix: str) -> None:
+    Client(ClientSettings(address=server.address + path)).roots(stale="")
+
+    assert server.asked[0].target == f"{prefix}{ROOTS}?stale="
+
+
+@pytest.mark.parametrize(("given", "sent"), [("", None), ("u", "Basic dTo="), ("u:s3cr3t:ü", "Basic dTpzM2NyM3Q6w7w=")])
+def test_the_password_of_a_proxy_is_sent_beside_the_token(server: Scripted, given: str, sent: str | None) -> None:
+    settings = ClientSettings.from_environ({"CONSUL_HTTP_ADDR": server.address, "CONSUL_HTTP_AUTH": given})
+    Client(replace(settings, token=Secret("t0ken"))).roots()
+
+    assert [server.asked[0].headers.get(name) for name in ("Authorization", "X-Consul-Token")] == [sent, "t0ken"]
+    assert "s3cr3t" not in repr(settings)
+
+
+@pytest.mark.parametrize("address", ["http://u:s3cr3t@ca1", "u:s3cr3t@ca1:8500", "https://u:1/s3cr3t@x@ca1"])
+def test_a_password_in_the_address_is_refused_without_showing_it(address: str) -> None:
+    with pytest.raises(ClientError, match='invalid address "<redacted>@ca1') as caught:
+        Client(ClientSettings(address=address))
+
+    assert "CONSUL_HTTP_AUTH" in caught.value.remedy
+
+
+def test_a_failed_connection_says_that_a_missing_port_means_8500() -> None:
+    with socket.socket() as reserved:  # it does not listen, so it refuses connections
+        reserved.bind(("127.85.0.80", 8500))
+        with pytest.raises(ConnectionFailed, match=r":8500: .* \(an address without a port means 8500, not 80\)"):
+            Client(ClientSettings(address="http://127.85.0.80")).roots()
 
 
 def test_a_refusal_has_the_text_of_consuls_client(server: Scripted) -> None:
