@@ -27,7 +27,7 @@ def permits_name(limits: x509.NameConstraints, name: x509.GeneralName) -> bool:
         return not any(name.value in each for each in outside) and (not within or any(name.value in n for n in within))
     host, is_dns = _host(name), isinstance(name, x509.DNSName)
     if host is None:
-        return not (is_dns or within or outside)
+        return not isinstance(name.value, str)  # Go refuses these below any constraints
     # For a URI or a mail address, OpenSSL reads a constraint without a leading dot as one host. Go includes its subdomains.
     if any(_covers(each.rpartition("@")[2], host, subdomains=True) for each in outside):
         return False

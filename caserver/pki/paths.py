@@ -2,6 +2,8 @@
 
 A TLS handshake asks only OpenSSL. Go is stricter in places: it counts every CA certificate towards a path length, applies
 name constraints to more names, and compares subjects byte by byte.
+
+Step 3 of a rotation: prepare the new root.
 """
 
 from __future__ import annotations
