@@ -21,7 +21,7 @@ from caserver.client.leaf import Identities
 from caserver.client.servers import Credentials, Servers
 from caserver.environment import DetachedWorkers, SystemClock, first, wait_at_most
 from caserver.errors import InvalidConfig
-from caserver.net.service_manager import notify
+from caserver.net.service_manager import notify, release_reloads
 from caserver.net.unix_socket import UnixSocket
 from caserver.telemetry import logs
 from caserver.telemetry.metrics import WORKLOAD_COMMANDS, WORKLOAD_EXPIRY, WORKLOAD_PROBLEM, Reading, prometheus
@@ -53,6 +53,8 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
     settings = read()
     os.umask(0o022)  # services must reach their files; each key gets its own mode
     configure_logs(settings)
+    for warning in settings.warnings:
+        _log.warning(warning)
     try:
         agent = _Agent(read, environ)
         return asyncio.run(agent.run_once(settings) if once else agent.run(settings))
@@ -119,6 +121,7 @@ class _Agent:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stopping.set)
         loop.add_signal_handler(signal.SIGHUP, self._reloading.set)
+        release_reloads()
         try:
             await self._apply(settings)
             _log.info(
@@ -190,6 +193,8 @@ class _Agent:
             except OSError as exc:
                 _log.error("reload incomplete", error=str(exc))
             else:
+                for warning in settings.warnings:
+                    _log.warning(warning)
                 _log.info("reloaded", services=len(settings.workloads))
 
     async def _apply(self, settings: Settings) -> None:

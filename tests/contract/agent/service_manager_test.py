@@ -63,10 +63,12 @@ def test_a_server_reports_its_state_and_follows_an_early_reload(program: str, tm
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_a_workload_agent_survives_an_early_reload(program: str, tmp_path: Path) -> None:
-    flags = [f"-http-addr=unix://{tmp_path}/none", "-service=web", f"-out={tmp_path}/web"]
+def test_a_workload_agent_follows_an_early_reload_and_logs_warnings(program: str, tmp_path: Path) -> None:
+    (tmp_path / "A.HCL").touch()
+    flags = [f"-config-file={tmp_path}", f"-http-addr=unix://{tmp_path}/none", "-service=web", f"-out={tmp_path}/web"]
     with reloaded_early([*PROGRAMS[program], "workload", *flags]) as agent:
-        await_line(agent, "workload agent started")
+        for text in ("A.HCL: skipped", "workload agent started", "A.HCL: skipped", "reloaded:"):
+            await_line(agent, text)
         status = Path(f"/proc/{agent.pid}/status").read_text()
 
     # Its commands would inherit a blocked or ignored signal.
