@@ -7,6 +7,7 @@ path "sys/mounts/ROOT"                       { capabilities = ["read", "update"]
 path "sys/mounts/INTER"                      { capabilities = ["read", "update", "delete"] }
 path "ROOT/root/generate/internal"           { capabilities = ["update"] }
 path "ROOT/issuer/+/sign-intermediate"       { capabilities = ["update"] }
+path "ROOT/issuer/+/sign-self-issued"        { capabilities = ["update"] }
 path "ROOT/intermediate/cross-sign"          { capabilities = ["update"] }
 path "INTER/roles/caserver-*"                { capabilities = ["update", "delete"] }
 path "INTER/intermediate/generate/internal"  { capabilities = ["update"] }

@@ -4,6 +4,7 @@ path "auth/token/lookup-self"                { capabilities = ["read"] }
 path "auth/token/renew-self"                 { capabilities = ["update"] }
 path "sys/capabilities-self"                 { capabilities = ["update"] }
 path "ROOT/issuer/+/sign-intermediate"       { capabilities = ["update"] }
+path "ROOT/issuer/+/sign-self-issued"        { capabilities = ["update"] }
 path "ROOT/intermediate/cross-sign"          { capabilities = ["update"] }
 path "INTER/roles/caserver-*"                { capabilities = ["update", "delete"] }
 path "INTER/intermediate/generate/internal"  { capabilities = ["update"] }

@@ -28,7 +28,9 @@ POLICIES: Mapping[str, tuple[str, ...]] = {
     for mode in ("managed", "operator")
 }
 TOKEN_LINES = ("auth/token/lookup-self", "auth/token/renew-self", "sys/capabilities-self")
-EVERY_LINE = [(mode, line) for mode, lines in POLICIES.items() for line in lines]
+EVERY_LINE = [
+    (mode, line) for mode, lines in POLICIES.items() for line in lines if "self-issued" not in line
+]  # required ones
 
 
 def path_in(line: str) -> str:
@@ -98,6 +100,9 @@ async def use_everything(case: PolicyCase, vault: VaultLab, token: str) -> None:
     assert rotated.root_csr is not None
     await vault.provider(first, listed(renewed)).cross_sign(
         rotated.root_pem, csr_pem=rotated.root_csr, serial=1, not_before=now(), not_after=now() + timedelta(days=7)
+    )
+    await vault.provider(first, listed(renewed)).cross_sign(  # as for a name that Vault cannot request
+        rotated.root_pem, csr_pem=None, serial=1, not_before=now(), not_after=now() + timedelta(days=7)
     )
     await vault.clean_up(first, 1, 2, keep=rotated.backend)
     await signs(successor, rotated)
