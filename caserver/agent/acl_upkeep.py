@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import Callable
 from contextlib import closing
@@ -28,10 +29,10 @@ from caserver.raft.storage.disk import PosixDisk
 from caserver.state.acl import ACLMode
 from caserver.state.log import Log
 from caserver.state.model import CAState
+from caserver.text_files import Unreadable, read_text
 
 RESET_FILE = "acl-bootstrap-reset"  # Consul's name
 RETRY_AFTER = 5.0  # seconds until a failed step is repeated, and until reloaded settings are noticed
-_RESET_BYTES_MAX = 64
 
 _log = structlog.get_logger("caserver.acl")
 
@@ -52,14 +53,11 @@ class ResetFile:
         if self._path is None:
             return 0
         try:
-            with self._path.open("rb") as file:
-                raw = file.read(_RESET_BYTES_MAX)
-        except FileNotFoundError:
+            number = re.match(r"\s*([0-9]{1,18})\b", read_text(self._path, may_be_empty=True))
+        except Unreadable as exc:
+            if exc.errno != errno.ENOENT:
+                _log.error("the bootstrap reset file cannot be read", path=str(self._path), error=exc.strerror)
             return 0
-        except OSError as exc:
-            _log.error("the bootstrap reset file cannot be read", path=str(self._path), error=exc.strerror)
-            return 0
-        number = re.match(rb"\s*([0-9]{1,18})\b", raw)
         if number is None:
             _log.error("the bootstrap reset file does not begin with an index", path=str(self._path))
             return 0

@@ -26,8 +26,8 @@ def read_endpoints(config: AgentConfig) -> Endpoints:
     http = config.http
     restrictions = Restrictions(http.block_endpoints, http.write_from, http.response_headers)
     listeners = _listeners(config)
-    certificate = None if config.tls is None else tls.validity(config.tls.cert_file.read_text())
-    return Endpoints(listeners, _hosts(config), restrictions, certificate)
+    names, validity = ((), None) if config.tls is None else tls.names_and_validity(config.tls)
+    return Endpoints(listeners, _hosts(config, names), restrictions, validity)
 
 
 def _listeners(config: AgentConfig) -> tuple[Listener, ...]:
@@ -48,9 +48,7 @@ def _listeners(config: AgentConfig) -> tuple[Listener, ...]:
     return tuple(found)
 
 
-def _hosts(config: AgentConfig) -> Hosts:
-    names = {config.node_name, config.own_address, *config.listen.hosts}
+def _hosts(config: AgentConfig, certified: tuple[str, ...]) -> Hosts:
+    names = {config.node_name, config.own_address, *config.listen.hosts, *certified}
     names.update(config.peers, (peer.address for peer in config.peers.values()))
-    if config.tls is not None:
-        names.update(tls.dns_names(config.tls.cert_file.read_text()))
     return Hosts(names, trusted=config.http.allowed_hosts)

@@ -16,6 +16,7 @@ from caserver.errors import Corrupt
 from caserver.internode.keyring import SECRET_BYTES, Keyring, decode_secret
 from caserver.raft.storage.data_dir import DATA_FILES
 from caserver.raft.storage.disk import PosixDisk
+from caserver.text_files import decode
 
 SECRET_FILE = "cluster_secret"  # noqa: S105 - the name of a file
 
@@ -53,7 +54,7 @@ def own_secret(data_dir: Path, entropy: Entropy) -> bytes:
 def _read(data_dir: Path) -> bytes | None:
     path = data_dir / SECRET_FILE
     try:
-        return decode_secret(path.read_text().strip())
+        return decode_secret(decode(path.read_bytes()).strip())
     except FileNotFoundError:
         return None
     except ValueError as exc:

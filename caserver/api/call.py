@@ -35,6 +35,7 @@ from caserver.state.holders import holder_of
 from caserver.state.lifecycle import links
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
+from caserver.text_files import decode
 
 BLOCKED_MAX = 8192  # blocking queries at once
 BODIES_MAX = 16  # in the cache
@@ -169,8 +170,8 @@ class Call(Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """The body as text."""
-        return self.body.decode("utf-8", "replace")
+        """The body as text. It may be the content of a file, with a byte order mark or in UTF-16."""
+        return decode(self.body)
 
     def caller(self, node: NodeView) -> Caller:
         """Return the identity that requests to the leader carry."""

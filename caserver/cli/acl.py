@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import sys
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from http import HTTPStatus
@@ -16,6 +15,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import format_flag, say, show
 from caserver.client import UnexpectedResponse
+from caserver.text_files import Unreadable, read_text
 
 _UUID_LENGTH = 36
 # Kind of object -> member with its ID, and path of the list.
@@ -316,13 +316,11 @@ def _list_policies(acl: ACL) -> None:
 
 def contents(given: str, what: str = "rules") -> str:
     """Return the text itself, of a file (``@FILE``) or of standard input (``-``)."""
-    if given == "-":
-        return sys.stdin.read()
-    if not given.startswith("@"):
+    if given != "-" and not given.startswith("@"):
         return given
     try:
-        return Path(given[1:]).read_text()
-    except (OSError, UnicodeDecodeError) as exc:
+        return read_text(None if given == "-" else Path(given[1:]))
+    except Unreadable as exc:
         raise CommandFailed(f"Error loading {what}: Failed to read file: {exc}") from exc
 
 

@@ -11,6 +11,7 @@ from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError, o
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.fields import Secret
+from caserver.text_files import Unreadable, read_text
 
 API_FLAGS: tuple[Flag, ...] = (
     Flag("ca-file", "File with the CA certificates to verify the agent with. Also CONSUL_CACERT."),
@@ -111,7 +112,7 @@ def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSetting
 
 def _read_token(file: str) -> Secret | None:
     try:
-        token = Path(file).read_text().strip()
-    except (OSError, UnicodeDecodeError) as exc:
-        raise UsageError(f"Error loading token file {file}: {exc}") from exc
+        token = read_text(Path(file), may_be_empty=True).strip()  # empty: no token, as in Consul
+    except Unreadable as exc:
+        raise UsageError(f"Error loading token file {file}: {exc.strerror}; {exc.remedy}") from exc
     return Secret(token) if token else None

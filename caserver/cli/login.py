@@ -11,6 +11,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain
 from caserver.client.files import replacing
+from caserver.text_files import Unreadable, read_text
 
 
 def _required(parsed: Parsed, *names: str) -> list[str]:
@@ -27,9 +28,9 @@ def _log_in(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if any("=" not in each for each in parsed.texts("meta")):
         raise CommandFailed("-meta needs the form KEY=VALUE")
     try:
-        jwt = Path(bearer).read_text().strip()
-    except (OSError, UnicodeDecodeError) as exc:
-        raise CommandFailed(f"Error reading {bearer}: {exc}") from exc
+        jwt = read_text(Path(bearer), may_be_empty=True).strip()
+    except Unreadable as exc:
+        raise CommandFailed(f"Error loading the bearer token: {exc}") from exc
     if not jwt:
         raise CommandFailed(f"No bearer token found in {bearer}")
     document = {"AuthMethod": method, "BearerToken": jwt} | ({"Meta": meta} if meta else {})

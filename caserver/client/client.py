@@ -12,14 +12,15 @@ import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from caserver.fields import Secret
 from caserver.net.unix_socket import PATH_MAX
 from caserver.net.unix_socket import SCHEME as _UNIX
+from caserver.text_files import Unreadable, read_authorities, read_certificates, read_key, read_text
 
 if TYPE_CHECKING:
     from email.message import Message
@@ -106,9 +107,14 @@ class ClientSettings:
         )
 
 
+def without_password(address: str) -> str:
+    """Return an address for messages, without the ``user:password@`` that it may begin with."""
+    return address if address.startswith(_UNIX) else address.rpartition("@")[2]
+
+
 def variable(environ: Mapping[str, str], name: str) -> str:
-    """Return the variable ``CASERVER_<name>`` or, without it, ``CONSUL_<name>``."""
-    return environ.get(f"CASERVER_{name}") or environ.get(f"CONSUL_{name}") or ""
+    """Return the variable ``CASERVER_<name>`` or, without it, ``CONSUL_<name>``. One filled from a file has a line end."""
+    return (environ.get(f"CASERVER_{name}") or environ.get(f"CONSUL_{name}") or "").strip("\ufeff\r\n")
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,11 +153,6 @@ class Client:
         if settings.address.startswith(_UNIX):
             self._over_socket(settings.address.removeprefix(_UNIX))
             return
-        if "@" in settings.address:  # other errors and the log would show the password
-            auth, _, rest = settings.address.rpartition("@")
-            raise ClientError(
-                f'invalid address "{Secret(auth)}@{rest}"', "give user:password in CONSUL_HTTP_AUTH instead"
-            )
         scheme = "https" if settings.https else "http"
         address = settings.address if "://" in settings.address else f"{scheme}://{settings.address}"
         try:
@@ -161,6 +162,8 @@ class Client:
             raise _invalid(settings) from None
         if parts.scheme not in ("http", "https") or not host or port == 0 or _UNFIT.search(address):
             raise _invalid(settings)
+        if parts.username:
+            self._settings = replace(settings, http_auth=Secret(unquote(parts.netloc.rpartition("@")[0])))
         self._https = parts.scheme == "https"
         self._host = host
         self._port = port or (443 if self._https else 8500)
@@ -365,7 +368,7 @@ def _invalid(settings: ClientSettings) -> ClientError:
     remedy = "use host:port, http://host:port, https://host:port or unix:///path"
     if settings.tls_server_name:
         remedy += "; check -tls-server-name, too"
-    return ClientError(f'invalid address "{settings.address}"', remedy)
+    return ClientError(f'invalid address "{without_password(settings.address)}"', remedy)
 
 
 def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
@@ -374,13 +377,17 @@ def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
 
     cert, key = settings.client_cert, settings.client_key
     try:
+        if cert and not key and "PRIVATE KEY-----" in read_text(cert):
+            key = cert
         context = tls.client_context(
-            cert.read_text() if cert else None,
-            Secret(key.read_text()) if key else None,
-            ca_pems=_authorities(settings),
+            read_certificates(cert) if cert else None,
+            read_key(key) if key else None,
+            ca_pems=read_authorities(settings.ca_file, settings.ca_path) if settings.verify else (),
             check_hostname=settings.verify,
             minimum=tls.TLS12,
         )
+    except Unreadable as exc:
+        raise ClientError(f"cannot set up TLS: {exc.problem}", exc.remedy) from exc
     except (OSError, ValueError) as exc:  # ssl.SSLError is an OSError
         raise ClientError(f"cannot set up TLS: {exc}", "check the CA, certificate and key files") from exc
     if settings.ca_file is None and settings.ca_path is None:
@@ -388,13 +395,6 @@ def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
     if not settings.verify:
         context.verify_mode = ssl.CERT_NONE
     return context
-
-
-def _authorities(settings: ClientSettings) -> list[str]:
-    files = [settings.ca_file] if settings.ca_file else []
-    if settings.ca_path:
-        files.extend(sorted(each for each in settings.ca_path.iterdir() if each.is_file()))
-    return [file.read_text() for file in files]
 
 
 def _tls_reason(exc: ssl.SSLError) -> str:

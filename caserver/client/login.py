@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import threading
 from collections.abc import Mapping
@@ -24,6 +25,7 @@ from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.pki.host_proof import make_proof
 from caserver.pki.keys import load_private_key, pkcs8_pem
+from caserver.text_files import Unreadable, read_text
 
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
 _OUTAGE_RETRY = 4.0  # seconds until the last repetition while the servers cannot answer
@@ -103,11 +105,11 @@ class HostLogin:
 def _text(path: Path, *, missing: str | None = None) -> str:
     """Return the text in a file, or ``missing`` if there is no file; ClientError if it cannot be read."""
     try:
-        return path.read_text("utf-8").strip()
-    except (OSError, UnicodeDecodeError) as exc:
-        if missing is not None and isinstance(exc, FileNotFoundError):
+        return read_text(path, may_be_empty=missing is not None).strip()
+    except Unreadable as exc:
+        if missing is not None and exc.errno == errno.ENOENT:
             return missing
-        raise ClientError(f"cannot read {path}: {exc}") from exc
+        raise ClientError(exc.problem, exc.remedy) from exc
 
 
 class Login:

@@ -25,8 +25,10 @@ from caserver.client.client import (
     ConnectionFailed,
     UnexpectedResponse,
     variable,
+    without_password,
 )
 from caserver.fields import Secret
+from caserver.text_files import Unreadable, read_text
 
 _UNKNOWN = "ACL not found"  # answer to an unknown or expired token
 _ROOTS = "/v1/connect/ca/roots"
@@ -82,9 +84,9 @@ class TokenFile:
     def token(self) -> Secret | None:
         """Return the content of the file without white space around it."""
         try:
-            return Secret(self._path.read_text("utf-8").strip())
-        except (OSError, UnicodeDecodeError) as exc:
-            raise ClientError(f"cannot read the ACL token: {exc}") from exc
+            return Secret(read_text(self._path, may_be_empty=True).strip())
+        except Unreadable as exc:
+            raise ClientError(f"cannot read the ACL token in {self._path} ({exc.strerror})", exc.remedy) from exc
 
     def refused(self, token: Secret | None) -> None:
         """Do nothing: the next call reads the file again."""
@@ -230,7 +232,7 @@ class Servers:
         self._current = self._checked = at
         for other, failure in failures.items():
             if not is_outage(failure):
-                _log.warning("skipped the server %s: %s", self._addresses[other], failure)
+                _log.warning("skipped the server %s: %s", without_password(self._addresses[other]), failure)
 
     def _leave(self, at: int, *, interrupt: bool = True) -> None:
         if self._current == at:  # otherwise another thread has already left it

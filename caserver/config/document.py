@@ -6,7 +6,6 @@ and names of keys but never quote other text: it may be a secret.
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 import textwrap
@@ -18,6 +17,7 @@ from msgspec import Struct, field
 
 from caserver import untrusted_json
 from caserver.fields import Fault
+from caserver.text_files import Unreadable, read_text
 
 KeyPath = tuple[str, ...]
 
@@ -69,15 +69,9 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
     if suffix not in SUFFIXES:
         return _failed(name, "the file name does not tell the format", "name the file *.hcl or *.json")
     try:
-        with path.open("rb") as file:
-            raw = file.read(MAX_BYTES + 1)
-        text = raw.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return _failed(name, "not UTF-8 text", "save it as UTF-8")
-    except OSError as exc:
-        return _failed(name, f"cannot be read ({os.strerror(exc.errno or 0)})", "check the path and its permissions")
-    if len(raw) > MAX_BYTES:
-        return _failed(name, "larger than 1 MiB", "check that this is the configuration file")
+        text = read_text(path, may_be_empty=True, limit=MAX_BYTES)
+    except Unreadable as exc:
+        return _failed(name, f"cannot be read ({exc.strerror})", exc.remedy)
     return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text)
 
 

@@ -5,8 +5,8 @@ Every file that cannot be used is reported at once, with the setting that names 
 
 from __future__ import annotations
 
-import shlex
 import ssl
+from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from caserver.fields import Fault, Secret, fault_text
 from caserver.pki.certificates import extension
 from caserver.pki.keys import public_key_der
 from caserver.pki.tls import TLS12, TLS13, server_context
+from caserver.text_files import Unreadable, read_certificates, read_key
 
 _VERSIONS = {"tls12": TLS12, "tls13": TLS13}
 
@@ -27,7 +28,8 @@ _VERSIONS = {"tls12": TLS12, "tls13": TLS13}
 def context_of_files(files: TLSFiles) -> ssl.SSLContext:
     """Create the TLS context of the listener; InvalidConfig with one line for each unusable file."""
     faults: list[Fault] = []
-    chain, key = _read("cert_file", files.cert_file, faults), _read("key_file", files.key_file, faults)
+    chain = _read("cert_file", files.cert_file, read_certificates, faults)
+    key = _read("key_file", files.key_file, lambda path: read_key(path).reveal(), faults)
     authorities = _authorities(files, faults)
     if not faults:
         faults += _pair_faults(files, chain, key)
@@ -51,16 +53,12 @@ def context_of_files(files: TLSFiles) -> ssl.SSLContext:
     return context
 
 
-def dns_names(chain_pem: str) -> tuple[str, ...]:
-    """Return the DNS names of the first certificate in a PEM chain; ValueError if there is none."""
-    names = extension(x509.load_pem_x509_certificate(chain_pem.encode()), x509.SubjectAlternativeName)
-    return () if names is None else tuple(names.get_values_for_type(x509.DNSName))
-
-
-def validity(chain_pem: str) -> tuple[datetime, datetime]:
-    """Return NotBefore and NotAfter of the first certificate in a PEM chain; ValueError if there is none."""
-    certificate = x509.load_pem_x509_certificate(chain_pem.encode())
-    return certificate.not_valid_before_utc, certificate.not_valid_after_utc
+def names_and_validity(files: TLSFiles) -> tuple[tuple[str, ...], tuple[datetime, datetime]]:
+    """Return the DNS names, NotBefore and NotAfter of the certificate that ``context_of_files`` has accepted."""
+    certificate = x509.load_pem_x509_certificate(read_certificates(files.cert_file).encode())
+    names = extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    validity = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return tuple(names.get_values_for_type(x509.DNSName)), validity
 
 
 def _authorities(files: TLSFiles, faults: list[Fault]) -> list[str]:
@@ -74,26 +72,21 @@ def _authorities(files: TLSFiles, faults: list[Fault]) -> list[str]:
             faults.append(Fault("ca_path", problem, "check the path and its permissions"))
     texts = []
     for name, path in found:
-        count = len(faults)
-        text = _read(name, path, faults)
-        if len(faults) == count and _first_public_key(text) is None:
+        texts.append(text := _read(name, path, read_certificates, faults))
+        if text and _first_public_key(text) is None:
             faults.append(Fault(name, f"{path} contains no readable certificate", "give CA certificates in PEM only"))
-        texts.append(text)
     if files.verify_incoming and not texts and not faults:
         name = "ca_path" if files.ca_path is not None else "ca_file"
         faults.append(Fault(name, "contains no CA certificate, but verify_incoming needs one", "add one in PEM"))
     return texts
 
 
-def _read(name: str, path: Path, faults: list[Fault]) -> str:
+def _read(name: str, path: Path, read: Callable[[Path], str], faults: list[Fault]) -> str:
     try:
-        return path.read_text(encoding="utf-8")
-    except OSError as exc:
-        faults.append(Fault(name, f"cannot read {path} ({exc.strerror})", "check the path and its permissions"))
-    except UnicodeDecodeError:
-        remedy = f"convert it with openssl: -inform DER -in {shlex.quote(str(path))}"
-        faults.append(Fault(name, f"{path} is not PEM text", remedy))
-    return ""
+        return read(path)
+    except Unreadable as exc:
+        faults.append(Fault(name, exc.problem, exc.remedy))
+        return ""
 
 
 def _pair_faults(files: TLSFiles, chain: str, key: str) -> list[Fault]:
@@ -104,9 +97,6 @@ def _pair_faults(files: TLSFiles, chain: str, key: str) -> list[Fault]:
         faults.append(Fault("cert_file", problem, "give the certificate of the server in PEM, then its chain"))
     try:
         held = public_key_der(load_pem_private_key(key.encode(), password=None).public_key())
-    except TypeError:  # an encrypted key
-        remedy = f"decrypt it with `openssl pkey -in {shlex.quote(str(files.key_file))} -out FILE`"
-        return [*faults, Fault("key_file", f"the key in {files.key_file} is encrypted", remedy)]
     except (ValueError, UnsupportedAlgorithm):
         problem = f"{files.key_file} contains no readable private key"
         return [*faults, Fault("key_file", problem, "give the key of the certificate in PEM")]

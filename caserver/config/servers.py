@@ -15,6 +15,7 @@ from caserver.config.sources import excess_mode
 from caserver.fields import Fault, Fields, Secret
 from caserver.internode.keyring import decode_secret
 from caserver.quoting import last_argument
+from caserver.text_files import Unreadable, read_text
 
 SERVER_PORT = 8300
 FORWARD_PORT = 8303
@@ -206,18 +207,13 @@ def read_secrets(reader: ConfigReader, top: Fields, peers: Mapping[str, Peer]) -
 
 def _lines(reader: ConfigReader, top: Fields, file: Path) -> tuple[str, ...]:
     try:
-        lines = tuple(file.read_text().split())
-        excess = excess_mode(file.stat())
-    except (OSError, UnicodeDecodeError) as exc:
-        top.fault(
-            "cluster_secret_file",
-            f"{file} cannot be read ({getattr(exc, 'strerror', 'not text')})",
-            "check the path and its permissions",
-        )
+        lines = tuple(read_text(file, may_be_empty=True).split())
+    except Unreadable as exc:
+        top.fault("cluster_secret_file", f"{file} cannot be read ({exc.strerror})", exc.remedy)
         return ()
     if not lines:
         top.fault("cluster_secret_file", f"{file} is empty", "write the output of `caserver keygen` into it")
-    if excess:
+    if excess_mode(file.stat()):
         reader.warnings.append(f"cluster_secret_file: other users can read {file}; run chmod 600 {last_argument(file)}")
     return lines
 

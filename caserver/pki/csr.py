@@ -5,7 +5,6 @@ Only the service and the public key of a checked CSR go into the leaf. Other nam
 
 from __future__ import annotations
 
-import re
 from functools import lru_cache
 
 from cryptography import x509
@@ -16,18 +15,17 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import SignatureAlgorithmOID
 from msgspec import Struct
 
+from caserver import pem
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
+from caserver.pki.dns_names import dns_names
 from caserver.pki.spiffe import NAMESPACE, ServiceID, parse_service_uri
 
 MAX_CSR_CHARS = 16 * 1024  # a CSR with an RSA-8192 key and a URI of 2 KiB has 7 KiB
 ELEMENTS_MAX = 128  # extensions, and names of the SAN
 LEAF_CURVES = ("secp256r1", "secp384r1", "secp521r1")
 
-_BEGIN = "-----BEGIN "
-_LABEL = re.compile(r"-----BEGIN ([^-\n]*)-----")
-_LABELS = ("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")
 _HASHES = (hashes.SHA256, hashes.SHA384, hashes.SHA512)
 _ECDSA = {
     SignatureAlgorithmOID.ECDSA_WITH_SHA256: ec.ECDSA(hashes.SHA256()),
@@ -37,7 +35,7 @@ _ECDSA = {
 # Attributes that contain extensions: PKCS#9 extensionRequest and Microsoft's variant.
 _EXTENSION_REQUESTS = frozenset(map(x509.ObjectIdentifier, ("1.2.840.113549.1.9.14", "1.3.6.1.4.1.311.2.1.14")))
 # DER (X.690, RFC 5280): tags, the flag of a length with several bytes, and OIDs of extensions.
-_BOOLEAN, _SEQUENCE, _EMAIL_TAG, _URI_TAG, _LONG_FORM = 0x01, 0x30, 0x81, 0x86, 0x80
+_BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _LONG_FORM = 0x01, 0x30, 0x81, 0x82, 0x86, 0x80
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")
 _SHORT = 512  # bytes; longer extension requests are unusual and would fill the memory
@@ -80,27 +78,29 @@ class NamedCSR(Struct, frozen=True):
         return keys.public_key_der(_sound_key(self.request))
 
 
-def read_csr(pem: str, *, trust_domain: str, datacenter: str) -> NamedCSR:
-    """Parse a CSR and its SPIFFE ID; InvalidCSR unless it names one service of this CA."""
-    request = _parse(pem)
+def read_csr(text: str, *, trust_domain: str, datacenter: str, domains: tuple[str, ...] = ()) -> NamedCSR:
+    """Parse a CSR and its SPIFFE ID; InvalidCSR unless it names one service of this CA.
+
+    It may also ask for the DNS names that the leaf gets below ``domains``.
+    """
+    request = _parse(text)
     extensions = _extension_request(request)
-    service_id = (_known_service if len(extensions) <= _SHORT else _service_in)(extensions)
+    service_id = (_known_service if len(extensions) <= _SHORT else _service_in)(extensions, domains)
     _refuse_foreign(service_id, trust_domain=trust_domain, datacenter=datacenter)
     return NamedCSR(service_id, request)
 
 
-def _parse(pem: str) -> x509.CertificateSigningRequest:
-    if len(pem) > MAX_CSR_CHARS:
-        raise InvalidCSR(f"the CSR has {len(pem)} characters; the limit is {MAX_CSR_CHARS}")
-    label = _LABEL.search(pem)
-    if label is None:
-        raise InvalidCSR("no PEM-encoded data found; send the CSR in PEM")
-    if label[1] not in _LABELS:
-        raise InvalidCSR("first PEM-block should be CERTIFICATE REQUEST type")
-    if pem.count(_BEGIN) != 1:
-        raise InvalidCSR("the CSR contains several PEM blocks; send one request for each CSR")
+def _parse(text: str) -> x509.CertificateSigningRequest:
+    if len(text) > MAX_CSR_CHARS:
+        raise InvalidCSR(f"the CSR has {len(text)} characters; the limit is {MAX_CSR_CHARS}")
     try:
-        return x509.load_pem_x509_csr(pem.encode("ascii"))
+        block = pem.only(text, pem.REQUEST_LABELS, "CERTIFICATE REQUEST")
+    except ValueError as exc:
+        is_other = pem.has_certificate(text)  # Consul's text for the usual mistake
+        problem = "first PEM-block should be CERTIFICATE REQUEST type" if is_other else exc
+        raise InvalidCSR(f"{problem}; send one CSR in PEM") from exc
+    try:
+        return x509.load_pem_x509_csr(block.pem.encode("ascii"))
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as exc:
         raise InvalidCSR("the CSR cannot be parsed: the PEM block contains no PKCS#10 request") from exc
 
@@ -152,8 +152,8 @@ def _extension_request(request: x509.CertificateSigningRequest) -> bytes:
     return found[0] if found else b""
 
 
-def _service_in(extension_request: bytes) -> ServiceID:
-    """Return the service whose SPIFFE ID is the only name in a CSR that does not ask for a CA certificate."""
+def _service_in(extension_request: bytes, domains: tuple[str, ...]) -> ServiceID:
+    """Return the service of a CSR that asks for no other names than those of its leaf, and for no CA certificate."""
     try:
         extensions = _extensions(extension_request)
         constraints = _sequence(extensions.get(_BASIC_CONSTRAINTS, _EMPTY))
@@ -167,9 +167,12 @@ def _service_in(extension_request: bytes) -> ServiceID:
         raise InvalidCSR(f"CSR SAN contains an invalid number of URIs: {len(uris)}; exactly one SPIFFE ID is needed")
     if any(tag == _EMAIL_TAG for tag, _ in names):
         raise InvalidCSR("CSR SAN does not allow specifying email addresses")
-    if len(names) != 1:
-        raise InvalidCSR("CSR SAN contains other names than the SPIFFE ID; only one URI is allowed")
-    return parse_service_uri(uris[0])
+    service_id = parse_service_uri(uris[0])
+    own = dns_names(service_id.service, domains)
+    if any(tag != _URI_TAG and (tag != _DNS_TAG or name.lower().decode("latin-1") not in own) for tag, name in names):
+        allowed = f"its URI and {', '.join(own)} are" if own else "one URI is"
+        raise InvalidCSR(f"CSR SAN contains other names than the SPIFFE ID; only {allowed} allowed")
+    return service_id
 
 
 _known_service = lru_cache(maxsize=4096)(_service_in)  # a service sends the same names each time

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import re
 import socket
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
@@ -15,6 +14,7 @@ from msgspec import Struct, field
 
 from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.fields import ROOT_ID_SHOWN, Secret
+from caserver.pem import certificates
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import leads_to, time_fault, unexpired
@@ -25,7 +25,6 @@ from caserver.quoting import last_argument
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 _NAMES_SHOWN = 5
 _GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
@@ -120,8 +119,8 @@ def _strict_check(name: str, root: Root, fault: str, now: datetime) -> Check:
 def check_certificate(pem: str, bundle: TrustBundle, now: datetime, *, key: Secret | None = None) -> list[Check]:
     """Check a leaf with its chain, as a service presents it, and its private key."""
     try:
-        given = [load_certificate(block) for block in _CERTIFICATE.findall(pem)]
-    except InvalidConfig:
+        given = [load_certificate(block) for block in certificates(pem)]
+    except (ValueError, InvalidConfig):
         given = []
     leaf = next((each for each in given if not _is_ca(each)), None)
     if leaf is None:
@@ -219,10 +218,12 @@ def _check_key(public_key: bytes, key: Secret) -> Check:
     return Check("key", problem, "use the key that was written together with this file, or make both again")
 
 
-def check_csr(pem: str, *, trust_domain: str, datacenter: str, key: Secret | None = None) -> list[Check]:
+def check_csr(
+    pem: str, *, trust_domain: str, datacenter: str, domains: tuple[str, ...] = (), key: Secret | None = None
+) -> list[Check]:
     """Check a CSR as the CA does before it signs."""
     try:
-        named = read_csr(pem, trust_domain=trust_domain, datacenter=datacenter)
+        named = read_csr(pem, trust_domain=trust_domain, datacenter=datacenter, domains=domains)
         public_key = named.proven_key()
     except InvalidCSR as exc:
         uri = ServiceID(trust_domain, datacenter, "SERVICE").uri

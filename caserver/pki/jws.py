@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from msgspec import Struct
 from msgspec.json import encode
 
-from caserver import untrusted_json
+from caserver import pem, untrusted_json
 from caserver.pki.keys import public_key_der, rsa_fault
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ _READERS = {"EC": "ES256", "OKP": "EdDSA", "RSA": "RS256"}  # type of a JWK -> a
 _CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 ALGORITHMS = frozenset({*_RSA, *_CURVES.values(), "EdDSA"})
 _COMPACT = re.compile(r"([\w-]+)\.([\w-]+)\.([\w-]+)", re.ASCII)
-_CERTIFICATE = "-----BEGIN CERTIFICATE-----"
 
 
 class NotVerified(ValueError):
@@ -57,10 +56,10 @@ class _Parts(NamedTuple):
 def key_of_pem(text: str) -> VerifyingKey:
     """Return the key of a PEM public key or certificate; ValueError says why it is refused."""
     try:
-        data = text.encode()
-        is_certificate = _CERTIFICATE in text
-        key = x509.load_pem_x509_certificate(data).public_key() if is_certificate else load_pem_public_key(data)
-    except (ValueError, UnsupportedAlgorithm):
+        block = next(each for each in pem.blocks(text) if each.label.endswith(("CERTIFICATE", "PUBLIC KEY")))
+        data, is_key = block.pem.encode(), block.label.endswith("KEY")
+        key = load_pem_public_key(data) if is_key else x509.load_pem_x509_certificate(data).public_key()
+    except (StopIteration, ValueError, UnsupportedAlgorithm):
         raise ValueError("is not a public key or certificate in PEM") from None
     return _verifying(key)
 

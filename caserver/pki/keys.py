@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import binascii
 import hashlib
-import re
 
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
@@ -22,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
+from caserver import pem
 from caserver.environment import CURVES, PrivateKey
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
@@ -37,27 +37,21 @@ MAX_KEY_PEM_CHARS = 32 * 1024  # RSA-16384 in PEM has 13 KiB
 # SubjectPublicKeyInfo of a P-256 key up to the two coordinates of its uncompressed point.
 P256_HEAD = bytes.fromhex("3059301306072a8648ce3d020106082a8648ce3d03010703420004")
 P256_POINT_BYTES = 64
-_PEM_LINE = 64
-_PEM_BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(?:[^-]|-(?!----))*-----END \1-----")
-_PRIVATE_LABELS = frozenset({"PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"})
 _HEADING = "error parsing private key"
 _CONVERT = "convert it with `openssl pkey -in old.key -out root.key` and give the contents of root.key"
 _UNREADABLE = f"the PEM block contains no readable private key; {_CONVERT}"
 
 
-def load_private_key(pem: Secret, *, trusted: bool = False) -> PrivateKey:
+def load_private_key(text: Secret, *, trusted: bool = False) -> PrivateKey:
     """Read a CA key in SEC1, PKCS#1 or PKCS#8 PEM; InvalidConfig explains a refusal without showing the text.
 
-    An ``EC PARAMETERS`` block before the key, as ``openssl ecparam -genkey`` writes it, is ignored. ``trusted`` skips the slow
-    check of RSA numbers for keys that this program generated or accepted before.
+    ``trusted`` skips the slow check of RSA numbers for keys that this program generated or accepted before.
     """
-    block = _private_block(pem.reveal())
+    block = _private_block(text.reveal())
     try:
         # OpenSSL needs 6 s to validate an RSA key of 8192 bits and blocks every thread; ``_is_sound`` is fast.
         key = load_pem_private_key(block.encode(), password=None, unsafe_skip_rsa_key_validation=True)
-    except TypeError:  # an encrypted key
-        raise InvalidConfig(f"{_HEADING}: the key is encrypted; {_CONVERT}") from None
-    except (ValueError, UnsupportedAlgorithm):  # no cause: its text may contain key bytes
+    except (ValueError, TypeError, UnsupportedAlgorithm):  # no cause: its text may contain key bytes
         raise InvalidConfig(f"{_HEADING}: {_UNREADABLE}") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise InvalidConfig(f"{_HEADING}: unsupported key type; give an EC (P-256, P-384, P-521) or RSA key")
@@ -90,19 +84,13 @@ def _private_block(text: str) -> str:
         raise InvalidConfig(
             f"{_HEADING}: the text has more than {MAX_KEY_PEM_CHARS} characters; give one private key in PEM"
         )
-    blocks = [match for match in _PEM_BLOCK.finditer(text) if match[1] != "EC PARAMETERS"]
-    if not blocks:
-        raise InvalidConfig(f"{_HEADING}: no PEM-encoded data found")
-    label = blocks[0][1]
-    if label == "ENCRYPTED PRIVATE KEY":
-        raise InvalidConfig(f"{_HEADING}: the key is encrypted; {_CONVERT}")
-    if label not in _PRIVATE_LABELS:
-        raise InvalidConfig(f"{_HEADING}: unknown PEM block type for signing key: {label}")
-    if len(blocks) > 1:
-        raise InvalidConfig(f"{_HEADING}: {len(blocks)} PEM blocks found; give only the private key")
-    if "Proc-Type:" in blocks[0][0]:
-        raise InvalidConfig(f"{_HEADING}: the key is encrypted; {_CONVERT}")
-    return blocks[0][0] + "\n"
+    labels = [each.label for each in pem.blocks(text) if each.label != "EC PARAMETERS"]
+    if labels and set(labels).isdisjoint(pem.KEY_LABELS):
+        raise InvalidConfig(f"{_HEADING}: unknown PEM block type for signing key: {labels[0]}")
+    try:
+        return pem.private_key(text)
+    except ValueError as exc:
+        raise InvalidConfig(f"{_HEADING}: {exc}" + (f"; {_CONVERT}" if "encrypted" in str(exc) else "")) from None
 
 
 def public_key_fault(key: object) -> str | None:
@@ -143,9 +131,7 @@ def service_key(key: PrivateKey) -> tuple[str, bytes]:
 
 def encode_pem(label: str, der: bytes) -> str:
     """Return a PEM block with a final newline."""
-    text = binascii.b2a_base64(der, newline=False).decode()
-    lines = [text[start : start + _PEM_LINE] for start in range(0, len(text), _PEM_LINE)]
-    return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----", ""])
+    return pem.Block(label, binascii.b2a_base64(der, newline=False).decode()).pem
 
 
 def key_info(public_key: object) -> tuple[str, int]:

@@ -18,6 +18,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, format_go_duration
+from caserver.pem import blocks
 from caserver.pki import keys
 from caserver.pki.certificates import (
     LEAF_EXTENDED_KEY_USAGE,
@@ -38,7 +39,6 @@ from caserver.pki.spiffe import normalise_cluster_id, signing_uri
 
 _FIELD = "RootCert"
 _SERIAL_END = 1 << 159  # RFC 5280 4.1.2.2: at most 20 bytes, and the first bit is the sign
-_PEM_BEGIN = re.compile(r"-----BEGIN ([^-\n]+)-----")
 _CLUSTER_URI = re.compile(r"spiffe://([^.]+)\.consul", re.IGNORECASE)
 
 
@@ -103,13 +103,8 @@ def _faults(pem: str, key: PrivateKey | None, *, trust_domain: str, now: datetim
 
 
 def _pem_faults(pem: str) -> list[Fault]:
-    text = pem.strip()
-    count = len(_PEM_BEGIN.findall(text))
-    if count > 1:
-        return [Fault(_FIELD, f"holds {count} PEM blocks", "give only the root certificate")]
-    if not text.startswith("-----BEGIN ") or not text.endswith("-----END CERTIFICATE-----"):
-        return [Fault(_FIELD, "has text around the certificate", "give only the PEM block")]
-    return []
+    count = len(blocks(pem))
+    return [Fault(_FIELD, f"holds {count} PEM blocks", "give only the root certificate")] if count != 1 else []
 
 
 def _version_faults(certificate: x509.Certificate) -> list[Fault]:

@@ -7,13 +7,13 @@ given time are removed first. A chain that OpenSSL accepts must also pass the st
 
 from __future__ import annotations
 
-import re
 import ssl
 from collections.abc import Iterable
 from datetime import datetime
 
 from msgspec import Struct
 
+from caserver import pem
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.pki.certificates import load_certificate
@@ -21,7 +21,6 @@ from caserver.pki.chain import time_fault, unexpired
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.tls import client_context, server_context
 
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?")
 _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL; the ssl module has no name for it
 _MAX_ROUNDS = 16  # a TLS 1.3 handshake needs three
 _PING = b"\x00"
@@ -52,8 +51,9 @@ def prove(cells: Iterable[Cell], at: datetime) -> list[str]:
 
 
 def _failure(cell: Cell, at: datetime) -> str | None:
-    certificates = _CERTIFICATE.findall(cell.endpoint.chain_pem)
-    if not certificates:
+    try:
+        certificates = pem.certificates(cell.endpoint.chain_pem)
+    except ValueError:
         return "the endpoint presents no certificate"
     try:
         leaf = load_certificate(certificates[0])

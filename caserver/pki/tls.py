@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
+from caserver import pem
 from caserver.fields import Secret
 from caserver.pki.certificates import uri_sans
 
@@ -39,7 +40,7 @@ def server_context(
     if require_client and not authorities:
         raise ValueError("a server that requires client certificates needs CA certificates to verify them")
     if require_client:
-        context.load_verify_locations(cadata="\n".join(authorities))
+        _trust(context, authorities)
         context.verify_mode = ssl.CERT_REQUIRED
     return context
 
@@ -60,9 +61,7 @@ def client_context(
     context = _with_minimum(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), minimum)
     context.check_hostname = check_hostname
     context.verify_mode = ssl.CERT_REQUIRED
-    authorities = "\n".join(ca_pems)
-    if authorities:
-        context.load_verify_locations(cadata=authorities)
+    _trust(context, ca_pems)
     if cert_chain_pem is not None and key_pem is not None:
         _load_identity(context, cert_chain_pem, key_pem)
     return context
@@ -80,8 +79,8 @@ def backend_context(
     Without ``ca_pems``, the certificate store of the system applies. ``verify=False`` accepts any server. ssl.SSLError or
     ValueError if certificate and key do not match.
     """
-    authorities = "\n".join(ca_pems)
-    context = client_context(cert_chain_pem, key_pem, ca_pems=[authorities], check_hostname=verify, minimum=TLS12)
+    authorities = tuple(filter(None, ca_pems))
+    context = client_context(cert_chain_pem, key_pem, ca_pems=authorities, check_hostname=verify, minimum=TLS12)
     if not authorities:
         context.load_default_certs()
     if not verify:
@@ -99,13 +98,20 @@ def _with_minimum(context: ssl.SSLContext, minimum: ssl.TLSVersion) -> ssl.SSLCo
     return context
 
 
+def _trust(context: ssl.SSLContext, ca_pems: Iterable[str]) -> None:
+    """Make every certificate a trust anchor, as Go and curl do. OpenSSL alone would demand the root above an issuing CA."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if clean := "".join(each for text in ca_pems for each in pem.certificates(text)):
+        context.load_verify_locations(cadata=clean)
+
+
 def _load_identity(context: ssl.SSLContext, cert_chain_pem: str, key_pem: Secret) -> None:
+    clean = "".join((pem.private_key(key_pem.reveal()), *pem.certificates(cert_chain_pem)))
     descriptor = _file_in_memory()
     with os.fdopen(descriptor, "wb") as memory:
-        memory.write(key_pem.reveal().encode() + b"\n" + cert_chain_pem.encode())
+        memory.write(clean.encode())
         memory.flush()
-        # The empty password prevents a prompt on the terminal if the key is encrypted.
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}", password="")
+        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
 
 
 def _file_in_memory() -> int:

@@ -17,7 +17,7 @@ from typing import Protocol
 
 import msgspec
 
-from caserver import untrusted_json
+from caserver import pem, untrusted_json
 from caserver.errors import Corrupt, InvalidConfig
 from caserver.fields import Fault, Fields, Secret, fault_text, fold, nearest
 from caserver.internode.keyring import Keyring, Sealed
@@ -376,11 +376,11 @@ def _accepts(accepted: tuple[type, ...], value: object) -> bool:
 
 
 def same_pem(one: Secret | str | None, other: Secret | str | None) -> bool:
-    """Return whether two PEM texts are equal except for white space."""
+    """Return whether two PEM texts hold the same key or certificates."""
     if one is None or other is None:
         return one is other
     first, second = (each.reveal() if isinstance(each, Secret) else each for each in (one, other))
-    return first.split() == second.split()
+    return pem.meaning(first) == pem.meaning(second)
 
 
 def _as_mapping(value: object) -> Mapping[str, object]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from caserver.fields import REDACTED, Secret, fold, format_go_duration
+from caserver.pem import meaning
 from caserver.pki.dns_names import template_of
 from caserver.state.configuration import (
     DEFAULT_PROVIDER,
@@ -83,8 +84,8 @@ def _values(configuration: CAConfiguration) -> dict[str, object]:
     values: dict[str, object] = {"Provider": configuration.provider}
     values |= {key: getattr(effective, name) for key, name in {**_DURATIONS, **_OTHERS}.items()}
     values["LeafDNSNames"] = ", ".join(map(template_of, effective.leaf_domains))
-    values["RootCert"] = configuration.root_cert and configuration.root_cert.split()
-    values["PrivateKey"] = private_key and Secret(" ".join(private_key.reveal().split()))
+    values["RootCert"] = configuration.root_cert and [meaning(configuration.root_cert)]
+    values["PrivateKey"] = private_key and Secret(meaning(private_key.reveal()))
     values |= configuration.settings.values
     return {**values, "ForceWithoutCrossSigning": configuration.force_without_cross_signing}
 

@@ -31,6 +31,7 @@ from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
 from caserver.client.trust import Trust, fingerprint
 from caserver.fields import Secret
 from caserver.pki.keys import load_private_key
+from caserver.text_files import read_text
 from caserver.workload.settings import Workload
 
 CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"
@@ -144,7 +145,7 @@ def _content(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> tuple[dict[
         ROOTS: bundle.pem,
         COMBINED: leaf.key.reveal() + leaf.chain_pem,
     }
-    password = None if file is None else file.read_bytes().rstrip(b"\r\n")
+    password = None if file is None else read_text(file, may_be_empty=True).rstrip("\n").encode()
     return {name: text.encode() for name, text in texts.items()}, password
 
 

@@ -183,7 +183,7 @@ def test_no_connection_fails_while_certificates_are_reloaded(edge: Edge) -> None
     assert edge.served() == ["localhost", f"name{RELOADS - 1}.example"]
     assert after.body == before.body
     wait_for("closed descriptors", lambda: True if edge.descriptors() <= open_before + 5 else None)
-    assert "contains no readable certificate" in edge.node.log
+    assert "cert_file: cannot read" in edge.node.log
 
 
 def test_a_reload_applies_some_settings_and_names_the_others(edge: Edge) -> None:

@@ -43,6 +43,8 @@ ROOMS = (
     "pki",
     "telemetry",
     "net",
+    "text_files",
+    "pem",
     "untrusted_json",
     "errors",
     "backoff",

@@ -228,10 +228,7 @@ def _cas(call: Call) -> int | None:
 async def put_sign(node: NodeView, call: Call) -> Reply:
     """Sign one CSR, or each CSR of a list independently."""
     check_ca(node, call)
-    try:
-        body = documents.decode_sign(call.body.decode("utf-8"))
-    except UnicodeDecodeError as exc:
-        raise InvalidRequest("Bad request: Request decode failed: the body is not UTF-8; send PEM or JSON") from exc
+    body = documents.decode_sign(call.text)
     caller, holder = call.caller(node), call.holder(node)
     if body.csr:
         leaf = (await node.leaf_requests.sign(caller, body.csr)).leaf

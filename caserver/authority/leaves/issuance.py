@@ -159,7 +159,9 @@ class Issuance:
         """Check a CSR. The check of its signature comes last because it is expensive."""
         try:
             authorize("")
-            named = read_csr(csr, trust_domain=trust_domain, datacenter=self._datacenter)
+            named = read_csr(
+                csr, trust_domain=trust_domain, datacenter=self._datacenter, domains=effective.leaf_domains
+            )
             service = named.service_id.service
             caller = authorize(service)
             self._limiter.admit(caller, effective)

@@ -6,12 +6,11 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from caserver import untrusted_json
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, unreadable
+from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.client import Answer
@@ -28,7 +27,7 @@ def _set_config(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if not name:
         raise CommandFailed("The -config-file flag is required")
     try:
-        body = _configuration_body(_read(name, "config file"), force=parsed.switch(_FORCE_FLAG.name))
+        body = _configuration_body(text_of(name, "config file"), force=parsed.switch(_FORCE_FLAG.name))
     except ValueError as exc:
         raise CommandFailed(f"Error parsing config file: {exc}") from exc
     dry_run = parsed.switch(DRY_RUN.name)
@@ -77,7 +76,10 @@ def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str) ->
         query["without-cross-signing"] = "true"
     if parsed.arguments:
         query["root"] = parsed.arguments[0]
-    answer = API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query)
+    api = API(parsed, environ)
+    if verb in ("rotate", "undo") and not dry_run:  # nginx repeats a PUT if a server fails; it must not act twice
+        query["cas"] = str(api.get("Error querying CA configuration", CONFIGURATION).get("ModifyIndex", 0))
+    answer = api.call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query)
     return _report(parsed, answer, done, dry_run=dry_run)
 
 
@@ -89,19 +91,10 @@ def _setting(word: str) -> tuple[str, object]:
     if fold(key) == fold("Provider"):
         raise UsageError("another provider needs other settings: use set-config")
     if value.startswith("@"):
-        return key, _read(value[1:], "file")
+        return key, text_of(value[1:], "file")
     if _NUMBER.fullmatch(value):
         return key, json.loads(value)
     return key, _WORDS.get(value, value)
-
-
-def _read(name: str, what: str) -> str:
-    try:
-        return Path(name).read_text(encoding="utf-8")
-    except OSError as exc:
-        raise unreadable(what, name, exc) from exc
-    except UnicodeDecodeError as exc:
-        raise CommandFailed(f"Error parsing {what}: not UTF-8 text") from exc
 
 
 def _configuration_body(text: str, *, force: bool) -> str:

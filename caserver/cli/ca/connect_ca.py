@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import as_json, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
 from caserver.client.files import replacing
+from caserver.text_files import Unreadable, read_text
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 # The fields that Consul's client sends and prints, in its order.
@@ -32,10 +32,17 @@ def _get_config(parsed: Parsed, environ: Mapping[str, str]) -> None:
     say(as_json({key: document.get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
 
 
-def unreadable(what: str, name: str, exc: OSError) -> CommandFailed:
-    """Return the error for a file that cannot be read."""
-    remedy = "\nTo read standard input, name the file /dev/stdin" if name == "-" else ""
-    return CommandFailed(f"Error reading {what}: open {name}: {(exc.strerror or str(exc)).lower()}{remedy}")
+def text_of(name: str, what: str) -> str:
+    """Return the text of the file that a flag or argument names."""
+    try:
+        return read_text(Path(name))
+    except Unreadable as exc:
+        if exc.errno is None:
+            raise CommandFailed(f"Error reading {what}: {exc}") from exc
+        remedy = "\nTo read standard input, name the file /dev/stdin" if name == "-" else ""
+        raise CommandFailed(
+            f"Error reading {what}: open {name}: {str(exc.strerror).lower()}{remedy}"
+        ) from exc  # as Consul
 
 
 def _roots(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -70,15 +77,9 @@ def _sign(parsed: Parsed, environ: Mapping[str, str]) -> None:
     name = parsed.text("csr-file") or (parsed.arguments[0] if parsed.arguments else "")
     if not name:
         raise UsageError("The -csr-file flag is required")
-    try:
-        csr = Path(name).read_bytes()
-    except OSError as exc:
-        raise unreadable("CSR file", name, exc) from exc
-    if not csr.isascii():
-        remedy = f"convert it with: openssl req -inform DER -in {shlex.quote(name)}"
-        raise CommandFailed(f"Error reading CSR file: {name} is not PEM; {remedy}")
+    csr = text_of(name, "CSR file")
     failure = "Error signing the certificate request"
-    _show_leaf(parsed, API(parsed, environ).call(failure, "PUT", "/v1/connect/ca/sign", body=csr))
+    _show_leaf(parsed, API(parsed, environ).call(failure, "PUT", "/v1/connect/ca/sign", body=csr.encode()))
 
 
 def _show_leaf(parsed: Parsed, answer: Answer) -> None:

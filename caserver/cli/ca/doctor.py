@@ -7,10 +7,10 @@ import json
 import socket
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
@@ -54,7 +54,8 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     else:
         datacenter = api.get("Error reading the datacenter", "/v1/connect/ca/status")["Datacenter"]
         csr, domain = _read(parsed, "csr"), bundle.trust_domain
-        checks += diagnosis.check_csr(csr, trust_domain=domain, datacenter=datacenter, key=key)
+        domains = tuple(filter(None, answer.headers.get("X-Caserver-Leaf-Domains", "").split(",")))
+        checks += diagnosis.check_csr(csr, trust_domain=domain, datacenter=datacenter, domains=domains, key=key)
     return _report(parsed, checks, now)
 
 
@@ -127,10 +128,7 @@ def _document(api: API, path: str, **query: str) -> Any:
 
 
 def _read(parsed: Parsed, flag: str) -> str:
-    try:
-        return Path(parsed.text(flag)).read_text(encoding="ascii", errors="replace")
-    except OSError as exc:
-        raise CommandFailed(f"Error reading {parsed.text(flag)}: {exc.strerror}") from exc
+    return text_of(parsed.text(flag), f"-{flag}")
 
 
 def _connect(parsed: Parsed, address: str, key: Secret | None) -> tuple[str, OSError | None]:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 
+from caserver import pem
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import InvalidConfig
 from caserver.fields import REDACTED, Fault, Secret
@@ -69,12 +70,17 @@ def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot
     if not reader.decoded(*OWN_ROOT_KEYS):
         return None, None
     stored_key, stored_cert = stored
-    root_cert = reader.fields.text("RootCert") or None
+    root_cert = _clean(reader.fields.text("RootCert") or "", lambda text: "".join(pem.certificates(text))) or None
     given = reader.fields.secret("PrivateKey")
     redacted = given is not None and given.reveal().strip() == REDACTED
     if given is not None and given.reveal() and not redacted:
-        same = keep and root_cert is None and same_pem(given, stored_key)
-        return given, stored_cert if same else root_cert
+        key = Secret(_clean(given.reveal(), pem.private_key))
+        root_cert = stored_cert if keep and root_cert is None and same_pem(key, stored_key) else root_cert
+        if root_cert is None and pem.has_certificate(given.reveal()):  # it may be meant as the root
+            reader.fault(
+                "RootCert", "is missing, but PrivateKey holds a certificate", "give that file for both settings"
+            )
+        return key, root_cert
     if stored_key is not None and root_cert is None and (keep or redacted):
         return stored_key, stored_cert if keep else None
     if stored_key is not None and root_cert is not None and same_pem(root_cert, stored_cert):
@@ -86,6 +92,15 @@ def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot
         heading = "must provide a private key when providing a root cert"
         reader.fault("PrivateKey", "is missing beside RootCert", "give the key of that certificate", heading)
     return None, root_cert
+
+
+def _clean(text: str, find: Callable[[str], str]) -> str:
+    """Return only the PEM blocks that ``find`` chooses: proxies and older servers read no more. Later checks report faults."""
+    try:
+        clean = find(text)
+    except ValueError:
+        return text
+    return text if text.strip() == clean.strip() else clean  # Consul shows the text as it was given
 
 
 def initial_root_faults(

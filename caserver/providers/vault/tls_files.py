@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from caserver import text_files
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.pki.tls import backend_context
@@ -23,20 +26,13 @@ class Certificates:
 
 def read_certificates(endpoint: Endpoint) -> Certificates:
     """Read the files of the endpoint; InvalidConfig names a file that is not readable."""
-    authorities = [endpoint.ca_cert] if endpoint.ca_cert else []
-    if endpoint.ca_file is not None:
-        authorities.append(read_text(endpoint.ca_file, "CAFile"))
-    if endpoint.ca_path is not None:
-        try:
-            files = sorted(path for path in endpoint.ca_path.iterdir() if path.is_file())
-        except OSError as exc:
-            raise InvalidConfig(f"CAPath: cannot list {endpoint.ca_path} ({exc.strerror})") from exc
-        authorities += [read_text(path, "CAPath") for path in files]
-    return Certificates(
-        tuple(authorities),
-        None if endpoint.cert_file is None else read_text(endpoint.cert_file, "CertFile"),
-        None if endpoint.key_file is None else Secret(read_text(endpoint.key_file, "KeyFile")),
-    )
+    ca_file, ca_path, cert_file, key_file = endpoint.ca_file, endpoint.ca_path, endpoint.cert_file, endpoint.key_file
+    with _setting("CAFile" if ca_file else "CAPath"):
+        authorities = (*filter(None, [endpoint.ca_cert]), *text_files.read_authorities(ca_file, ca_path))
+    with _setting("CertFile"):
+        certificate = None if cert_file is None else text_files.read_certificates(cert_file)
+    with _setting("KeyFile"):
+        return Certificates(authorities, certificate, None if key_file is None else text_files.read_key(key_file))
 
 
 def tls_context(certificates: Certificates, *, verify: bool) -> ssl.SSLContext:
@@ -56,9 +52,13 @@ def tls_context(certificates: Certificates, *, verify: bool) -> ssl.SSLContext:
 
 def read_text(path: Path, key: str) -> str:
     """Read the file that the setting ``key`` names; InvalidConfig if it is not readable text."""
+    with _setting(key):
+        return text_files.read_text(path)
+
+
+@contextmanager
+def _setting(key: str) -> Iterator[None]:
     try:
-        return path.read_text(encoding="utf-8")
-    except OSError as exc:
-        raise InvalidConfig(f"{key}: cannot read {path} ({exc.strerror})") from exc
-    except UnicodeDecodeError:
-        raise InvalidConfig(f"{key}: {path} is not text") from None
+        yield
+    except text_files.Unreadable as exc:
+        raise InvalidConfig(f"{key}: {exc}") from exc

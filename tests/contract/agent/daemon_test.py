@@ -65,4 +65,4 @@ def test_unusable_certificate_files_stop_the_agent_before_its_log_starts(
     assert run(config) == EXIT_FAILED
 
     assert not data.exists()
-    assert f"cert_file: {path} contains no readable certificate" in "".join(capfd.readouterr())
+    assert f"cert_file: cannot read {path} (" in "".join(capfd.readouterr())

@@ -62,8 +62,6 @@ def documents() -> Mapping[str, str | bytes]:
         "lone-surrogate": '{"Provider": "\\ud800"}',
         "not-utf8": b'{"Provider": "\xff"}',
         "not-utf8-name": b'{"\xff": "consul"}',
-        "bom": b"\xef\xbb\xbf" + valid.encode(),
-        "utf16": valid.encode("utf-16"),
         "nul-at-the-end": valid.encode() + b"\0",
         "zeros": bytes(64),
         "deep-lists": '{"Provider": "consul", "Config": ' + "[" * 30_000,

@@ -214,15 +214,11 @@ def pem(td: str) -> Mapping[str, object]:
     """Return PEM with additional or damaged content."""
     valid = valid_root(td).pem()
     return {
-        "two-certificates": valid + valid,
-        "certificate-and-key": valid + key_pem("ec-256"),
-        "text-before": "Subject: CN=x\n" + valid,
-        "text-after": valid + "and more\n",
+        "two-certificates": valid + der.armoured(b"\x30\0", "CERTIFICATE"),
         "key-for-certificate": key_pem("ec-256"),
         "label": valid.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
         "other-end": valid.replace("END CERTIFICATE", "END X509 CRL"),
         "no-end": valid.replace("-----END CERTIFICATE-----", ""),
-        "literal-newlines": valid.replace("\n", "\\n"),
         "nul": valid[:100] + "\0" + valid[100:],
         "garbage": "garbage",
         "blank": " ",
@@ -240,7 +236,7 @@ def private_keys() -> Mapping[str, str]:
         "blank": "\n",
         "empty-block": der.armoured(b"", "PRIVATE KEY"),
         "truncated": der.armoured(b"\x30\x82\1\0", "PRIVATE KEY"),
-        "two-keys": valid + valid,
+        "two-keys": valid + key_pem("ec-384"),
         "public": der.armoured(der.public_key(private_key("ec-256")), "PUBLIC KEY"),
         "encrypted": der.armoured(b"\x30\0", "ENCRYPTED PRIVATE KEY"),
         "encrypted-headers": "-----BEGIN EC PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n-----END EC PRIVATE KEY-----\n",

@@ -251,7 +251,7 @@ def test_rules_come_from_a_file_or_standard_input(
     assert session.out == PRETTY_POLICY
     assert session.sent() == {"Name": "web", "Description": "", "Rules": 'operator = "read"\n', "Datacenters": None}
 
-    monkeypatch.setattr("sys.stdin", io.StringIO('acl = "read"'))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'acl = "read"')))
     session.run("policy", "create", "-name=web", "-rules=-", "-valid-datacenter=dc1", answers=(POLICY_DOCUMENT,))
     assert session.sent() == {"Name": "web", "Description": "", "Rules": 'acl = "read"', "Datacenters": ["dc1"]}
 

@@ -92,7 +92,7 @@ def session(capsys: pytest.CaptureFixture[str]) -> Iterator[Session]:
 def test_an_auth_method_is_created_and_shown(session: Session, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = json.dumps(METHOD["Config"])
     (tmp_path / "config.json").write_text(config)
-    monkeypatch.setattr("sys.stdin", io.StringIO(config))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(config.encode())))
     for given in (config, f"@{tmp_path / 'config.json'}", "-"):
         words = ("create", "-name=c1", "-type=jwt", "-max-token-ttl=5m", "-display-name=C one", f"-config={given}")
 

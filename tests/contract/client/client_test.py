@@ -68,12 +68,12 @@ def test_the_password_of_a_proxy_is_sent_beside_the_token(server: Scripted, give
     assert "s3cr3t" not in repr(settings)
 
 
-@pytest.mark.parametrize("address", ["http://u:s3cr3t@ca1", "u:s3cr3t@ca1:8500", "https://u:1/s3cr3t@x@ca1"])
-def test_a_password_in_the_address_is_refused_without_showing_it(address: str) -> None:
-    with pytest.raises(ClientError, match='invalid address "<redacted>@ca1') as caught:
-        Client(ClientSettings(address=address))
+def test_a_password_in_the_address_is_sent_and_never_shown(server: Scripted) -> None:
+    Client(ClientSettings(address=f"http://u:s3cr3t%3A%C3%BC@{server.address.removeprefix('http://')}")).roots()
 
-    assert "CONSUL_HTTP_AUTH" in caught.value.remedy
+    assert server.asked[0].headers["Authorization"] == "Basic dTpzM2NyM3Q6w7w="
+    with pytest.raises(ClientError, match='invalid address "ca1"'):
+        Client(ClientSettings(address="https://u:s3cr3t/1@ca1"))
 
 
 def test_a_failed_connection_says_that_a_missing_port_means_8500() -> None:

@@ -13,12 +13,13 @@ from typing import Any, NamedTuple
 import kubernetes_validate  # type: ignore[import-untyped]
 import pytest
 import yaml  # type: ignore[import-untyped]
+from cryptography.x509 import DNSName, SubjectAlternativeName
 
 from caserver.api.routes.table import ROUTES
 from caserver.cli import main
 from caserver.client import ClientSettings
-from caserver.config.listener_tls import dns_names
 from caserver.environment import release
+from caserver.pki.certificates import load_certificate
 from caserver.workload.settings import read_settings
 from tests.testkit.manual import section
 
@@ -165,7 +166,8 @@ def test_the_certificate_has_every_name_that_clients_use(secrets: Path) -> None:
     files = [*DEPLOY.glob("compose.*"), *KUBERNETES.iterdir()]
     used = {host for file in files for host in re.findall(r"https://([a-z.-]+):8501", file.read_text())}
 
-    assert used == set(dns_names((secrets / "https" / "tls.crt").read_text()))
+    extensions = load_certificate((secrets / "https" / "tls.crt").read_text()).extensions
+    assert used == set(extensions.get_extension_for_class(SubjectAlternativeName).value.get_values_for_type(DNSName))
 
 
 def test_services_and_probes_reach_a_port() -> None:

@@ -122,7 +122,7 @@ async def test_a_half_written_certificate_keeps_the_old_one(tmp_path: Path) -> N
     whole = pair.cert.read_text()
 
     pair.cert.write_text(whole[: len(whole) // 2])
-    with pytest.raises(ReloadFailed, match=r"cert_file: .* contains no readable certificate"):
+    with pytest.raises(ReloadFailed, match=r"cert_file: .*a certificate is cut off"):
         await held.reload()
     pair.cert.write_text(whole)
     await held.reload()

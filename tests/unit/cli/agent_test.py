@@ -63,8 +63,8 @@ def test_validate_refuses_unusable_tls_files(tmp_path: Path, capsys: pytest.Capt
     assert main(["validate", str(path)], {}) == 1
 
     err = capsys.readouterr().err
-    assert f"    {path}:2: cert_file: {other} contains no readable certificate; " in err
-    assert f"    {path}:3: key_file: {other} contains no readable private key; " in err
+    assert f"    {path}:2: cert_file: cannot read {other} (no PEM-encoded data found); " in err
+    assert f"    {path}:3: key_file: cannot read {other} (no PEM-encoded data found); " in err
 
 
 CLUSTER_ID = TRUST_DOMAIN.removesuffix(".consul")

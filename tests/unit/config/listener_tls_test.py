@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 from msgspec.structs import replace
 
-from caserver.config.listener_tls import context_of_files, dns_names
+from caserver.config.listener_tls import context_of_files, names_and_validity
 from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
@@ -48,13 +48,17 @@ def test_verify_incoming_requires_client_certificates(files: TLSFiles, tmp_path:
 @pytest.mark.parametrize(
     ("file", "content", "fault"),
     [
-        ("c.pem", b"host\n", "cert_file: {path} contains no readable certificate; give the certificate"),
-        ("c.pem", b"\xff\x30", "cert_file: {path} is not PEM text; convert it"),
-        ("k.pem", b"host\n", "key_file: {path} contains no readable private key; give the key"),
-        ("k.pem", ENCRYPTED, "key_file: the key in {path} is encrypted; decrypt it"),
+        ("c.pem", b"host\n", "cert_file: cannot read {path} (no PEM-encoded data found); give a file with cert"),
+        (
+            "c.pem",
+            b"\x30\x82\xff",
+            "cert_file: cannot read {path} (it is binary, such as DER or PKCS#12, not PEM); convert",
+        ),
+        ("k.pem", b"host\n", "key_file: cannot read {path} (no PEM-encoded data found); give one unencrypted key"),
+        ("k.pem", ENCRYPTED, "key_file: cannot read {path} (the key is encrypted); give one unencrypted key"),
         ("k.pem", OTHER_KEY, "key_file: the key in {path} does not match the first certificate in "),
         ("k.pem", None, "key_file: cannot read {path} (No such file or directory)"),
-        ("ca.pem", b"host\n", "ca_file: {path} contains no readable certificate"),
+        ("ca.pem", b"host\n", "ca_file: cannot read {path} (no PEM-encoded data found)"),
     ],
 )
 def test_an_unusable_file_is_reported_with_its_setting(
@@ -91,7 +95,10 @@ def test_every_ca_certificate_in_ca_path_is_accepted(files: TLSFiles, tmp_path: 
 
 @pytest.mark.parametrize(
     ("content", "fault"),
-    [(None, "ca_path: contains no CA certificate"), ("host\n", "ca_path: {path} contains no readable certificate")],
+    [
+        (None, "ca_path: contains no CA certificate"),
+        ("host\n", "ca_path: cannot read {path} (no PEM-encoded data found)"),
+    ],
 )
 def test_a_ca_path_without_certificates_is_refused(
     files: TLSFiles, tmp_path: Path, content: str | None, fault: str
@@ -120,8 +127,8 @@ def test_cipher_suites_and_their_order_are_configurable(files: TLSFiles) -> None
     assert ours_first.options & ssl.OP_CIPHER_SERVER_PREFERENCE
 
 
-def test_dns_names_are_read_from_the_first_certificate() -> None:
-    assert dns_names(LEAF + ROOT) == ()
+def test_dns_names_are_read_from_the_first_certificate(files: TLSFiles) -> None:
+    assert names_and_validity(files)[0] == ()
     named = (
         x509.CertificateBuilder()
         .subject_name(x509.Name([]))
@@ -134,4 +141,6 @@ def test_dns_names_are_read_from_the_first_certificate() -> None:
         .sign(private_key("ec-256"), hashes.SHA256())
     )
 
-    assert dns_names(named.public_bytes(Encoding.PEM).decode()) == ("ca.example.com",)
+    files.cert_file.write_bytes(named.public_bytes(Encoding.PEM) + ROOT.encode())
+
+    assert names_and_validity(files)[0] == ("ca.example.com",)

@@ -250,9 +250,9 @@ def test_an_unreadable_certificate_is_refused_with_consuls_text(pem: str, first_
 def test_only_one_pem_block_is_accepted():
     pem = Builder().pem()
 
-    assert "RootCert: holds 2 PEM blocks" in faults_of(pem + pem)
+    assert "RootCert: holds 2 PEM blocks" in faults_of(pem + mesh.root("ec-384"))
     assert "RootCert: holds 2 PEM blocks" in faults_of(pem + key_pem("ec-256"))
-    assert "RootCert: has text around the certificate" in faults_of("subject=ours\n" + pem)
+    assert "RootCert: holds 0 PEM blocks" in faults_of("# " + pem)
 
 
 def test_the_cluster_id_is_read_from_the_uri_of_a_root():

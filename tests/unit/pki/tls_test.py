@@ -129,7 +129,7 @@ def test_a_wrong_key_is_refused_and_no_descriptor_leaks():
 
     with pytest.raises(ssl.SSLError):
         server_context(LEAF, keys.pkcs8_pem(private_key("ec-256")), require_client=False)
-    with pytest.raises(ssl.SSLError):
+    with pytest.raises(ValueError, match="no PEM"):
         server_context(LEAF, Secret("garbage"), require_client=False)
     server_context(LEAF, KEY, require_client=False)
 
@@ -139,7 +139,7 @@ def test_a_wrong_key_is_refused_and_no_descriptor_leaks():
 def test_an_encrypted_key_is_refused_without_a_prompt():
     locked = private_key(mesh.LEAF_KEY).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"x"))
 
-    with pytest.raises(ssl.SSLError):
+    with pytest.raises(ValueError, match="encrypted"):
         server_context(LEAF, Secret(locked.decode()), require_client=False)
 
 

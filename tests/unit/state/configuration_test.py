@@ -99,10 +99,11 @@ class TestAccepted:
 
         assert list(update(config).configuration.given.items()) == list(config.items())
 
-    def test_root_certificate_is_kept_byte_for_byte(self):
-        odd = "text before\r\n" + CERT.rstrip()
+    @pytest.mark.parametrize(("given", "stored"), [(CERT.rstrip(), CERT.rstrip()), (f"text\r\n{KEY}{CERT}", CERT)])
+    def test_only_the_certificate_of_root_cert_is_kept(self, given, stored):
+        configuration = update({"PrivateKey": KEY, "RootCert": given}).configuration
 
-        assert update({"PrivateKey": KEY, "RootCert": odd}).configuration.root_cert == odd
+        assert configuration.root_cert == configuration.given["RootCert"] == stored
 
     def test_own_cluster_id(self):
         assert update({"ClusterID": CLUSTER_ID.upper()}, cluster_id=CLUSTER_ID).configuration.cluster_id == CLUSTER_ID

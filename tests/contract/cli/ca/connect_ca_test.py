@@ -162,7 +162,6 @@ def test_set_config_warns_of_unknown_keys(server: Scripted, tmp_path: Path, caps
             '{"Provider": "consul"',
             "Error parsing config file: invalid JSON: Expecting ',' delimiter: line 1 column 22 (char 21)\n",
         ),
-        ("", "Error parsing config file: invalid JSON: Expecting value: line 1 column 1 (char 0)\n"),
         ("hello", "Error parsing config file: invalid JSON: Expecting value: line 1 column 1 (char 0)\n"),
         ("[]", "Error parsing config file: a CA configuration is a JSON object\n"),
     ],
@@ -335,7 +334,7 @@ def test_sign_refuses_der_and_says_how_to_convert_it(tmp_path: Path, capsys: pyt
     csr.write_bytes(b"\x30\x82\xff")
 
     assert main(["connect", "ca", "sign", str(csr)], {}) == 1
-    assert "openssl req -inform DER" in capsys.readouterr().err
+    assert f"-inform DER -in {csr} (pkey for a key, req for a CSR)" in capsys.readouterr().err
 
 
 def test_an_unknown_format_is_refused(capsys: pytest.CaptureFixture[str]) -> None:

@@ -46,7 +46,7 @@ def test_a_refused_token_hides_only_what_it_must(capsys: pytest.CaptureFixture[s
         (["-csr=web.csr", "-tls=web:1"], "check -csr alone"),
         (["-tls=web"], 'cannot connect to "web": use -tls=host:port'),
         (["-tls=web:1", "-cert=web.crt"], "to present a certificate to -tls, give both -cert and -key"),
-        (["-cert=/none/web.crt"], "Error reading /none/web.crt: No such file or directory"),
+        (["-cert=/none/web.crt"], "Error reading -cert: open /none/web.crt: no such file or directory"),
     ],
 )
 def test_wrong_flags(flags: list[str], error: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,110 @@
+"""Read text files as editors, shells and other programs save them."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import shlex
+import sys
+from collections.abc import Callable
+from contextlib import nullcontext
+from pathlib import Path
+
+from caserver import pem
+from caserver.fields import Secret
+
+MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
+
+_MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
+    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
+    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
+)
+_DER = (b"\x30\x81", b"\x30\x82", b"\x30\x77\x02")  # a long SEQUENCE, or an EC key on P-256
+_STRING = re.compile(r'"(?>(?:[^"\\]|\\.)*)(")?')  # also one that does not end
+_COMMENT = re.compile(r"(?<!\S)(?:#|//|/\*)")
+
+
+class Unreadable(OSError):
+    """A file cannot be used. ``strerror`` is the cause, and never quotes the content."""
+
+    def __init__(self, path: Path | str, cause: str, remedy: str, errno: int | None = None) -> None:
+        super().__init__(errno, cause, str(path))
+        self.problem, self.remedy = f"cannot read {path} ({cause})", remedy
+
+    def __str__(self) -> str:
+        return f"{self.problem}; {self.remedy}"
+
+
+def read_text(file: Path | None, *, may_be_empty: bool = False, limit: int = MAX_BYTES) -> str:
+    """Return the text of a file or, for None, of standard input; Unreadable. ``limit`` is in bytes, a multiple of 1 MiB."""
+    path = file or "standard input"
+    try:
+        with nullcontext(sys.stdin.buffer) if file is None else file.open("rb") as source:
+            raw = source.read(limit + 1)
+    except OSError as exc:
+        raise Unreadable(path, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
+    if len(raw) > limit:
+        raise Unreadable(path, f"larger than {limit >> 20} MiB", "check that this is the right file")
+    text = decode(raw)
+    if problem := _encoding_problem(text):
+        if raw.startswith(_DER):
+            remedy = f"openssl x509 -inform DER -in {shlex.quote(str(path))} (pkey for a key, req for a CSR)"
+            raise Unreadable(path, "it is binary, such as DER or PKCS#12, not PEM", f"convert it with: {remedy}")
+        raise Unreadable(path, problem, "save it as UTF-8")
+    if not (may_be_empty or text.strip()):
+        raise Unreadable(path, "it is empty", "check the command that wrote it")
+    return text
+
+
+def decode(raw: bytes) -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, without the byte order mark and with line feeds. Invalid bytes become U+FFFD."""
+    unmarked = "utf-16-be" if raw[:1] == b"\0" else "utf-16-le" if raw[1:2] == b"\0" else "utf-8"
+    encoding = next((name for marks, name in _MARKS if raw.startswith(marks)), unmarked)
+    return raw.decode(encoding, "replace").lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _encoding_problem(text: str) -> str | None:
+    """Letters of an unknown encoding are accepted only where they mean nothing: in comments and beside PEM blocks."""
+    if "\0" in text:
+        return "it is not text"
+    is_pem = "-----BEGIN " in text
+    for number, line in enumerate(text.split("\n"), 1):
+        if "\ufffd" in line:
+            before = _STRING.sub(lambda found: "" if found[1] else '"', line.partition("\ufffd")[0])
+            code, *comment = _COMMENT.split(before, maxsplit=1)
+            if '"' in code or not (comment or is_pem):
+                return f"line {number} is not UTF-8 text"
+    return None
+
+
+def read_certificates(path: Path) -> str:
+    """Return the certificates in a file as clean PEM; Unreadable if there is none."""
+    return _found(path, lambda text: "".join(pem.certificates(text)), "give a file with certificates in PEM")
+
+
+def read_key(path: Path) -> Secret:
+    """Return the private key in a file as clean PEM; Unreadable unless there is exactly one."""
+    remedy = f"give one unencrypted key in PEM, as `openssl pkey -in {shlex.quote(str(path))}` prints it"
+    return Secret(_found(path, pem.private_key, remedy))
+
+
+def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
+    """Return the certificates of a CA file, and of the files in a directory that have some; Unreadable."""
+    found = [] if file is None else [read_certificates(file)]
+    if directory is None:
+        return found
+    try:
+        files = sorted(each for each in directory.iterdir() if each.is_file())
+    except OSError as exc:
+        raise Unreadable(directory, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
+    found += [read_certificates(each) for each in files if pem.has_certificate(read_text(each, may_be_empty=True))]
+    if not found:
+        raise Unreadable(directory, "it has no certificate", "put CA certificates in PEM there")
+    return found
+
+
+def _found(path: Path, find: Callable[[str], str], remedy: str) -> str:
+    try:
+        return find(read_text(path))
+    except ValueError as exc:
+        raise Unreadable(path, str(exc), remedy) from None
