@@ -20,6 +20,7 @@ _COMMENT = re.compile(
 )  # a block in a comment is disabled; base64 may begin with //
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
 _LINE = 64
+_SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
 
 
 class Block(Struct, frozen=True):
@@ -40,8 +41,9 @@ class Block(Struct, frozen=True):
 
 def blocks(text: str) -> list[Block]:
     """Return the different blocks of a text in their order."""
-    # JSON and environment variables leave line breaks escaped.
-    _, *parts = _MARK.split(_COMMENT.sub("", text.replace("\\r", "\r").replace("\\n", "\n").replace("\r", "\n")))
+    for odd, plain in _SPELLINGS:
+        text = text.replace(odd, plain)
+    _, *parts = _MARK.split(_COMMENT.sub("", text))
     found = (
         Block(parts[at + 1], "".join(parts[at + 2].split()), is_whole=parts[at + 3 : at + 5] == ["END", parts[at + 1]])
         for at in range(0, len(parts), 3)

@@ -7,6 +7,7 @@ missing at the end: compare the last sequence number with the one that the serve
 from __future__ import annotations
 
 import re
+from codecs import BOM_UTF8
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
@@ -47,7 +48,7 @@ def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, bytes]) -> Part:
     torn = 0  # bytes since the last line with a MAC
     added = 0  # number of the first line among them that no failed write explains
     for number, raw in enumerate(lines, 1):
-        line = parse(raw.rstrip(b"\n"))
+        line = parse(raw.removeprefix(BOM_UTF8).rstrip(b"\r\n"))  # a copy may have passed through Windows
         if line is None:
             torn += len(raw)
             added = added or (0 if _is_torn(raw, part.end) else number)

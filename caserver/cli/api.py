@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.output import complain
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.fields import Secret
@@ -112,7 +113,9 @@ def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSetting
 
 def _read_token(file: str) -> Secret | None:
     try:
-        token = read_text(Path(file), may_be_empty=True).strip()  # empty: no token, as in Consul
+        token = read_text(Path(file), may_be_empty=True).strip()
     except Unreadable as exc:
         raise UsageError(f"Error loading token file {file}: {exc.strerror}; {exc.remedy}") from exc
+    if not token:  # no error, as in Consul
+        complain(f"The token file {file} is empty, so no token is sent")
     return Secret(token) if token else None

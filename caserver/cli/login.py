@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from caserver import untrusted_json
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents, go_time
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
@@ -83,11 +84,12 @@ def _method_document(acl: ACL, method: Document) -> Document:
         if flag in given:
             method[name] = given[flag]
     if "config" in given:
+        text = acl.parsed.text("config")
         try:
-            method["Config"] = json.loads(contents(acl.parsed.text("config"), "configuration file"))
+            method["Config"] = untrusted_json.decode(contents(text, "configuration file"))
         except ValueError as exc:
-            hint = "to read a file, write -config=@FILE"
-            raise CommandFailed(f"Error parsing JSON configuration file: {exc}\n{hint}") from exc
+            hint = "" if text.startswith(("@", "-")) else "\nto read a file, write -config=@FILE"
+            raise CommandFailed(f"Error parsing JSON configuration file: {exc}{hint}") from exc
     return method
 
 

@@ -69,7 +69,7 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
     if suffix not in SUFFIXES:
         return _failed(name, "the file name does not tell the format", "name the file *.hcl or *.json")
     try:
-        text = read_text(path, may_be_empty=True, limit=MAX_BYTES)
+        text = read_text(path, may_be_empty=suffix == ".hcl", limit=MAX_BYTES)
     except Unreadable as exc:
         return _failed(name, f"cannot be read ({exc.strerror})", exc.remedy)
     return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text)

@@ -226,6 +226,7 @@ def _overlay_environment(settings: Settings, environ: Mapping[str, str]) -> None
         table = next((each for each in tables if name.startswith(each + "_")), None)
         if name in scalars:
             key = scalars[name]
+            value = value.rstrip("\r\n")  # of the file that filled the variable
             items = as_list(value) if key in settings.keys.lists else value
             settings.merge(tuple(key.split(".")), items, _constant(name))
         elif name in tables:

@@ -154,3 +154,17 @@ def test_an_empty_or_ambiguous_file_changes_nothing(site: Site, capsys: pytest.C
     assert site.run("connect", "ca", "update", f"PrivateKey=@{both}") == 1
     assert "RootCert: is missing, but PrivateKey holds a certificate" in capsys.readouterr().err
     assert site.configuration() == before
+
+
+def test_an_empty_token_file_is_named(site: Site, capsys: pytest.CaptureFixture[str]):
+    empty = site.save("token", b"\r\n")
+
+    assert site.run("acl", "policy", "list", f"-token-file={empty}") == 1
+    assert f"The token file {empty} is empty" in capsys.readouterr().err
+
+
+def test_a_repeated_key_of_an_auth_method_is_refused(site: Site, capsys: pytest.CaptureFixture[str]):
+    file = site.save("method.json", POWERSHELL('{"BoundIssuer": "a",\n"BoundIssuer": "b"}'))
+
+    assert site.run("acl", "auth-method", "create", "-name=m", f"-config=@{file}") == 1
+    assert capsys.readouterr().err.endswith('key "BoundIssuer" is given twice in one object\n')

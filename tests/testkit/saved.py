@@ -23,5 +23,6 @@ PEM = COMMENTED | {
     "indented": lambda text: textwrap.indent(text.replace("\n", " \n"), "    ").encode(),
     "one line": lambda text: text.replace("\n", " ").encode(),
     "escaped line ends": lambda text: text.replace("\n", "\\n").encode(),
+    "web page": lambda text: text.replace(" ", "\xa0").encode(),
     "twice": lambda text: (text.rstrip() + text).encode(),
 }

@@ -58,6 +58,14 @@ def test_lines_are_numbered_json_and_only_the_owner_can_read_them(tmp_path: Path
     assert faults(path) == []
 
 
+def test_a_copy_that_passed_through_windows_is_not_altered(tmp_path: Path) -> None:
+    path = tmp_path / "audit.log"
+    written(path, "web", "db")
+    path.write_text(path.read_text(), encoding="utf-8-sig", newline="\r\n")
+
+    assert faults(path) == []
+
+
 def changed(at: int, line: bytes) -> Callable[[list[bytes]], Sequence[bytes]]:
     return lambda found: [*found[:at], line, *found[at + 1 :]]
 

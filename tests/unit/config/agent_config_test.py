@@ -133,6 +133,10 @@ def test_bind_addr_and_ports_may_differ_from_the_peer_block(tmp_path: Path) -> N
     assert config.peers["n1"] == Peer("n1", "10.0.0.1", 8300, 8303)
 
 
+def test_a_variable_may_end_like_the_file_that_filled_it(tmp_path: Path) -> None:
+    assert load(SINGLE, environ={"CASERVER_LOG_LEVEL": "debug\r\n"}, at=tmp_path).log_level == "debug"
+
+
 def test_flags_override_the_environment_which_overrides_files(tmp_path: Path) -> None:
     files = ({**SINGLE, "ports": {"http": 1}, "log_level": "warn", "datacenter": "a"},)
     environ = {"CASERVER_PORTS_HTTP": "2", "CASERVER_LOG_LEVEL": "debug"}
