@@ -15,9 +15,9 @@ CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE")
 REQUEST_LABELS = ("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")
 KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRIVATE KEY")
 
-_COMMENT = re.compile(
-    r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE
-)  # a block in a comment is disabled; base64 may begin with //
+# A block in a comment is disabled; base64 may begin with //. For OpenSSL and Go, any text before BEGIN disables a certificate.
+_COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
+_DISABLED = re.compile(r"""^(?![ \t\ufeff"']*+-----[BE]).*-----BEGIN [^-\n]*+-----[ \t\r]*+$""", re.MULTILINE)
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
 _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
@@ -54,19 +54,18 @@ def blocks(text: str) -> list[Block]:
 
 def meaning(text: str) -> str:
     """Return a text that is equal for two spellings of the same key or certificates."""
-    return "".join(each.pem for each in blocks(text) if each.is_whole and each.label != "EC PARAMETERS") or " ".join(
-        text.split()
-    )
+    found = (each.pem for each in blocks(text) if each.is_whole and each.label != "EC PARAMETERS")
+    return "".join(found) or " ".join(text.split())
 
 
 def has_certificate(text: str) -> bool:
     """Return whether a text has a certificate, or the beginning of one."""
-    return any(each.label in CERTIFICATE_LABELS for each in blocks(text))
+    return any(each.label in CERTIFICATE_LABELS for each in _enabled(text))
 
 
 def certificates(text: str) -> list[str]:
     """Return the certificates of a text in their order; ValueError if there is none, or if one is cut off."""
-    found = _of_kind(blocks(text), CERTIFICATE_LABELS, "certificate")
+    found = _of_kind(_enabled(text), CERTIFICATE_LABELS, "certificate")
     return [Block("CERTIFICATE", each.body).pem for each in found]
 
 
@@ -85,6 +84,10 @@ def only(text: str, labels: Container[str], kind: str) -> Block:
     if others:
         raise ValueError(f"there are {1 + len(others)} {kind}s instead of one")
     return first
+
+
+def _enabled(text: str) -> list[Block]:
+    return blocks(_DISABLED.sub("-----END DISABLED-----", text))  # the mark keeps an earlier block from running on
 
 
 def _of_kind(given: list[Block], labels: Container[str], kind: str) -> list[Block]:

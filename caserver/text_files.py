@@ -67,12 +67,12 @@ def _encoding_problem(text: str) -> str | None:
     """Letters of an unknown encoding are accepted only where they mean nothing: in comments and beside PEM blocks."""
     if "\0" in text:
         return "it is not text"
-    is_pem = "-----BEGIN " in text
+    is_pem, is_value = "-----BEGIN " in text, "\n" not in text.strip()  # a password may look like a comment
     for number, line in enumerate(text.split("\n"), 1):
         if "\ufffd" in line:
             before = _STRING.sub(lambda found: "" if found[1] else '"', line.partition("\ufffd")[0])
             code, *comment = _COMMENT.split(before, maxsplit=1)
-            if '"' in code or not (comment or is_pem):
+            if is_value or '"' in code or not (comment or is_pem):
                 return f"line {number} is not UTF-8 text"
     return None
 
@@ -88,17 +88,20 @@ def read_key(path: Path) -> Secret:
     return Secret(_found(path, pem.private_key, remedy))
 
 
-def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
-    """Return the certificates of a CA file, and of the files in a directory that have some; Unreadable."""
-    found = [] if file is None else [read_certificates(file)]
-    if directory is None:
-        return found
+def read_directory(directory: Path) -> str:
+    """Return the certificates of all files in a directory that have some; Unreadable."""
     try:
         files = sorted(each for each in directory.iterdir() if each.is_file())
     except OSError as exc:
         raise Unreadable(directory, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
-    found += [read_certificates(each) for each in files if pem.has_certificate(read_text(each, may_be_empty=True))]
-    if not found:
+    return "".join(read_certificates(each) for each in files if pem.has_certificate(read_text(each, may_be_empty=True)))
+
+
+def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
+    """Return the certificates of a CA file and a directory; Unreadable if a given directory leaves nothing to trust."""
+    texts = (read_certificates(file) if file else "", read_directory(directory) if directory else "")
+    found = [*filter(None, texts)]
+    if directory is not None and not found:
         raise Unreadable(directory, "it has no certificate", "put CA certificates in PEM there")
     return found
 

@@ -15,6 +15,7 @@ from cryptography import x509
 from caserver.acl.selector import Values
 from caserver.config.addresses import is_loopback
 from caserver.errors import InvalidRequest
+from caserver.pem import certificates
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set
 from caserver.state.login import JWTConfig
 
@@ -84,7 +85,7 @@ def _check_sources(config: JWTConfig) -> None:
         )
     try:
         if config.jwks_ca_cert:
-            x509.load_pem_x509_certificates(config.jwks_ca_cert.encode())
+            x509.load_pem_x509_certificates("".join(certificates(config.jwks_ca_cert)).encode())
     except ValueError:
         raise InvalidRequest(
             f"{_INVALID}error checking JWKSCACert: could not parse CA PEM value successfully"

@@ -20,7 +20,7 @@ from caserver.fields import Fault, Secret, fault_text
 from caserver.pki.certificates import extension
 from caserver.pki.keys import public_key_der
 from caserver.pki.tls import TLS12, TLS13, server_context
-from caserver.text_files import Unreadable, read_certificates, read_key
+from caserver.text_files import Unreadable, read_certificates, read_directory, read_key
 
 _VERSIONS = {"tls12": TLS12, "tls13": TLS13}
 
@@ -62,19 +62,13 @@ def names_and_validity(files: TLSFiles) -> tuple[tuple[str, ...], tuple[datetime
 
 
 def _authorities(files: TLSFiles, faults: list[Fault]) -> list[str]:
-    """Read the CA certificates for client certificates, one PEM text for each file."""
-    found = [] if files.ca_file is None else [("ca_file", files.ca_file)]
-    if files.ca_path is not None:
-        try:
-            found += [("ca_path", each) for each in sorted(files.ca_path.iterdir()) if each.is_file()]
-        except OSError as exc:
-            problem = f"cannot list {files.ca_path} ({exc.strerror})"
-            faults.append(Fault("ca_path", problem, "check the path and its permissions"))
+    """Read the CA certificates for client certificates, one PEM text for each setting."""
     texts = []
-    for name, path in found:
-        texts.append(text := _read(name, path, read_certificates, faults))
-        if text and _first_public_key(text) is None:
-            faults.append(Fault(name, f"{path} contains no readable certificate", "give CA certificates in PEM only"))
+    for name, path, read in (("ca_file", files.ca_file, read_certificates), ("ca_path", files.ca_path, read_directory)):
+        if path is not None and (text := _read(name, path, read, faults)):
+            texts.append(text)
+            if _first_public_key(text) is None:
+                faults.append(Fault(name, f"{path} contains an unreadable certificate", "give CA certificates in PEM"))
     if files.verify_incoming and not texts and not faults:
         name = "ca_path" if files.ca_path is not None else "ca_file"
         faults.append(Fault(name, "contains no CA certificate, but verify_incoming needs one", "add one in PEM"))

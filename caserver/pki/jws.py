@@ -56,10 +56,10 @@ class _Parts(NamedTuple):
 def key_of_pem(text: str) -> VerifyingKey:
     """Return the key of a PEM public key or certificate; ValueError says why it is refused."""
     try:
-        block = next(each for each in pem.blocks(text) if each.label.endswith(("CERTIFICATE", "PUBLIC KEY")))
-        data, is_key = block.pem.encode(), block.label.endswith("KEY")
-        key = load_pem_public_key(data) if is_key else x509.load_pem_x509_certificate(data).public_key()
-    except (StopIteration, ValueError, UnsupportedAlgorithm):
+        data = "".join(each.pem for each in pem.blocks(text)).encode()
+        is_certificate = pem.has_certificate(text)
+        key = x509.load_pem_x509_certificate(data).public_key() if is_certificate else load_pem_public_key(data)
+    except (ValueError, UnsupportedAlgorithm):
         raise ValueError("is not a public key or certificate in PEM") from None
     return _verifying(key)
 

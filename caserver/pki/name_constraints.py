@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-from ipaddress import IPv4Network, IPv6Network
 
 from cryptography import x509
 
-_NETWORK = IPv4Network | IPv6Network
+_ADDRESS = re.compile(r"[0-9.]+|[0-9a-f]*:[0-9a-f:]*")
 _HOST = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")  # Go cannot read a name with a space or an empty label
-_HOST_OF_URI = re.compile(r"[^:/]+://(?![0-9.]+(?:[:/?#]|$))([^:/?#]+)")  # an IP address is no host here
+_HOST_OF_URI = re.compile(r"[^:/]+://([^:/?#]+)")
 
 
 def permits(limits: x509.NameConstraints, uri: str) -> bool:
@@ -43,19 +42,32 @@ def permits_domain(limits: x509.NameConstraints, domain: str) -> bool:
 
 
 def is_readable(limits: x509.NameConstraints) -> bool:
-    """Return whether Go and webpki understand all of the constraints; otherwise they reject the certificate."""
-    values = (each.value for each in (*(limits.permitted_subtrees or ()), *(limits.excluded_subtrees or ())))
-    return all(
-        not value or _HOST.fullmatch(value.removeprefix(".")) if isinstance(value, str) else isinstance(value, _NETWORK)
-        for value in values
-    )
+    """Return whether Go and webpki can read the constraints; otherwise they reject the certificate."""
+    return all(map(_is_readable, _subtrees(limits)))
+
+
+def has_unknown_types(limits: x509.NameConstraints) -> bool:
+    """Return whether some constraints are of a type that Go ignores, unless they are critical."""
+    return any(isinstance(each, x509.OtherName | x509.RegisteredID) for each in _subtrees(limits))
+
+
+def _subtrees(limits: x509.NameConstraints) -> tuple[x509.GeneralName, ...]:
+    return *(limits.permitted_subtrees or ()), *(limits.excluded_subtrees or ())
+
+
+def _is_readable(constraint: x509.GeneralName) -> bool:
+    if not isinstance(value := constraint.value, str):
+        return not isinstance(constraint, x509.DirectoryName)
+    if value.startswith("@") or (isinstance(constraint, x509.UniformResourceIdentifier) and _ADDRESS.fullmatch(value)):
+        return False
+    return not value or _HOST.fullmatch(value.removeprefix(".")) is not None
 
 
 def _host(name: x509.GeneralName) -> str | None:
     """Return the host of a DNS name, mail address or URI; None if it has no valid one."""
     host = name.value.rpartition("@")[2] if isinstance(name.value, str) else ""
     if isinstance(name, x509.UniformResourceIdentifier):
-        host = found[1] if (found := _HOST_OF_URI.match(name.value)) else ""
+        host = found[1] if (found := _HOST_OF_URI.match(name.value)) and not _ADDRESS.fullmatch(found[1]) else ""
     return host.lower() if _HOST.fullmatch(host) else None
 
 

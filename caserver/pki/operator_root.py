@@ -18,7 +18,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, format_go_duration
-from caserver.pem import blocks
+from caserver.pem import blocks, has_certificate
 from caserver.pki import keys
 from caserver.pki.certificates import (
     LEAF_EXTENDED_KEY_USAGE,
@@ -103,7 +103,7 @@ def _faults(pem: str, key: PrivateKey | None, *, trust_domain: str, now: datetim
 
 
 def _pem_faults(pem: str) -> list[Fault]:
-    count = len(blocks(pem))
+    count = len(blocks(pem)) if has_certificate(pem) else 0
     return [Fault(_FIELD, f"holds {count} PEM blocks", "give only the root certificate")] if count != 1 else []
 
 

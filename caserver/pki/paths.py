@@ -15,9 +15,9 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtensionOID
 
-from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension
+from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
-from caserver.pki.name_constraints import is_readable, permits_name
+from caserver.pki.name_constraints import has_unknown_types, is_readable, permits_name
 from caserver.pki.spiffe import signing_uri
 
 _CANDIDATES_MAX = 100  # Go gives up after so many signature checks
@@ -72,13 +72,32 @@ def _refusal(
 def _path_fault(path: _Path, names: Sequence[x509.GeneralName]) -> str | None:
     for below, authority in enumerate(path):
         names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
-        if problem := _problem(authority, below, names):
+        is_root = below == len(path) - 1
+        problem = _encoding_problem(authority) or _limit_problem(authority, below, names)
+        if problem := problem or (None if is_root else _link_problem(authority, below)):
             return f"{named(authority)} {problem}"
-    weak = next((each for each in path[:-1] if not has_strong_hash(each)), None)
-    return None if weak is None else f"{named(weak)} is not signed with SHA-256, SHA-384 or SHA-512"
+    return None
 
 
-def _problem(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> str | None:
+def _encoding_problem(authority: x509.Certificate) -> str | None:
+    if public_key_der(authority) not in authority.tbs_certificate_bytes:
+        return "has its key in a form that Go cannot read, such as a compressed point"
+    unknown = set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}
+    for each in authority.extensions:
+        if each.critical and isinstance(each.value, x509.NameConstraints) and has_unknown_types(each.value):
+            unknown.add(each.oid.dotted_string)
+    return f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})" if unknown else None
+
+
+def _link_problem(authority: x509.Certificate, below: int) -> str | None:
+    """Return a problem that verifiers ignore in a root."""
+    policies = extension(authority, x509.PolicyConstraints)
+    if policies is not None and policies.require_explicit_policy in range(below + 2):
+        return "requires a certificate policy, and leaves have none"
+    return None if has_strong_hash(authority) else "is not signed with SHA-256, SHA-384 or SHA-512"
+
+
+def _limit_problem(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> str | None:
     """Return why a CA certificate cannot stand above ``below`` others and these names."""
     constraints, usage = extension(authority, x509.BasicConstraints), extension(authority, x509.KeyUsage)
     purposes, limits = extension(authority, x509.ExtendedKeyUsage), extension(authority, x509.NameConstraints)
@@ -88,8 +107,6 @@ def _problem(authority: x509.Certificate, below: int, names: Iterable[x509.Gener
         return f"limits the path length to {constraints.path_length}, but this path has the length {below}"
     if purposes is not None and not set(LEAF_EXTENDED_KEY_USAGE) <= set(purposes):
         return "has an Extended Key Usage without clientAuth or serverAuth"
-    if unknown := set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}:
-        return f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})"
     refused = next((each for each in names if limits is not None and not permits_name(limits, each)), None)
     return None if refused is None else f"has Name Constraints that exclude {refused.value}"
 

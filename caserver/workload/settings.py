@@ -27,8 +27,8 @@ _KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment v
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+\.consul")
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
-# Of a shell, at the beginning or end of a word. Inside a word, as in a URL, these characters are text.
-_OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|(?:;|&&)(?!\S)")
+# Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
+_OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")
 _KEY_MODE = 0o600
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
 _UNMAPPED_USER = 65534

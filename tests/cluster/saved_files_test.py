@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -152,7 +153,7 @@ def test_an_empty_or_ambiguous_file_changes_nothing(site: Site, capsys: pytest.C
     assert site.run("connect", "ca", "update", key, f"RootCert=@{empty}") == 1
     assert f"cannot read {empty} (it is empty)" in capsys.readouterr().err
     assert site.run("connect", "ca", "update", f"PrivateKey=@{both}") == 1
-    assert "RootCert: is missing, but PrivateKey holds a certificate" in capsys.readouterr().err
+    assert "PrivateKey: holds a certificate that is not RootCert" in capsys.readouterr().err
     assert site.configuration() == before
 
 
@@ -168,3 +169,17 @@ def test_a_repeated_key_of_an_auth_method_is_refused(site: Site, capsys: pytest.
 
     assert site.run("acl", "auth-method", "create", "-name=m", f"-config=@{file}") == 1
     assert capsys.readouterr().err.endswith('key "BoundIssuer" is given twice in one object\n')
+
+
+def test_text_beside_the_stored_root_is_never_stored_or_dropped(site: Site, capsys: pytest.CaptureFixture[str]):
+    root, key = site.text("mesh.crt"), site.text("mesh.key")
+    assert site.run("connect", "ca", "update", f"PrivateKey={key}", f"RootCert={root}") == 0
+    before = site.configuration()
+    cut_off = site.save("cut.crt", (root + textwrap.indent(key, "# ") + site.text("company.crt")[:200]).encode())
+    longer = openssl.run("x509", "-in", f"{site.directory}/mesh.crt", "-signkey", f"{site.directory}/mesh.key")
+
+    assert site.run("connect", "ca", "update", f"RootCert=@{cut_off}", "LeafCertTTL=50h") == 1
+    assert "RootCert: a certificate is cut off" in capsys.readouterr().err
+    assert site.run("connect", "ca", "update", f"PrivateKey={longer}{key}") == 1
+    assert site.run("connect", "ca", "update", f"PrivateKey={root}{key}") == 0
+    assert site.configuration() == before

@@ -56,6 +56,7 @@ def test_a_certificate_in_a_comment_is_not_trusted(tmp_path: Path, sign: str):
         (read_text, b"", "it is empty"),
         (read_text, b"\xff\xfe\r\x00\n\x00", "it is empty"),
         (read_text, b"\xff\xfea", "line 1 is not UTF-8 text"),
+        (read_text, b"#p\xe4ssword\n", "line 1 is not UTF-8 text"),
         (read_text, b"abc\0\0\0", "it is not text"),
         (read_certificates, b"\x30\x82\x01\xf8", "it is binary, such as DER or PKCS#12, not PEM"),
         (read_certificates, ONE + TWO[:200], "a certificate is cut off before its END line"),
@@ -71,6 +72,11 @@ def test_an_error_names_file_and_cause(tmp_path: Path, read, content, cause: str
         read(file_with(tmp_path, content))
 
     assert caught.value.problem == f"cannot read {tmp_path}/file ({cause})"
+
+
+@pytest.mark.parametrize("before", ["DISABLED ", "-", "> "])
+def test_text_before_the_first_line_disables_a_certificate(tmp_path: Path, before: str):
+    assert read_certificates(file_with(tmp_path, before + ONE + TWO)) == TWO
 
 
 def test_an_endless_file_is_refused():

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime
+from functools import partial
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from caserver.authority.ca_keys import Issuer, cross_signed, issuer_of
 from caserver.environment import Clock, Entropy, Workers
@@ -69,18 +69,23 @@ class _Handshakes(Struct, frozen=True):
     active_root: str | None
     old: Endpoint | None  # None without cross-signing: old bundles are not tested then
     earlier: Sequence[CARoot]  # rotated-out roots that old leaves still verify with
+    openssl_only: bool  # Go rejects the present leaves, so the mesh has no such verifier
 
     def cells(self, intermediates: Iterable[str], unreachable: Sequence[str]) -> list[Cell]:
         new, active = self.new.with_chain(intermediates), self.active_root
-        cells = [Cell("new leaf under the new root alone", new, (self.new_root,))]
+        # A fault of the active root must not keep the cluster from renewing its intermediate, or from leaving that root.
+        cell = partial(Cell, openssl_only=self.openssl_only)
+        cells = [
+            (cell if active == self.new_root else Cell)("new leaf under the new root alone", new, (self.new_root,))
+        ]
         if active is not None:
-            cells.append(Cell("new leaf under old and new root", new, (active, self.new_root)))
+            cells.append(cell("new leaf under old and new root", new, (active, self.new_root)))
         if active is not None and self.old is not None:
-            cells.append(Cell("old leaf under the old root alone", self.old, (active,)))
-            cells.append(Cell("old leaf under old and new root", self.old, (active, self.new_root)))
-            cells.append(Cell("new leaf under the old root alone", new, (active,)))
+            cells.append(cell("old leaf under the old root alone", self.old, (active,)))
+            cells.append(cell("old leaf under old and new root", self.old, (active, self.new_root)))
+            cells.append(cell("new leaf under the old root alone", new, (active,)))
             cells += [
-                Cell(f"new leaf under the earlier root {root.id} alone", new, (root.pem,))
+                cell(f"new leaf under the earlier root {root.id} alone", new, (root.pem,))
                 for root in self.earlier
                 if root.pem not in unreachable
             ]
@@ -96,15 +101,10 @@ class ChainProof:
         self._workers = workers
 
     async def of_renewal(self, state: CAState, new: NewIssuer, chain: tuple[str, ...]) -> tuple[str, ...]:
-        """Return which leaves of a renewed intermediate would not verify, and why.
-
-        If only OpenSSL accepts the present leaves, it alone judges: the intermediate must not expire for that reason.
-        """
-        now, active = self._clock.now(), state.active_root
-        cells = (await self._handshakes(state, None, new, now)).cells(chain, ())
-        if active is not None and _is_refused(active, state.trust_domain or ""):
-            cells = [replace(cell, openssl_only=True) for cell in cells]
-        return await self._failures(cells, now)
+        """Return which leaves of a renewed intermediate would not verify, and why."""
+        now = self._clock.now()
+        handshakes = await self._handshakes(state, None, new, now)
+        return await self._failures(handshakes.cells(chain, ()), now)
 
     async def of_rotation(
         self, state: CAState, old: Issuer | None, new: NewIssuer, cross_signed_pem: str | None
@@ -153,7 +153,8 @@ class ChainProof:
             former = [root for root in state.roots if not root.active and root.pem != root_pem]
             refused = await self._failures([Cell(root.id, present, (root.pem,)) for root in former], now)
             earlier = [root for root in former if not any(each.startswith(root.id) for each in refused)]
-        return _Handshakes(probe, root_pem, None if active is None else active.pem, present, earlier)
+        openssl_only = active is not None and _is_refused(active, state.trust_domain or "")
+        return _Handshakes(probe, root_pem, None if active is None else active.pem, present, earlier, openssl_only)
 
     async def _probe(
         self, state: CAState, signer: NewIssuer | Issuer, issuer_pem: str, now: datetime, domains: tuple[str, ...]

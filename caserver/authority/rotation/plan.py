@@ -163,7 +163,7 @@ def _require_short_paths(state: CAState, wanted: CAConfiguration, inspection: In
         if limit is None or (length := path_length_to(root, state, wanted, inspection.root_pem, now)) <= limit:
             continue
         remedy = "wait until that root is removed"
-        if root.active:
+        if root.active and limit:
             remedy = f"rotate to a root of the provider consul first, and {remedy}"
         raise InvalidConfig(
             f"the root {root.id} limits the path length to {limit}, but new leaves would need {length}, so proxies that "

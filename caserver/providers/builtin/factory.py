@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 
 from caserver import pem
@@ -70,17 +71,17 @@ def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot
     if not reader.decoded(*OWN_ROOT_KEYS):
         return None, None
     stored_key, stored_cert = stored
-    root_cert = _clean(reader.fields.text("RootCert") or "", lambda text: "".join(pem.certificates(text))) or None
-    given = reader.fields.secret("PrivateKey")
+    root_cert, given = _root_cert(reader), reader.fields.secret("PrivateKey")
     redacted = given is not None and given.reveal().strip() == REDACTED
-    if given is not None and given.reveal() and not redacted:
-        key = Secret(_clean(given.reveal(), pem.private_key))
-        root_cert = stored_cert if keep and root_cert is None and same_pem(key, stored_key) else root_cert
-        if root_cert is None and pem.has_certificate(given.reveal()):  # it may be meant as the root
-            reader.fault(
-                "RootCert", "is missing, but PrivateKey holds a certificate", "give that file for both settings"
-            )
-        return key, root_cert
+    if given is not None and (text := given.reveal()) and not redacted:
+        with suppress(ValueError):  # the provider explains it
+            given = Secret(pem.private_key(text))  # older servers read no more
+        root_cert = stored_cert if keep and root_cert is None and same_pem(given, stored_key) else root_cert
+        is_named = root_cert and (not same_pem(root_cert, stored_cert) or pem.meaning(root_cert) in pem.meaning(text))
+        if pem.has_certificate(text) and not is_named:
+            problem = "holds a certificate that is not RootCert"  # it may be meant as the root
+            reader.fault("PrivateKey", problem, "give that file for both settings, or only the key")
+        return given, root_cert
     if stored_key is not None and root_cert is None and (keep or redacted):
         return stored_key, stored_cert if keep else None
     if stored_key is not None and root_cert is not None and same_pem(root_cert, stored_cert):
@@ -94,12 +95,16 @@ def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot
     return None, root_cert
 
 
-def _clean(text: str, find: Callable[[str], str]) -> str:
-    """Return only the PEM blocks that ``find`` chooses: proxies and older servers read no more. Later checks report faults."""
+def _root_cert(reader: ConfigReader) -> str | None:
+    """Return only the certificates of RootCert: it is public, and proxies read no more."""
+    text = reader.fields.text("RootCert") or ""
+    if not pem.has_certificate(text):
+        return text or None  # the provider refuses it with Consul's text
     try:
-        clean = find(text)
-    except ValueError:
-        return text
+        clean = "".join(pem.certificates(text))
+    except ValueError as exc:
+        reader.fault("RootCert", str(exc), "give the whole root certificate")
+        return None
     return text if text.strip() == clean.strip() else clean  # Consul shows the text as it was given
 
 

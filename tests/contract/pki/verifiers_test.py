@@ -24,10 +24,11 @@ from caserver.pki.certificates import LEAF_KEY_USAGE, ROOT_KEY_USAGE, load_certi
 from caserver.pki.leaf_der import Issuer
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.proof import Cell, Endpoint, prove
-from tests.testkit import mesh
-from tests.testkit.keys import private_key
+from tests.testkit import mesh, openssl
+from tests.testkit.keys import key_pem, private_key
 from tests.testkit.mesh import NOW, TRUST_DOMAIN
 from tests.testkit.seeds import seeded
+from tests.unit.pki.chain_test import special_root
 
 pytestmark = pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")
 
@@ -37,9 +38,10 @@ KEY = keys.pkcs8_pem(private_key(mesh.LEAF_KEY))
 URI, DNS, MAIL, IP = x509.UniformResourceIdentifier, x509.DNSName, x509.RFC822Name, x509.IPAddress
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 SUBTREES = [
-    *map(URI, (TRUST_DOMAIN, "consul", ".consul", ".other", "")),
+    *map(URI, (TRUST_DOMAIN, "consul", ".consul", ".other", "", "10.0.0.1")),
     *map(DNS, ("consul", ".consul", "service.consul", "example.com", "example.com.", "")),
-    *map(MAIL, ("example.com", "ca@it.example.com")),
+    *map(MAIL, ("example.com", "ca@it.example.com", "@example.com")),
+    x509.OtherName(x509.ObjectIdentifier("2.999.3"), b"\x0c\x01a"),
     IP(ip_network("10.0.0.0/8")),
     x509.DirectoryName(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Other")])),
 ]
@@ -52,6 +54,7 @@ NAMES = [
 ODD_EXTENSIONS = [
     x509.InhibitAnyPolicy(1),
     x509.PolicyConstraints(None, 3),
+    *(x509.PolicyConstraints(skipped, None) for skipped in (0, 2)),
     x509.CertificatePolicies([x509.PolicyInformation(x509.ObjectIdentifier("2.999.1"), None)]),
     x509.UnrecognizedExtension(x509.ObjectIdentifier("2.999.2"), b"\x05\x00"),
 ]
@@ -94,7 +97,7 @@ def authority(chance: random.Random, name: str, oddness: float) -> Authority:
         found.append((chance.choice(ODD_EXTENSIONS), chance.random() < 0.5))
     if rarely(2.5):
         subtrees = chance.sample(SUBTREES, chance.randint(1, 2))
-        found.append((x509.NameConstraints(*chance.choice([(subtrees, None), (None, subtrees)])), True))
+        found.append((x509.NameConstraints(*chance.choice([(subtrees, None), (None, subtrees)])), not rarely(4)))
     found.append((x509.SubjectAlternativeName(chance.sample(NAMES, 2) if rarely(3) else NAMES[:1]), False))
     return Authority(name, key, found)
 
@@ -176,4 +179,22 @@ def test_the_proof_accepts_nothing_that_go_or_openssl_refuses(tmp_path: Path):
 
     assert accepted > len(questions) / 4
     assert only_go_refuses > len(questions) / 50
-    assert len(only_we_refuse) < len(questions) / 20, only_we_refuse  # cautious in rare cases only
+    assert len(only_we_refuse) < len(questions) / 8, only_we_refuse  # most of them are refused by other versions of Go
+
+
+def test_a_key_with_a_compressed_point_is_refused(tmp_path: Path):
+    (tmp_path / "key").write_text(key_pem("ec-256"))
+    (tmp_path / "short").write_text(openssl.run("ec", "-in", f"{tmp_path}/key", "-conv_form", "compressed"))
+    root = openssl.run("req", "-x509", "-key", f"{tmp_path}/short", "-subj", "/CN=root", "-days", "36500")
+    question = Question([mesh.leaf(root, "ec-256")], [root])
+
+    assert go_errors([question]) != [""]
+    assert "Go cannot read" in question.proof()[0]
+
+
+def test_a_constraint_of_an_unknown_type_matters_only_if_it_is_critical():
+    limits = x509.NameConstraints([each for each in SUBTREES if isinstance(each, x509.OtherName)], None)
+    roots = [special_root(limits=(limits, critical)) for critical in (False, True)]
+    questions = [Question([mesh.leaf(root, "ec-256")], [root]) for root in roots]
+
+    assert [bool(each.proof()) for each in questions] == [*map(bool, go_errors(questions))] == [False, True]

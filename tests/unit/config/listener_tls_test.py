@@ -97,7 +97,7 @@ def test_every_ca_certificate_in_ca_path_is_accepted(files: TLSFiles, tmp_path: 
     ("content", "fault"),
     [
         (None, "ca_path: contains no CA certificate"),
-        ("host\n", "ca_path: cannot read {path} (no PEM-encoded data found)"),
+        ("host\n", "ca_path: contains no CA certificate"),
     ],
 )
 def test_a_ca_path_without_certificates_is_refused(

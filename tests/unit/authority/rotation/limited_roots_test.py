@@ -47,7 +47,7 @@ async def test_a_root_with_a_path_length_allows_only_rotations_that_fit():
     assert any("limits the path length to 1" in each for each in adopted.warnings)
 
 
-async def test_a_root_that_only_go_rejects_is_refused_but_its_intermediate_is_renewed():
+async def test_a_root_that_only_go_rejects_is_refused_but_can_be_renewed_and_left():
     """An earlier release may have adopted such a root for a mesh without Go."""
     clock = ManualClock()
     server = FakeVault(clock)
@@ -61,3 +61,4 @@ async def test_a_root_that_only_go_rejects_is_refused_but_its_intermediate_is_re
         await put(node, vault(IntermediateCertTTL="4000h"))
 
         assert active(node).signing_key_id != before
+        assert (await put(node, BUILTIN)).rotation.cross_signed
