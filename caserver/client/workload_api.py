@@ -88,7 +88,7 @@ class WorkloadAPI:
     async def _follow(self) -> None:
         """Publish each message of the agent; call again after a failure."""
         backoff = Backoff(*_RETRY, SystemEntropy())
-        while True:
+        while not self._closed:  # grpclib may turn the cancellation into another error
             channel = Channel(path=self._path)
             try:
                 call = UnaryStreamMethod[Any, Any](channel, SVID_PATH, X509SVIDRequest, X509SVIDResponse)
@@ -101,7 +101,8 @@ class WorkloadAPI:
             except GRPCError as exc:
                 problem = f"the workload agent refused: {exc.message}"
                 with suppress(Exception):  # the refusal is the problem to report
-                    await asyncio.wait_for(self._fetch_roots(channel), _RETRY[1])
+                    async with asyncio.timeout(_RETRY[1]):  # ``wait_for`` can lose a cancellation
+                        await self._fetch_roots(channel)
             except Exception as exc:  # noqa: BLE001 - nothing may end the renewal
                 problem = f"cannot use the workload agent at {self._path}: {str(exc) or type(exc).__name__}"
             finally:

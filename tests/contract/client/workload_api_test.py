@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -142,3 +143,21 @@ def _refusal(problem: str) -> str | None:
 def test_another_address_than_a_unix_socket_is_refused(address: str) -> None:
     with pytest.raises(ClientError, match="write it as unix:///absolute/path"):
         WorkloadAPI(address)
+
+
+async def test_closing_ends_the_thread_at_any_point_of_a_refused_call(tmp_path: Path) -> None:
+    """A cancellation may meet the end of the call for the roots."""
+    for _ in range(40):
+        host = Host("web")
+        server = await serving(tmp_path, host, "web")
+        api = WorkloadAPI(f"unix://{tmp_path}/workload.sock")
+        first = await newer(api)
+        host.publish(Identities(trust=Trust(TRUST_DOMAIN)))
+        host.add_root()
+        await newer(api, first)
+        closing = threading.Thread(target=api.close, daemon=True)
+        closing.start()
+        await asyncio.to_thread(closing.join, WITHIN)
+        await server.close()
+
+        assert not closing.is_alive()

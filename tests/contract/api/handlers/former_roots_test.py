@@ -105,7 +105,7 @@ PLAN: dict[str, Any] = {
         (["withdraw", "aa"], "withdraw?root=aa", "Root withdrawn!"),
         (["withdraw", "-dry-run", "aa"], "withdraw?plan=true&root=aa", "Nothing has changed yet. The plan:"),
         (["distrust", "aa"], "distrust?root=aa", "Root distrusted!"),
-        (["undo"], "undo?cas=7", "Returned to the former root!"),
+        (["undo"], "undo", "Returned to the former root!"),
         (["renew-intermediate"], "renew-intermediate", "Intermediate renewed!"),
     ],
     ids=lambda each: each[0] if isinstance(each, list) else "",
@@ -114,12 +114,12 @@ def test_a_command_shows_steps_and_warnings(
     capsys: pytest.CaptureFixture[str], words: list[str], target: str, head: str
 ) -> None:
     with scripted_server() as server:
-        server.answers(json.dumps({**PLAN, "ModifyIndex": 7}))
+        server.answers(json.dumps(PLAN))
         code = main(["connect", "ca", words[0], f"-http-addr={server.address}", *words[1:]], {})
 
     details = "\n\n1. Remove the root aa from the trust bundle.\n\nWarnings:\n  services without a leaf of another root: web\n"
     assert (code, capsys.readouterr().out) == (0, head + details)
-    assert (server.asked[-1].method, server.asked[-1].target) == ("PUT", f"{CA}/{target}")
+    assert (server.asked[0].method, server.asked[0].target) == ("PUT", f"{CA}/{target}")
 
 
 @pytest.mark.parametrize("words", [["withdraw"], ["distrust", "aa", "bb"]])
