@@ -48,7 +48,7 @@ def read_text(file: Path | None, *, may_be_empty: bool = False, limit: int = MAX
     text = decode(raw)
     if problem := _encoding_problem(text):
         if raw.startswith(_DER):
-            remedy = f"openssl x509 -inform DER -in {shlex.quote(str(path))} (pkey for a key, req for a CSR)"
+            remedy = f"openssl x509 -inform DER -in {shlex.quote(str(path))} (pkey for a key, req for a CSR); or with openssl pkcs12 -nodes"
             raise Unreadable(path, "it is binary, such as DER or PKCS#12, not PEM", f"convert it with: {remedy}")
         raise Unreadable(path, problem, "save it as UTF-8")
     if not (may_be_empty or text.strip()):

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from caserver import pem
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import as_json, format_flag, left, say, server_now, show, table
@@ -77,7 +78,10 @@ def _sign(parsed: Parsed, environ: Mapping[str, str]) -> None:
     name = parsed.text("csr-file") or (parsed.arguments[0] if parsed.arguments else "")
     if not name:
         raise UsageError("The -csr-file flag is required")
-    csr = text_of(name, "CSR file")
+    try:  # a private key in the same file must not be sent
+        csr = pem.only(text_of(name, "CSR file"), pem.REQUEST_LABELS, "CSR").pem
+    except ValueError as exc:
+        raise CommandFailed(f"Error reading CSR file: {name}: {exc}; give one CSR in PEM") from exc
     failure = "Error signing the certificate request"
     _show_leaf(parsed, API(parsed, environ).call(failure, "PUT", "/v1/connect/ca/sign", body=csr.encode()))
 

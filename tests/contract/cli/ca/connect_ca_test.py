@@ -230,7 +230,9 @@ def test_errors_have_consuls_text(
     message: str,
 ) -> None:
     file = tmp_path / "in"
-    file.write_text("{}")
+    file.write_text(
+        "-----BEGIN CERTIFICATE REQUEST-----\n-----END CERTIFICATE REQUEST-----" if "sign" in words else "{}"
+    )
     server.answers(body, status)
 
     assert run(server, "connect", "ca", *(word.format(file=file) for word in words)) == 1
@@ -319,14 +321,15 @@ def test_sign_sends_the_request_and_prints_the_chain(
     server: Scripted, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     csr = tmp_path / "web.csr"
-    csr.write_text("-----BEGIN CERTIFICATE REQUEST-----\n")
+    request = "-----BEGIN CERTIFICATE REQUEST-----\ncsr\n-----END CERTIFICATE REQUEST-----\n"
+    csr.write_text(LEAF["PrivateKeyPEM"] + request)
     server.answers(json.dumps({key: value for key, value in LEAF.items() if key != "PrivateKeyPEM"}))
 
     code = run(server, "connect", "ca", "sign", f"-csr-file={csr}", "-format=pem")
 
     assert (code, capsys.readouterr().out) == (0, LEAF["CertPEM"])
     assert (server.asked[0].method, server.asked[0].target) == ("PUT", "/v1/connect/ca/sign")
-    assert server.asked[0].body == "-----BEGIN CERTIFICATE REQUEST-----\n"
+    assert server.asked[0].body == request, "the key in the file stays here"
 
 
 def test_sign_refuses_der_and_says_how_to_convert_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
