@@ -17,7 +17,7 @@ _INDEX_MAX = 1 << 64
 _TOKEN_HEADER = "x-consul-token"  # noqa: S105 the header's name
 _TOKEN_MAX = 256  # characters of the longest valid token, see ``config.acl_settings``
 _NAMESPACE_HEADER = "X-Consul-Namespace"
-_OPTION_HEADERS = ("cache-control", _NAMESPACE_HEADER.lower(), "x-consul-partition")
+_OPTION_HEADERS = ("idempotency-key", "cache-control", _NAMESPACE_HEADER.lower(), "x-consul-partition")
 _DIGITS_MAX = 9  # of a parameter that is a number
 _COMMON = {"dc", "ns", "partition", "pretty", "stale", "consistent"}  # parameters that every client may send
 _TRUE = {"", "1", "t", "true"}
@@ -41,6 +41,7 @@ class Options(Struct, frozen=True):
     namespace_fault: str = ""  # Consul's text, for the endpoints that refuse a namespace
     token: Secret | None = None
     flags: Mapping[str, str] = field(default_factory=dict)  # all parameters but the token; the first value of each
+    idempotency_key: str = ""  # equal in every repetition of a write
 
     def flag(self, name: str) -> bool:
         """Return a boolean parameter: false if absent, true without a value; InvalidQuery for other values."""
@@ -88,6 +89,7 @@ def parse(query: str, headers: Mapping[str, str], *, reading: bool = True) -> Op
         namespace_fault=_namespace_fault(flags, headers),
         token=token,
         flags=flags,
+        idempotency_key=headers.get("idempotency-key", ""),
     )
     return _with_read_options(options, headers) if reading else options
 

@@ -280,7 +280,7 @@ class Client:
         self._open.add(connection)
         try:
             self._connect(connection, method, target)
-            response = connection.exchange(method, target, body, _headers(self._settings))
+            response = connection.exchange(method, target, body, _headers(self._settings, method))
             answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
             if into is not None and response.status == _HTTP_OK:
                 copy(response, into)
@@ -313,6 +313,8 @@ class Client:
             connection.connect()
         except ssl.SSLError as exc:
             remedy = "name the CA that signed the server's certificate with -ca-file or CONSUL_CACERT"
+            if "mismatch" in _tls_reason(exc):
+                remedy = "use a name in the server's certificate as the address, or as -tls-server-name"
             raise ConnectionFailed(f"{self._shown(method, target)}: {_tls_reason(exc)}", remedy) from exc
         except OSError as exc:
             network = "tcp" if self._socket is None else "unix"
@@ -347,8 +349,10 @@ def _whole(answer: bytes) -> bytes:
     return answer
 
 
-def _headers(settings: ClientSettings) -> dict[str, str]:
+def _headers(settings: ClientSettings, method: str) -> dict[str, str]:
     headers = {"User-Agent": _AGENT, "Accept": "*/*"}
+    if method != "GET":  # nginx repeats a PUT if a server ends before it answers
+        headers["Idempotency-Key"] = os.urandom(16).hex()
     if settings.token is not None:
         headers["X-Consul-Token"] = settings.token.reveal()
     if settings.http_auth is not None:

@@ -15,6 +15,7 @@ export const setToken = (secret) => { token = secret; };
 /** Send a request. `data` is null if the answer is not JSON, as errors are. Throws if the server does not answer in time. */
 export async function ask(path, { method = 'GET', body, signal, timeout = TIMEOUT, secret = token } = {}) {
   const headers = secret ? { 'X-Consul-Token': secret } : {};
+  if (method !== 'GET') headers['Idempotency-Key'] = crypto.getRandomValues(new Uint32Array(4)).join('-'); // proxies repeat
   const response = await fetch(API + path, {
     method, headers, body: body && JSON.stringify(body), cache: 'no-store',
     signal: AbortSignal.any([AbortSignal.timeout(timeout), ...(signal ? [signal] : [])]),

@@ -21,6 +21,7 @@ from tests.testkit.browser import CHROMIUM, running_browser
 from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, free_ports, give_back, run_cli, wait_for
 from tests.testkit.examples import Machine, run_nginx
 from tests.testkit.manual import section
+from tests.testkit.scripted import scripted_server
 from tests.testkit.web_certs import WebCA
 from tests.testkit.workload_agent import WorkloadAgent
 
@@ -237,3 +238,21 @@ def test_the_page_applies_a_change(site: Site, browser: Browser, proxy: str, ttl
         site.client(site.url(proxy)).leaf(f"wakes-the-page-{ttl}")
         expect(page.get_by_role("heading", level=1)).to_have_text("This server does not answer", timeout=15_000)
         page.unroute_all(behavior="ignoreErrors")
+
+
+@pytest.mark.parametrize("verb", ["rotate", "undo"])
+def test_a_change_that_a_proxy_repeats_at_the_next_server_acts_once(site: Site, verb: str) -> None:
+    """nginx does so if a server ends before it answers."""
+    environ = site.environ(site.url("nginx"))
+    assert run_cli("connect", "ca", "rotate", environ=environ).returncode == 0
+    with scripted_server() as recorder:
+        recorder.answers("lost", 502)
+        run_cli("connect", "ca", verb, f"-http-addr={recorder.address}", environ=environ)
+    (sent,) = recorder.asked
+
+    active = [site.cluster.nodes[0].get("/v1/connect/ca/roots").json()["ActiveRootID"]]
+    for node in site.cluster:
+        assert node.put(sent.target, headers=dict(sent.headers)).status == 200
+        active.append(node.get("/v1/connect/ca/roots").json()["ActiveRootID"])
+
+    assert active[0] != active[1] == active[2] == active[3]

@@ -7,6 +7,7 @@ import math
 import re
 from collections.abc import Sequence
 from functools import lru_cache
+from hashlib import sha256
 from typing import Any
 
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -213,7 +214,12 @@ def _common_options(call: Call) -> dict[str, Any]:
 async def _planned(node: NodeView, call: Call, request: PlannedRequest | WithdrawRoot) -> Reply:
     """Execute a planned change and answer with its plan."""
     check_ca(node, call)
-    return json_reply(node, call, Plan.from_attributes(await node.leader.execute(call.caller(node), request)))
+    caller, options = call.caller(node), call.options
+    if options.idempotency_key:  # only the same request of the same caller gets the first result
+        token = options.token and options.token.reveal()
+        same = ascii((options.idempotency_key, token, type(request).__name__, options.flags, call.body))
+        caller = replace(caller, request_id=sha256(same.encode()).hexdigest()[:32])
+    return json_reply(node, call, Plan.from_attributes(await node.leader.execute(caller, request)))
 
 
 def _cas(call: Call) -> int | None:

@@ -76,10 +76,7 @@ def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str) ->
         query["without-cross-signing"] = "true"
     if parsed.arguments:
         query["root"] = parsed.arguments[0]
-    api = API(parsed, environ)
-    if verb in ("rotate", "undo") and not dry_run:  # nginx repeats a PUT if a server fails; it must not act twice
-        query["cas"] = str(api.get("Error querying CA configuration", CONFIGURATION).get("ModifyIndex", 0))
-    answer = api.call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query)
+    answer = API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query)
     return _report(parsed, answer, done, dry_run=dry_run)
 
 

@@ -107,12 +107,11 @@ def test_a_refused_plan_lists_the_faults_and_fails(server: Scripted, capsys: pyt
 def test_rotate_says_which_root_follows_and_when_the_old_one_goes(
     server: Scripted, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    server.answers_in_turn('{"ModifyIndex": 7}')
     server.answers(json.dumps({**ROTATED, "Rotation": {**ROTATION, "ToRootID": "c5:bc"}, "Warnings": ["weak key"]}))
 
     assert run(server, "rotate", "-force-without-cross-signing") == 0
 
-    assert server.asked[1].target == "/v1/connect/ca/rotate?cas=7&without-cross-signing=true"
+    assert server.asked[0].target == "/v1/connect/ca/rotate?without-cross-signing=true"
     assert capsys.readouterr().out == (
         "Root rotated!\n"
         "\n"
