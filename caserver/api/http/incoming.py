@@ -208,13 +208,13 @@ def _request(parser: HttpRequestParser, head: _Head) -> Request:
         elif key in _ONCE:
             raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
     version = parser.get_http_version()
-    *codings, last = (
-        headers.get("transfer-encoding", "chunked").lower().split(",")
-    )  # for an upgrade, the parser takes any
-    if version not in _VERSIONS or (version == "1.1" and "host" not in headers) or last.strip(_BLANKS) != "chunked":
+    target = head.target.decode("utf-8", "surrogateescape")
+    # The health checks of some load balancers send no host.
+    lacks_host = version == "1.1" and "host" not in headers and not target.startswith("/v1/status/")
+    # For an upgrade, the parser takes any coding.
+    *codings, last = headers.get("transfer-encoding", "chunked").lower().split(",")
+    if version not in _VERSIONS or lacks_host or last.strip(_BLANKS) != "chunked":
         raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
     if codings:
         raise InvalidHTTP(HTTPStatus.NOT_IMPLEMENTED)
-    return Request(
-        parser.get_method().decode("ascii"), head.target.decode("utf-8", "surrogateescape"), version, headers
-    )
+    return Request(parser.get_method().decode("ascii"), target, version, headers)

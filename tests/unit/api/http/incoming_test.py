@@ -77,6 +77,10 @@ def test_the_client_decides_whether_the_connection_goes_on(version: str, connect
     assert head(f"GET / HTTP/{version}\r\nHost: x\r\n{field}\r\n".encode()).is_last is is_last
 
 
+def test_a_health_check_needs_no_host() -> None:
+    assert head(b"GET /v1/status/ready HTTP/1.1\r\n\r\n").target == "/v1/status/ready"
+
+
 @pytest.mark.parametrize(
     ("raw", "status"),
     [
