@@ -167,6 +167,7 @@ class Call(Struct, frozen=True):
     remote: str
     body: bytes = b""
     tail: str = ""  # decoded rest of the path, behind that of the route
+    on_block: Callable[[], None] = lambda: None  # call it before the request waits for a change
 
     @property
     def text(self) -> str:

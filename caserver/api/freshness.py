@@ -87,11 +87,13 @@ async def initialized(node: NodeView, call: Call) -> CAState:
     return state
 
 
-async def block(node: NodeView, options: Options, index_of: Callable[[CAState, Leadership], int]) -> bool:
+async def block(node: NodeView, call: Call, index_of: Callable[[CAState, Leadership], int]) -> bool:
     """Wait until the index passes the caller's, or until the caller's wait ends, then ``refresh``; return whether it waited."""
+    options = call.options
     if not options.index or index_of(node.log.state, node.log.leadership) > options.index:
         return False
     with node.blocked.slot():
+        call.on_block()
         with suppress(TimeoutError):
             async with node.clock.timeout(wait_time(options)), _watched(node, options):
                 await passed(node.log, index_of, options.index)

@@ -156,12 +156,20 @@ class LeafCache:
         return held is not None and held.leaf is leaf and self._is_current(held) and not self._is_void(leaf)
 
     async def leaf(
-        self, caller: Caller, service: str, *, after: int = 0, wait: float = WAIT_MAX, current: bool = False
+        self,
+        caller: Caller,
+        service: str,
+        *,
+        after: int = 0,
+        wait: float = WAIT_MAX,
+        current: bool = False,
+        on_block: Callable[[], None] = lambda: None,
     ) -> CachedLeaf:
         """Return the leaf of a service with its key, never an expired one.
 
-        With ``after``, wait up to ``wait`` seconds until the index of the leaf is greater. PermissionDenied unless the caller
-        may write the service; this is checked at every read. With ``current``, first try to replace a leaf of a former CA epoch.
+        With ``after``, wait up to ``wait`` seconds until the index of the leaf is greater; ``on_block`` is called before such
+        a wait. PermissionDenied unless the caller may write the service; this is checked at every read. With ``current``,
+        first try to replace a leaf of a former CA epoch.
         """
         check_service_name(
             service, trust_domain=self._log.state.trust_domain or "<trust domain>", datacenter=self._datacenter
@@ -171,7 +179,8 @@ class LeafCache:
         entry = self._entry(caller, service)
         entry.readers += 1
         try:
-            found = await self._read_for(caller, entry, after=after, wait=wait, current=current)
+            read = functools.partial(self._read, entry, on_block, after=after, wait=wait, current=current)
+            found = await self._read_for(caller, entry, read)
             if not found.hit:  # the token may have been deleted during the wait
                 await self._gate.require(caller, permission, operation="leaf")
             await self._delivering(caller, found.leaf)
@@ -199,16 +208,18 @@ class LeafCache:
 
     # -- reading
 
-    async def _read_for(self, caller: Caller, entry: _Entry, *, after: int, wait: float, current: bool) -> CachedLeaf:
+    async def _read_for(self, caller: Caller, entry: _Entry, read: Callable[[], Awaitable[CachedLeaf]]) -> CachedLeaf:
         while True:
             try:
-                return await self._read(entry, after=after, wait=wait, current=current)
+                return await read()
             except (PermissionDenied, RateLimited):
                 if entry.asked_for.token == caller.token:
                     raise
                 entry.caller = caller  # the leader refused another token, whose request this reader had joined
 
-    async def _read(self, entry: _Entry, *, after: int, wait: float, current: bool) -> CachedLeaf:
+    async def _read(
+        self, entry: _Entry, on_block: Callable[[], None], *, after: int, wait: float, current: bool
+    ) -> CachedLeaf:
         held, hit, now = entry.held, True, self._clock.now().timestamp()
         if held is None or self._is_invalid(held, now):
             held, hit = await self._new_leaf(entry), False
@@ -223,6 +234,7 @@ class LeafCache:
             except CaserverError:
                 break  # the old leaf is still valid
         if after and held.leaf.index <= after:
+            on_block()
             held, hit = await self._wait_for_newer(entry, after, wait), False
         return self._served(entry, held, self._clock.now().timestamp(), hit=hit)
 

@@ -73,7 +73,7 @@ def _check_place(node: NodeView, call: Call) -> None:
 async def read_acls(node: NodeView, call: Call) -> ACLState:
     """Return tokens and policies, as fresh as the options ask and after the wait of a blocking query."""
     state = await fresh_state(node, call)
-    if await block(node, call.options, acl_index):
+    if await block(node, call, acl_index):
         state = node.log.state
     return state.acl
 

@@ -127,7 +127,12 @@ async def get_leaf(node: NodeView, call: Call) -> Reply:
     options = call.options
     with node.blocked.slot() if options.index else nullcontext():
         cached = await node.leaf_cache.leaf(
-            call.caller(node), call.tail, after=options.index, wait=wait_time(options), current=options.revalidate
+            call.caller(node),
+            call.tail,
+            after=options.index,
+            wait=wait_time(options),
+            current=options.revalidate,
+            on_block=call.on_block,
         )
     return _leaf_reply(node, call, cached)
 

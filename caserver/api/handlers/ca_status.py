@@ -18,7 +18,6 @@ from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document, instant
 from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.api.handlers.connect_ca import check_ca, same_roots
-from caserver.api.options import Options
 from caserver.environment import epoch_seconds, first, release, within
 from caserver.errors import InvalidQuery
 from caserver.fields import go_duration
@@ -226,17 +225,17 @@ async def get_status(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     await fresh_state(node, call)
     if call.options.index:
-        await _news(node, call.options)
+        await _news(node, call)
     index = node.status_index(node.log.state, node.log.leadership)
     return json_reply(node, call, _status(node, *await _survey(node)), metadata(node, index, stale=call.options.stale))
 
 
-async def _news(node: NodeView, options: Options) -> None:
+async def _news(node: NodeView, call: Call) -> None:
     """Wait like every blocking query, but ``PAUSE`` seconds at least if only leaves or their holders change."""
-    log, began = node.log, node.clock.monotonic()
+    log, options, began = node.log, call.options, node.clock.monotonic()
     seen = urgent_facts(log.state, log.leadership)
     receipts = node.receipts.changed(node.receipts.facts(log.state, log.leadership))
-    await first(block(node, options, node.status_index), receipts)
+    await first(block(node, call, node.status_index), receipts)
     left = began + min(PAUSE, wait_time(options)) - node.clock.monotonic()
     with node.blocked.slot(), suppress(TimeoutError):
         await within(node.clock, max(0.0, left), log.changed(urgent_facts, seen))

@@ -68,10 +68,9 @@ async def _readable(node: NodeView, call: Call) -> list[Server]:
 
 async def _watched(node: NodeView, call: Call) -> tuple[list[Server], int, dict[str, str]]:
     """Return the servers, their index and the X-Consul headers, after the wait of a blocking query."""
-    options = call.options
     await _readable(node, call)  # refuses an invalid token before the wait
     await fresh_state(node, call)  # like every read: needs a leader, unless it may be stale
-    await block(node, options, node.servers_index)
+    await block(node, call, node.servers_index)
     found = await _readable(node, call)
     index = node.servers_index(node.log.state, node.log.leadership)
-    return found, index, metadata(node, index, stale=options.stale)
+    return found, index, metadata(node, index, stale=call.options.stale)

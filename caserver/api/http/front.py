@@ -9,7 +9,6 @@ reads it. Other bytes wait up to a limit; above it, reading pauses. A client tha
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -32,7 +31,6 @@ LINGER_SECONDS = 2.0
 KNOWN_MAX = 1024  # remembered reads of each listener
 KNOWN_BYTES = 1024  # size of the largest one
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_BLOCKING = re.compile(r"[?&]index=0*[1-9]")  # in the target of a blocking query
 
 
 class SlowBody(CaserverError):
@@ -112,6 +110,7 @@ class Connection(asyncio.BufferedProtocol):
         self._front = front
         self._loop = asyncio.get_running_loop()
         self._incoming = Incoming()
+        self._is_blocked = False  # the current request waits for a change
         self._is_full = False  # reading is paused
         self._arrival: asyncio.Future[None] | None = None  # the handler waits for more
         self._drained: asyncio.Future[None] | None = None  # an answer has not left yet
@@ -149,7 +148,13 @@ class Connection(asyncio.BufferedProtocol):
         """Answer the requests that have arrived, then close. Over TLS, asyncio always closes at once."""
         self.has_eof = True
         self._advance()
-        return self._linger is None and bool(self.transport.can_write_eof())
+        return self._linger is None and not self._is_blocked and bool(self.transport.can_write_eof())
+
+    def on_block(self) -> None:
+        """Note that the request waits for a change. Then an EOF ends it, because the client is probably gone."""
+        self._is_blocked = True
+        if self.has_eof:
+            self.transport.close()
 
     def _advance(self, whole: bytes = b"") -> None:
         """Begin the next request if it is its turn; ``whole`` may be one complete request.
@@ -169,8 +174,6 @@ class Connection(asyncio.BufferedProtocol):
                     self._begin(request)
                 elif self.has_eof:
                     self.transport.close()
-        if self.has_eof and self.request is not None and _BLOCKING.search(self.request.target):
-            self.transport.close()  # it would wait long for a client that is probably gone
         if self._arrival is not None and not self._arrival.done():
             self._arrival.set_result(None)
         self._regulate()
@@ -258,7 +261,7 @@ class Connection(asyncio.BufferedProtocol):
             await self._drained
 
     def _end(self, *, is_last: bool) -> None:
-        self.request = self.task = None
+        self.request, self.task, self._is_blocked = None, None, False
         self._since = self._loop.time()
         self.entrance.listening.request_ended(self)
         if is_last:

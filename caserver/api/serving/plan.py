@@ -58,7 +58,7 @@ class Plan(Struct):
 
     def call(self, connection: Connection) -> Call:
         """Return the request as its handler sees it, without a body."""
-        return Call(self.options, connection.remote, tail=self.tail)
+        return Call(self.options, connection.remote, tail=self.tail, on_block=connection.on_block)
 
 
 def plan_of(connection: Connection, request: Request, hosts: Hosts, restrictions: Restrictions) -> Plan:

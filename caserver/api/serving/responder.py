@@ -233,19 +233,18 @@ class Responder:
     async def _block(self, read: _Read) -> None:
         """Wait until there is a newer answer to a blocking query, or until its time is over, then answer it."""
         try:
-            failure = await _failure_of(self._newer(read.plan))
+            failure = await _failure_of(self._newer(read.plan.route, read.plan.call(read.connection)))
         except asyncio.CancelledError:  # see ``_handle``
             self._count_end()
             read.connection.transport.close()
             raise
         self._answer_confirmed(read, failure)
 
-    async def _newer(self, plan: Plan) -> None:
-        route, options = plan.route, plan.options
+    async def _newer(self, route: Route | None, call: Call) -> None:
         if route is None or route.index is None:
             return
-        await refresh(self._node, options)
-        await block(self._node, options, route.index)
+        await refresh(self._node, call.options)
+        await block(self._node, call, route.index)
 
     # -- requests with a task
 

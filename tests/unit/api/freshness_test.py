@@ -162,7 +162,7 @@ async def test_a_follower_that_cannot_catch_up_is_unavailable() -> None:
 async def test_a_blocking_query_waits_for_a_greater_index() -> None:
     log = SetLog()
     node = view(log)
-    task = asyncio.ensure_future(block(node, options("index=6&wait=60s"), roots_index))
+    task = asyncio.ensure_future(block(node, call("index=6&wait=60s"), roots_index))
     await settle()
     log.set(6)
     await settle()
@@ -174,7 +174,7 @@ async def test_a_blocking_query_waits_for_a_greater_index() -> None:
 
 async def test_a_blocking_query_ends_after_its_wait() -> None:
     node = view(SetLog())
-    task = asyncio.ensure_future(block(node, options("index=5&wait=16s"), roots_index))
+    task = asyncio.ensure_future(block(node, call("index=5&wait=16s"), roots_index))
     await node.clock.advance(15.0)  # type: ignore[attr-defined]
     early = task.done()
     await node.clock.advance(1.0)  # type: ignore[attr-defined]
@@ -184,7 +184,7 @@ async def test_a_blocking_query_ends_after_its_wait() -> None:
 
 @pytest.mark.parametrize("query", ["", "index=0", "index=4&wait=60s"])
 async def test_a_query_with_an_old_index_does_not_block(query: str) -> None:
-    assert await block(view(SetLog()), options(query), roots_index) is False
+    assert await block(view(SetLog()), call(query), roots_index) is False
 
 
 async def test_the_number_of_blocking_queries_is_limited() -> None:
