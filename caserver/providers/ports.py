@@ -88,7 +88,7 @@ class Provider(Protocol):
     ) -> str:
         """Sign another root with the key of this root, and return the certificate (PEM).
 
-        ``csr_pem`` is ``Prepared.root_csr`` of the other root. An external provider chooses serial and start itself.
+        ``csr_pem`` is ``Prepared.root_csr`` of the other root. An external provider may choose serial and start itself.
         """
 
     async def check_health(self, now: datetime) -> Health:

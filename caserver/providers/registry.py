@@ -25,7 +25,7 @@ def all_providers(
     vault = VaultLocal.from_environ(environ, file_dir=file_dir)
     return {
         "consul": BuiltinFactory(clock, entropy, workers),
-        "vault": VaultFactory(vault, clock=clock, workers=new_workers(POOL_SIZE)),
+        "vault": VaultFactory(vault, clock=clock, entropy=entropy, workers=new_workers(POOL_SIZE)),
     }
 
 

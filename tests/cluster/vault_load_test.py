@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping
 
-from caserver.environment import Clock, ThreadWorkers
+from caserver.environment import Clock, SystemEntropy, ThreadWorkers
 from caserver.providers.ports import ProviderFactory
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
@@ -59,7 +59,11 @@ async def rotate_under_load(
 async def test_no_request_and_no_handshake_fails_while_the_ca_is_rotated(vault: VaultLab) -> None:
 
     def external(clock: Clock) -> dict[str, ProviderFactory]:
-        return {"vault": VaultFactory(VaultLocal(), clock=clock, workers=vault.workers, pool_size=THREADS)}
+        return {
+            "vault": VaultFactory(
+                VaultLocal(), clock=clock, entropy=SystemEntropy(), workers=vault.workers, pool_size=THREADS
+            )
+        }
 
     workers = ThreadWorkers(1)
     async with in_process_cluster(external=external) as cluster:

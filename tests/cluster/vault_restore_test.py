@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from caserver.acl.permissions import Caller
+from caserver.environment import SystemEntropy
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.node.snapshots import Backups
 from caserver.operations.ca import DistrustRoot, IssuedLeaf, WithdrawRoot
@@ -100,7 +101,11 @@ class Rig:
 @asynccontextmanager
 async def rigged(lab: VaultLab) -> AsyncIterator[Rig]:
     def external(clock: Any) -> dict[str, Any]:
-        return {"vault": VaultFactory(VaultLocal(), clock=clock, workers=lab.workers, pool_size=THREADS)}
+        return {
+            "vault": VaultFactory(
+                VaultLocal(), clock=clock, entropy=SystemEntropy(), workers=lab.workers, pool_size=THREADS
+            )
+        }
 
     async with in_process_cluster(external=external) as cluster:
         await cluster.everywhere(lambda state: state.active_root is not None)

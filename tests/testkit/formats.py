@@ -1,6 +1,6 @@
 """Reads and opens CA configurations with the formats of all providers, as a server without an environment does."""
 
-from caserver.environment import InlineWorkers, SystemClock
+from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.providers.registry import config_formats
 from caserver.providers.vault.factory import VaultFactory
 from caserver.state import configuration
@@ -11,7 +11,10 @@ FORMATS = config_formats({}, None)
 def _formats(local):
     if local is None:
         return FORMATS
-    return {**FORMATS, "vault": VaultFactory(local, clock=SystemClock(), workers=InlineWorkers())}
+    return {
+        **FORMATS,
+        "vault": VaultFactory(local, clock=SystemClock(), entropy=SystemEntropy(), workers=InlineWorkers()),
+    }
 
 
 def parse_initial(provider, ca_config, *, local=None):

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 from msgspec.structs import replace
 
-from caserver.environment import SystemClock, ThreadWorkers
+from caserver.environment import SystemClock, SystemEntropy, ThreadWorkers
 from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.pki.csr import make_csr
@@ -48,7 +48,9 @@ class VaultLab:
 
     def factory(self) -> ProviderFactory:
         """Return a new factory, as a server has it."""
-        return VaultFactory(self.local, clock=SystemClock(), workers=self.workers, pool_size=self.threads)
+        return VaultFactory(
+            self.local, clock=SystemClock(), entropy=SystemEntropy(), workers=self.workers, pool_size=self.threads
+        )
 
     def configuration(
         self,

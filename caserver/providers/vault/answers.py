@@ -49,6 +49,11 @@ class Answer:
         return phrase in self.errors.lower()
 
 
+def is_redirect(status: int) -> bool:
+    """Whether the status is 3xx."""
+    return HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST
+
+
 def parse_answer(status: int, content_type: str, body: bytes) -> Answer:
     """Parse the body of an answer; anything else than a JSON object is text."""
     text = body.decode("utf-8", "replace")

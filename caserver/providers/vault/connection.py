@@ -22,13 +22,12 @@ import urllib3
 from caserver.environment import Clock
 from caserver.errors import ProviderUnavailable
 from caserver.fields import REDACTED, Secret
-from caserver.providers.vault.answers import Answer, parse_answer
+from caserver.providers.vault.answers import Answer, is_redirect, parse_answer
 from caserver.providers.vault.endpoint import Endpoint
 from caserver.providers.vault.tls_files import Certificates, read_certificates, tls_context
 
 CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
 BODY_MAX = 8 << 20  # bytes; the longest answer is a list of thousands of issuers
-REDIRECTS = "redirects ({}), which is not followed: set the address of the active server or of a load balancer"
 _CHUNK = 64 << 10
 
 _log = structlog.get_logger(__name__)
@@ -138,10 +137,8 @@ class Connection:
 
     def _answer(self, response: requests.Response, token: Secret | None, ends: float) -> Answer:
         status = response.status_code
-        if status == HTTPStatus.TEMPORARY_REDIRECT:  # of a standby; the session asks it again
+        if is_redirect(status):
             return Answer(status)
-        if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-            raise self._unavailable(REDIRECTS.format(status))
         if status == HTTPStatus.TOO_MANY_REQUESTS:
             raise self._unavailable("refuses requests: its rate limit is reached")
         if response.headers.get("Content-Encoding", "identity") != "identity":

@@ -7,8 +7,18 @@ from datetime import datetime
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from caserver.environment import Entropy
 from caserver.errors import ProviderRefused
-from caserver.pki.certificates import is_issued_by, key_id, load_certificate, public_key_der, uri_sans
+from caserver.pki import certificates
+from caserver.pki.certificates import (
+    describe,
+    format_time,
+    is_issued_by,
+    key_id,
+    load_certificate,
+    public_key_der,
+    uri_sans,
+)
 from caserver.providers.vault.pki_engine import Issuer, PKIEngine
 
 # Parts of a subject by their names in Vault's API. Vault writes them in its own order.
@@ -40,23 +50,31 @@ async def make_root_csr(engine: PKIEngine, issuer: Issuer, root_pem: str) -> str
     )
 
 
-async def cross_sign(
-    engine: PKIEngine, issuer_id: str, issuer_pem: str, target_pem: str, *, csr_pem: str | None, not_after: datetime
-) -> str:
-    """Sign the root ``target_pem`` with an issuer of ``engine``; ProviderRefused if verifiers would not accept the result.
+def make_template(root_pem: str, entropy: Entropy, serial: int, not_before: datetime, not_after: datetime) -> str:
+    """Return the root with another serial number and validity, signed by a throwaway key; this can take a second.
+
+    Vault ignores the signature, but can keep its algorithm, so the key has the type of the root's key.
+    """
+    key = entropy.private_key("rsa", 2048) if describe(root_pem).key_type == "rsa" else entropy.private_key("ec", 256)
+    return certificates.cross_sign(
+        root_pem, issuer_pem=root_pem, issuer_key=key, serial=serial, not_before=not_before, not_after=not_after
+    )
+
+
+async def cross_sign(engine: PKIEngine, issuer_id: str, issuer_pem: str, template: str, *, csr_pem: str | None) -> str:
+    """Sign the template of a root with an issuer of ``engine``; ProviderRefused if the result does not match it.
 
     Verifiers in Go and Rust compare names byte by byte. A CSR of Vault cannot contain every name, and HashiCorp Vault
-    encodes the name of a CSR again. Such a root is signed with ``sign-self-issued``, which copies its name, serial number
-    and validity.
+    encodes the name of a CSR again. Such a root is signed with ``sign-self-issued``, which copies name, serial number
+    and validity of the template.
     """
-    target, issuer = load_certificate(target_pem), load_certificate(issuer_pem)
+    target, issuer = load_certificate(template), load_certificate(issuer_pem)
     if csr_pem is not None and _same_ca(x509.load_pem_x509_csr(csr_pem.encode()), target):
-        ends = min(not_after, issuer.not_valid_after_utc, target.not_valid_after_utc)
-        pem = await engine.sign_ca(issuer_id, csr_pem, not_after=ends)
+        pem = await engine.sign_ca(issuer_id, csr_pem, not_after=target.not_valid_after_utc)
         if _links(load_certificate(pem), issuer, target):
             return pem
     try:
-        pem = await engine.sign_self_issued(issuer_id, target_pem)
+        pem = await engine.sign_self_issued(issuer_id, template)
     except ProviderRefused as exc:
         raise ProviderRefused(
             f"{exc.detail}\nVault needs this permission (on some servers with sudo) to cross-sign a root with such a "
@@ -64,14 +82,16 @@ async def cross_sign(
         ) from exc
     if not _links(load_certificate(pem), issuer, target):
         raise ProviderRefused(
-            f"the cross-signed certificate of {engine.path} does not match the new root "
-            f"({target.subject.rfc4514_string()}); ForceWithoutCrossSigning = true rotates without it"
+            f"the cross-signed certificate of {engine.path} does not match the new root ({target.subject.rfc4514_string()}), "
+            f"or ends after {format_time(target.not_valid_after_utc)}; ForceWithoutCrossSigning = true rotates without it"
         )
     return pem
 
 
 def _links(signed: x509.Certificate, issuer: x509.Certificate, target: x509.Certificate) -> bool:
-    """Whether verifiers that trust ``issuer`` take ``signed`` for the root ``target``."""
+    """Whether verifiers that trust ``issuer`` take ``signed`` for ``target``, and only until that ends."""
+    if signed.not_valid_after_utc > target.not_valid_after_utc:
+        return False  # it would stay valid after the state has forgotten it
     return is_issued_by(signed, issuer) and _same_ca(signed, target) and key_id(signed) == key_id(target)
 
 

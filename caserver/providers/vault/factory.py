@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from caserver.environment import Clock, Workers
+from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.providers.ports import Backend, Leftovers, Provider, ProviderFactory
@@ -30,12 +30,13 @@ class VaultFactory(ProviderFactory):
     keys = tuple(FIELDS)
     inner_keys = config_keys.AUTH_KEYS
 
-    def __init__(self, local: VaultLocal, *, clock: Clock, workers: Workers, pool_size: int = POOL_SIZE) -> None:
+    def __init__(
+        self, local: VaultLocal, *, clock: Clock, entropy: Entropy, workers: Workers, pool_size: int = POOL_SIZE
+    ) -> None:
         """``workers`` has ``pool_size`` threads that nothing else uses."""
         self.cleanup = self
         self._local = local
-        self._clock = clock
-        self._workers = workers
+        self._clock, self._entropy, self._workers = clock, entropy, workers
         self._pool_size = pool_size
 
     @cached_property
@@ -69,6 +70,8 @@ class VaultFactory(ProviderFactory):
             trust_domain=trust_domain,
             sessions=self._sessions,
             clock=self._clock,
+            entropy=self._entropy,
+            workers=self._workers,
             root=root,
         )
 

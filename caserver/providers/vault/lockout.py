@@ -1,43 +1,60 @@
-"""Refused logins. Vault locks a user after five of them, and then refuses valid credentials, too."""
+"""Refused secrets. Vault locks a user after five of them, and then refuses valid ones, too."""
 
 from __future__ import annotations
+
+import asyncio
 
 from caserver.environment import Clock
 from caserver.errors import ProviderRefused
 from caserver.fields import Secret
 from caserver.providers.vault.answers import Answer
 
-_MINUTES = 16  # Vault counts failures until 15 minutes have passed without one
+_WINDOW = 960  # seconds; Vault counts failures until 15 minutes have passed without one
+# Seconds to wait, by the number of failures. The fourth attempt is kept for a new secret.
+_PAUSES_OF_REFUSED = {1: 5, 2: 60}
+_PAUSES_OF_NEW = {1: 5, 2: 60, 3: 60}
+_COUNTED = ("invalid role or secret id", "invalid secret id", "invalid username or password")  # in errors of Vault
 _SECRET_OF = {"approle": "secret_id", "userpass": "password"}  # the auth methods whose users Vault locks
 
 
-class RefusedLogins:
-    """Remembers refused credentials, also when their session is gone."""
+class Lockout:
+    """Counts the failures of each user at one address, also when their sessions are gone."""
 
     def __init__(self, clock: Clock) -> None:
+        self.lock = asyncio.Lock()  # held during a login, so that the next one sees its failure
         self._clock = clock
-        self._errors: dict[Secret, str] = {}
-        self._until = 0.0
+        self._failures: dict[Secret, list[tuple[float, Secret]]] = {}  # by user: monotonic time, and secret
 
-    def require_untried(self, attempt: Secret) -> None:
-        """Repeat the error if Vault has refused this attempt recently."""
-        if self._clock.monotonic() >= self._until:
-            self._errors.clear()  # all at once: retries at different times would keep Vault counting
-        if attempt in self._errors:
-            raise ProviderRefused(self._errors[attempt])
-
-    def explain(self, attempt: Secret, method: str, answer: Answer, problem: str) -> str:
-        """Return ``problem`` with its remedy, and remember the attempt if Vault counts it."""
-        if method not in _SECRET_OF:
-            return f"{problem}; check AuthMethod, and its role in Vault"
-        if answer.denied:  # the answer to a locked user, which does not prolong the lock
-            return (
-                f"{problem}; check MountPath, and whether failed logins have locked the user: `vault read "
-                "sys/locked-users` shows locks, `vault write -f sys/locked-users/MOUNT_ACCESSOR/unlock/ALIAS` lifts one"
+    def require_turn(self, user: Secret, secret: Secret, method: str, refused: str) -> None:
+        """Raise ProviderRefused during the pause after a failure; its text begins with ``refused``."""
+        failures = self._recent(user)
+        is_new = all(each != secret for _, each in failures)
+        pause = (_PAUSES_OF_NEW if is_new else _PAUSES_OF_REFUSED).get(len(failures), _WINDOW)
+        if failures and self._clock.monotonic() - failures[-1][0] < pause:
+            name = _SECRET_OF[method]
+            raise ProviderRefused(
+                f"{refused}; {f'this {name} was not tried yet: try again' if is_new else _remedy(name)}. "
+                f"The next login waits for {pause} s after the latest failure, so that Vault does not lock the user"
             )
-        self._until = self._clock.monotonic() + _MINUTES * 60
-        self._errors[attempt] = (
-            f"{problem}; set a valid {_SECRET_OF[method]} in AuthMethod.Params, or in its file. "
-            f"The refused one is tried again after {_MINUTES} minutes, so that Vault does not lock the user"
-        )
-        return self._errors[attempt]
+
+    def note(self, user: Secret, secret: Secret, method: str, answer: Answer) -> str:
+        """Count the answer to a login as Vault does, and return the remedy in case it is a refusal."""
+        if answer.ok:
+            self._failures.pop(user, None)
+        elif method in _SECRET_OF and any(map(answer.says, _COUNTED)):
+            self._failures[user] = [*self._recent(user), (self._clock.monotonic(), secret)]
+            return _remedy(_SECRET_OF[method])
+        elif method in _SECRET_OF and answer.denied:  # the answer to a locked user, which does not prolong the lock
+            return (
+                "check MountPath, and whether failed logins have locked the user: `vault read sys/locked-users` shows "
+                "locks, `vault write -f sys/locked-users/MOUNT_ACCESSOR/unlock/ALIAS` lifts one"
+            )
+        return "check AuthMethod, and its role in Vault"
+
+    def _recent(self, user: Secret) -> list[tuple[float, Secret]]:
+        failures = self._failures.get(user, [])
+        return failures if failures and self._clock.monotonic() - failures[-1][0] < _WINDOW else []
+
+
+def _remedy(name: str) -> str:
+    return f"set a valid {name} in AuthMethod.Params, or in its file"

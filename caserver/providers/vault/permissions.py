@@ -95,14 +95,21 @@ def for_cleanup(namespace: str, path: str) -> list[Permission]:
 
 async def require(session: VaultSession, needed: Sequence[Permission]) -> None:
     """Check the permissions of the token; InvalidConfig with a policy line for each missing one."""
-    missing: list[Permission] = []
-    for namespace in dict.fromkeys(each.namespace for each in needed):
-        missing += await _missing(session, namespace, [each for each in needed if each.namespace == namespace])
+    missing = await _all_missing(session, needed)
+    if missing and await session.try_log_in():
+        missing = await _all_missing(session, needed)
     if missing:
         lines = [
             each.policy_line + (f"  # in namespace {each.namespace}" if each.namespace else "") for each in missing
         ]
         raise InvalidConfig("\n".join(["Token: lacks permissions; add these lines to its policy:", *lines]))
+
+
+async def _all_missing(session: VaultSession, needed: Sequence[Permission]) -> list[Permission]:
+    missing: list[Permission] = []
+    for namespace in dict.fromkeys(each.namespace for each in needed):
+        missing += await _missing(session, namespace, [each for each in needed if each.namespace == namespace])
+    return missing
 
 
 async def _missing(session: VaultSession, namespace: str, needed: Sequence[Permission]) -> list[Permission]:

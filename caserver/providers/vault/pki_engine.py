@@ -96,11 +96,11 @@ class PKIEngine:
 
     async def mount(self) -> Mount:
         """Find out what is mounted at the path."""
-        managing = await self._ask("get", f"sys/mounts/{self.path}")
+        managing = await self._ask("get", f"sys/mounts/{self.path}", optional=True)
         if not managing.ok and not managing.denied:
             return Mount(self.path, Presence.FREE, managed=True)
         # Every token that can use the engine may read this path.
-        using = await self._ask("get", f"sys/internal/ui/mounts/{self.path}")
+        using = await self._ask("get", f"sys/internal/ui/mounts/{self.path}", optional=True)
         found = str(using.data.get("path", "")).strip("/")
         if using.ok and found != self.path:
             return Mount(self.path, Presence.ENCLOSED, str(using.data.get("type", "")), found)
@@ -230,7 +230,7 @@ class PKIEngine:
         return _pem(answer, "certificate")
 
     async def sign_self_issued(self, issuer_id: str, certificate_pem: str) -> str:
-        """Sign another root and keep its serial number, names and validity; return the certificate (PEM)."""
+        """Sign a self-issued certificate and keep its serial number, names and validity; return the certificate (PEM)."""
         body = {"certificate": certificate_pem, "require_matching_certificate_algorithms": False}
         answer = await self._do("post", f"{self.path}/issuer/{issuer_id}/sign-self-issued", body)
         return _pem(answer, "certificate")
@@ -300,7 +300,7 @@ class PKIEngine:
     async def delete_role(self, role: str) -> None:
         """Delete a role if the policy allows it. That of the first release does not, and a role holds no key."""
         path = f"{self.path}/roles/{role}"
-        answer = await self._ask("delete", path)
+        answer = await self._ask("delete", path, optional=True)
         if answer.denied:
             _log.warning("an unused role stays in Vault: the policy does not allow its deletion", path=path)
         else:
@@ -320,9 +320,17 @@ class PKIEngine:
         return {str(each): info.get(each) or {} for each in answer.data.get("keys") or ()}
 
     async def _ask(
-        self, method: str, path: str, body: Mapping[str, Any] | None = None, *, deadline: float = DEADLINE
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None = None,
+        *,
+        deadline: float = DEADLINE,
+        optional: bool = False,
     ) -> Answer:
-        return await self.session.call(method, path, body, namespace=self.namespace, deadline=deadline)
+        return await self.session.call(
+            method, path, body, namespace=self.namespace, deadline=deadline, optional=optional
+        )
 
     async def _do(
         self, method: str, path: str, body: Mapping[str, Any] | None = None, *, deadline: float = DEADLINE

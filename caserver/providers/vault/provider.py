@@ -20,14 +20,14 @@ from functools import cached_property
 from cryptography import x509
 from msgspec import Struct
 
-from caserver.environment import Clock
+from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.fields import Fault, fault_text
 from caserver.pki.certificates import describe, format_time, is_issued_by, load_certificate, root_common_name
 from caserver.pki.spiffe import signing_uri
 from caserver.providers.ports import Backend, Health, Inspection, Prepared, SignedLeaf, SigningOrder
 from caserver.providers.vault import naming, permissions
-from caserver.providers.vault.cross_signing import cross_sign, make_root_csr
+from caserver.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
 from caserver.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
 from caserver.providers.vault.pki_engine import Issuer, Mount, PKIEngine, Presence, intermediate_engine, root_engine
 from caserver.providers.vault.root_checks import expiry_warnings, root_faults
@@ -70,26 +70,20 @@ class VaultProvider:
         trust_domain: str,
         sessions: Sessions,
         clock: Clock,
+        entropy: Entropy,
+        workers: Workers,
         root: CARoot | None,
     ) -> None:
         self._configuration = configuration
         self._trust_domain = trust_domain
         self._sessions = sessions
-        self._clock = clock
+        self._clock, self._entropy, self._workers = clock, entropy, workers
         self._vault = vault
         self._issuers = None if root is None else _issuers_of(root)
         self._health: HealthCheck | None = None
 
     async def inspect(self) -> Inspection:
         """Find the root, and check token, paths and permissions without writing anything."""
-        try:
-            return await self._inspect()
-        except InvalidConfig:
-            if not await self._session.try_log_in():
-                raise
-        return await self._inspect()
-
-    async def _inspect(self) -> Inspection:
         await permissions.check_token(self._session)
         survey = await self._survey()
         pem = survey.root_pem if self._issuers is None else self._issuers.root_pem
@@ -135,16 +129,12 @@ class VaultProvider:
     async def cross_sign(
         self, certificate_pem: str, *, csr_pem: str | None, serial: int, not_before: datetime, not_after: datetime
     ) -> str:
-        """Sign another root with the key of this root; Vault chooses serial number and start."""
+        """Sign another root with the key of this root; for a CSR, Vault chooses serial number and start."""
         issuers = self._require_issuers()
-        return await cross_sign(
-            self._root_engine,
-            issuers.root_issuer,
-            issuers.root_pem,
-            certificate_pem,
-            csr_pem=csr_pem,
-            not_after=not_after,
-        )
+        issuer = load_certificate(issuers.root_pem)
+        starts, ends = max(not_before, issuer.not_valid_before_utc), min(not_after, issuer.not_valid_after_utc)
+        template = await self._workers.run(make_template, certificate_pem, self._entropy, serial, starts, ends)
+        return await cross_sign(self._root_engine, issuers.root_issuer, issuers.root_pem, template, csr_pem=csr_pem)
 
     async def check_health(self, now: datetime) -> Health:
         """Renew the token if necessary, and check that root and intermediate still exist."""
@@ -210,6 +200,8 @@ class VaultProvider:
         server = (await self._session.call("get", HEALTH_PATH, namespace="")).data
         _require_version(str(server.get("version")), self._session.endpoint.address)
         root_mount, intermediate_mount = await asyncio.gather(root.mount(), intermediate.mount())
+        if Presence.HIDDEN in {root_mount.presence, intermediate_mount.presence} and await self._session.try_log_in():
+            root_mount, intermediate_mount = await asyncio.gather(root.mount(), intermediate.mount())
         faults = [
             *_mount_faults("RootPKIPath", root, root_mount),
             *_mount_faults("IntermediatePKIPath", intermediate, intermediate_mount),

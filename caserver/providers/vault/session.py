@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from typing import Any
+from math import inf
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 import structlog
 from msgspec import Struct
 
 from caserver.environment import Clock, Workers, within
-from caserver.errors import InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.fields import Secret
-from caserver.providers.vault.answers import Answer
-from caserver.providers.vault.connection import REDIRECTS, Connection
-from caserver.providers.vault.endpoint import Endpoint, resolve
-from caserver.providers.vault.lockout import RefusedLogins
+from caserver.providers.vault.answers import Answer, is_redirect
+from caserver.providers.vault.connection import Connection
+from caserver.providers.vault.endpoint import Endpoint, Login, resolve
+from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal, token_problem
 from caserver.providers.vault.tls_files import read_text
 
@@ -36,6 +39,8 @@ _HEALTH: Mapping[int, str] = {
     HTTPStatus.NOT_IMPLEMENTED: "is not initialized",
 }
 
+_T = TypeVar("_T")
+
 _log = structlog.get_logger(__name__)
 
 
@@ -44,9 +49,8 @@ class Sessions:
 
     def __init__(self, local: VaultLocal, *, clock: Clock, workers: Workers, pool_size: int) -> None:
         self._local = local
-        self._new = partial(
-            VaultSession, clock=clock, workers=workers, pool_size=pool_size, refused=RefusedLogins(clock)
-        )
+        self._new = partial(VaultSession, clock=clock, workers=workers, pool_size=pool_size)
+        self._lockouts: defaultdict[str, Lockout] = defaultdict(partial(Lockout, clock))  # by address
         self._open: WeakValueDictionary[Endpoint, VaultSession] = WeakValueDictionary()
 
     def get(self, vault: VaultConfiguration) -> VaultSession:
@@ -54,7 +58,7 @@ class Sessions:
         endpoint = resolve(vault, self._local)
         session = self._open.get(endpoint)
         if session is None:
-            session = self._open[endpoint] = self._new(endpoint)
+            session = self._open[endpoint] = self._new(endpoint, self._lockouts[endpoint.address])
         return session
 
 
@@ -73,15 +77,7 @@ class Lease(Struct, frozen=True):
 class VaultSession:
     """Requests to one server with one token."""
 
-    def __init__(
-        self,
-        endpoint: Endpoint,
-        *,
-        clock: Clock,
-        workers: Workers,
-        pool_size: int,
-        refused: RefusedLogins | None = None,
-    ) -> None:
+    def __init__(self, endpoint: Endpoint, lockout: Lockout, *, clock: Clock, workers: Workers, pool_size: int) -> None:
         self.endpoint = endpoint
         self.lease: Lease | None = None  # None: not known yet, or the token never expires
         self._clock = clock
@@ -90,10 +86,9 @@ class VaultSession:
         self._connection: Connection | None = None
         self._connecting = asyncio.Lock()
         self._token: Secret | None = endpoint.token
-        self._logged_in_at: float | None = None
-        self._login_error = ""  # of the latest login
-        self._login_lock = asyncio.Lock()
-        self._refused = refused or RefusedLogins(clock)
+        self._pause_ends = -inf  # monotonic
+        self._login_error: CaserverError | None = None  # of the latest login
+        self._lockout = lockout
 
     @property
     def can_log_in(self) -> bool:
@@ -108,17 +103,14 @@ class VaultSession:
         *,
         namespace: str | None = None,
         deadline: float = DEADLINE,
+        optional: bool = False,
     ) -> Answer:
-        """Send a request below ``/v1/``, and log in again if the token is invalid.
+        """Send a request below ``/v1/``; log in again if the token is invalid, or lacks a permission that is not ``optional``.
 
         A refusal (status 400, 403, 404) is an answer. ProviderUnavailable if the server cannot be reached, fails or is
         sealed. ProviderRefused if the login is refused. InvalidConfig if a file of this server is not usable.
         """
-        ends = self._clock.monotonic() + deadline
-        try:
-            return await within(self._clock, deadline, self._call(method, path, body, namespace, ends))
-        except TimeoutError:
-            raise self._unavailable(f"did not answer within {deadline:g} s") from None
+        return await self._within(deadline, partial(self._call, method, path, body, namespace, optional=optional))
 
     async def look_up_token(self) -> Answer:
         """Ask the server for the expiry of the token."""
@@ -137,16 +129,13 @@ class VaultSession:
 
     async def log_in(self) -> None:
         """Obtain a new token; ProviderRefused if the login is refused."""
-        async with self._login_lock:
-            try:
-                await within(self._clock, DEADLINE, self._log_in(self._clock.monotonic() + DEADLINE))
-            except TimeoutError:
-                raise self._unavailable(f"did not answer within {DEADLINE:g} s") from None
+        async with self._lockout.lock:
+            await self._within(DEADLINE, self._log_in)
 
     async def try_log_in(self) -> bool:
         """Replace a valid token if that is possible, because it keeps the policies of its login."""
-        with suppress(ProviderRefused):
-            return self.can_log_in and await self._replace_token(self._token, self._clock.monotonic() + DEADLINE)
+        with suppress(CaserverError):
+            return await self._within(DEADLINE, partial(self._replace_token, self._token))
         return False
 
     async def reload_certificates(self) -> None:
@@ -159,8 +148,22 @@ class VaultSession:
                 self._connection = changed  # requests in progress finish on the old one
                 _log.info("reloaded the TLS files for Vault", address=self.endpoint.address)
 
+    async def _within(self, deadline: float, step: Callable[[float], Awaitable[_T]]) -> _T:
+        """Run ``step``, which takes the monotonic end of the deadline."""
+        try:
+            return await within(self._clock, deadline, step(self._clock.monotonic() + deadline))
+        except TimeoutError:
+            raise self._unavailable(f"did not answer within {deadline:g} s") from None
+
     async def _call(
-        self, method: str, path: str, body: Mapping[str, Any] | None, namespace: str | None, ends: float
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None,
+        namespace: str | None,
+        ends: float,
+        *,
+        optional: bool,
     ) -> Answer:
         if self._token is None:
             await self._replace_token(None, ends)
@@ -170,8 +173,10 @@ class VaultSession:
         # Vault answers 403 both to an invalid token and to a missing permission.
         if answer.denied and (path == _LOOKUP or (await send("get", _LOOKUP, token=token)).denied):
             answer = replace(answer, invalid_token=True)
-        is_replaceable = self.endpoint.token_file is not None or (answer.invalid_token and self.can_log_in)
-        if answer.denied and is_replaceable and await self._replace_token(token, ends):
+            await self._replace_token(token, ends)
+        elif answer.denied and not optional:
+            await self.try_log_in()
+        if answer.denied and self._token != token:
             answer = await send(method, path, body, namespace=namespace, token=self._token)
         await self._require_working(answer, ends)
         return answer
@@ -195,9 +200,10 @@ class VaultSession:
         namespace = self.endpoint.namespace if namespace is None else namespace
         send = partial(connection.send, method, path, body, namespace=namespace, token=token, ends=ends + _SLACK)
         gives_up = self._clock.monotonic() + _ELECTION
-        while (answer := await self._workers.run(send)).status == HTTPStatus.TEMPORARY_REDIRECT:
-            if self._clock.monotonic() > gives_up:
-                raise self._unavailable(REDIRECTS.format(answer.status))
+        while is_redirect((answer := await self._workers.run(send)).status):
+            if answer.status != HTTPStatus.TEMPORARY_REDIRECT or self._clock.monotonic() > gives_up:
+                remedy = "set the address of the active server or of a load balancer"
+                raise self._unavailable(f"redirects ({answer.status}), which is not followed: {remedy}")
             await self._clock.sleep(_ELECTION_PAUSE)
         return answer
 
@@ -211,41 +217,50 @@ class VaultSession:
             return self._connection
 
     async def _replace_token(self, refused: Secret | None, ends: float) -> bool:
-        """Log in unless another request already did; return whether there is a new token."""
-        async with self._login_lock:
-            if self._token is not None and self._token != refused:
-                return True
-            last = self._logged_in_at
-            if last is None or self._clock.monotonic() - last >= LOGIN_PAUSE:
+        """Log in unless another request just did; return whether there is a new token."""
+        async with self._lockout.lock:
+            if self._token == refused and (self._login_error or self._clock.monotonic() >= self._pause_ends):
                 await self._log_in(ends)
-            elif self._login_error:
-                raise ProviderRefused(self._login_error)
             return self._token != refused
 
     async def _log_in(self, ends: float) -> None:
+        """Obtain a new token. During the pause after a failed login, repeat its error."""
         login, token_file = self.endpoint.login, self.endpoint.token_file
-        if login is None:
+        if token_file is not None:
+            self._token = Secret(_valid_token(await self._workers.run(read_text, token_file, "TokenFile")))
             self.lease = None
-            if token_file is not None:
-                self._token = Secret(_valid_token(await self._workers.run(read_text, token_file, "TokenFile")))
+        if login is None:
             return
+        if self._login_error and self._clock.monotonic() < self._pause_ends:
+            raise copy(self._login_error)
+        has_worked = self._token is not None and self._login_error is None
+        self._pause_ends = self._clock.monotonic() + LOGIN_PAUSE
+        self._login_error = self._unavailable("did not answer the login in time")  # stays if this task is cancelled
+        try:
+            await self._send_login(login, ends, has_worked=has_worked)
+        except CaserverError as exc:
+            self._login_error = copy(exc)  # without the traceback, which would keep the session open
+            raise
+        self._login_error = None
+
+    async def _send_login(self, login: Login, ends: float, *, has_worked: bool) -> None:
         params = {key: secret.reveal() for key, secret in login.params}
         for key, file in login.files:
             params[key] = (await self._workers.run(read_text, file, f"AuthMethod.Params, file of {key}")).strip()
         path = f"auth/{login.mount_path}/login"
         if login.type == "userpass":
             path += f"/{params.pop('username')}"
-        attempt = Secret(repr((self.endpoint.address, self.endpoint.namespace, path, sorted(params.items()))))
-        self._refused.require_untried(attempt)
+        user = Secret(repr((self.endpoint.namespace, path, params.get("role_id"))))
+        secret = Secret(repr(sorted(params.items())))
+        refused = f"Vault at {self.endpoint.address} refused the {login.type} login at auth/{login.mount_path}"
+        if not has_worked:  # wrong secrets of other configurations must not stop the one in use
+            self._lockout.require_turn(user, secret, login.type, refused)
         answer = await self._send("post", path, params, ends=ends)
+        remedy = self._lockout.note(user, secret, login.type, answer)
         await self._require_working(answer, ends)
-        self._logged_in_at, self._login_error = self._clock.monotonic(), ""
         token = answer.auth.get("client_token")
         if not answer.ok or not isinstance(token, str) or token_problem(token) is not None:
-            what = f"the {login.type} login at auth/{login.mount_path}"
-            problem = f"Vault at {self.endpoint.address} refused {what}: status {answer.status}"
-            self._login_error = self._refused.explain(attempt, login.type, answer, problem)
-            raise ProviderRefused(self._login_error)
+            raise ProviderRefused(f"{refused}: status {answer.status}; {remedy}")
         self._token = Secret(token)
         self._set_lease(answer.auth.get("lease_duration") or None, answer.auth.get("renewable"))
         _log.info("logged in to Vault", address=self.endpoint.address, method=login.type)

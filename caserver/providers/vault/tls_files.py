@@ -27,8 +27,10 @@ class Certificates:
 def read_certificates(endpoint: Endpoint) -> Certificates:
     """Read the files of the endpoint; InvalidConfig names a file that is not readable."""
     ca_file, ca_path, cert_file, key_file = endpoint.ca_file, endpoint.ca_path, endpoint.cert_file, endpoint.key_file
-    with _setting("CAFile" if ca_file else "CAPath"):
-        authorities = (*filter(None, [endpoint.ca_cert]), *text_files.read_authorities(ca_file, ca_path))
+    with _setting("CAFile"):
+        authorities = (*filter(None, [endpoint.ca_cert]), *text_files.read_authorities(ca_file, None))
+    with _setting("CAPath"):
+        authorities = (*authorities, *text_files.read_authorities(None, ca_path))
     with _setting("CertFile"):
         certificate = None if cert_file is None else text_files.read_certificates(cert_file)
     with _setting("KeyFile"):

@@ -96,7 +96,7 @@ class Leader:
 @asynccontextmanager
 async def leading(lab: VaultLab) -> AsyncIterator[Leader]:
     clock, entropy, log = SteppedClock(), SystemEntropy(), FakeLog()
-    vault = VaultFactory(VaultLocal(), clock=clock, workers=lab.workers, pool_size=THREADS)
+    vault = VaultFactory(VaultLocal(), clock=clock, entropy=SystemEntropy(), workers=lab.workers, pool_size=THREADS)
     authority = assembled(
         log,
         keyring=KEYRING,

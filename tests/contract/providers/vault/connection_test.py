@@ -15,6 +15,7 @@ from caserver.errors import ProviderUnavailable
 from caserver.fields import Secret
 from caserver.providers.vault.answers import Answer
 from caserver.providers.vault.endpoint import Endpoint
+from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.session import VaultSession
 from tests.testkit.scripted_tcp import GOOD, OK, Script, dripping, flooding, read_request, saying, serving
 
@@ -42,7 +43,7 @@ def session(workers: ThreadWorkers) -> Callable[..., VaultSession]:
 
     def session(address: str, *, pool_size: int = 1, **options: object) -> VaultSession:
         endpoint = Endpoint(address, token=Secret("s.sesame"), **options)  # type: ignore[arg-type]  # options of each test
-        return VaultSession(endpoint, clock=SystemClock(), workers=workers, pool_size=pool_size)
+        return VaultSession(endpoint, Lockout(SystemClock()), clock=SystemClock(), workers=workers, pool_size=pool_size)
 
     return session
 

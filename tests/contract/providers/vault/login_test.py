@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 from collections.abc import Iterator
 from contextlib import closing
@@ -11,12 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from caserver.environment import SystemEntropy
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused
 from caserver.fields import Secret
 from caserver.providers.ports import Provider, SignedLeaf
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.state.model import CARoot
+from tests.contract.providers.vault.proxy import proxy
 from tests.testkit.in_process import SteppedClock
 from tests.testkit.nodes import TRUST_DOMAIN
 from tests.testkit.openbao import Server, unique
@@ -26,6 +29,7 @@ from tests.testkit.vault_programs import both_programs
 pytestmark = both_programs
 
 EVERYTHING = 'path "*" { capabilities = ["create", "read", "update", "delete", "list", "sudo"] }\n'
+NOTHING = 'path "nothing" { capabilities = ["read"] }'
 WRONG = "s.sesame"
 ATTEMPTS = 8  # more than Vault allows
 A_WHILE = timedelta(seconds=30)
@@ -39,13 +43,15 @@ class Leader:
         self._configuration = lab.configuration()
         self._root: CARoot | None = None
         local = VaultLocal(file_dir=directory)
-        self._factory = VaultFactory(local, clock=self.clock, workers=lab.workers, pool_size=THREADS)
+        self._factory = VaultFactory(
+            local, clock=self.clock, entropy=SystemEntropy(), workers=lab.workers, pool_size=THREADS
+        )
 
     async def initialize(self) -> None:
         self._root = listed(await self.lab.provider(self._configuration).prepare(now=now(), epoch=1))
 
-    def provider(self, login: VaultAuthMethod) -> Provider:
-        configuration = with_vault(self._configuration, token=None, auth_method=login)
+    def provider(self, login: VaultAuthMethod, **changes: object) -> Provider:
+        configuration = with_vault(self._configuration, token=None, auth_method=login, **changes)
         return self._factory.build(configuration, trust_domain=TRUST_DOMAIN, root=self._root, signing_key=None)
 
 
@@ -76,8 +82,26 @@ class Role:
         params = (("role_id", "ca"), ("secret_id", Secret(secret or self.new_secret())))
         return VaultAuthMethod("approle", self.mount, params)
 
+    def secrets_left(self) -> int:
+        _, answer = self.server.call("LIST", f"auth/{self.mount}/role/ca/secret-id")
+        return len(answer.get("data", {}).get("keys", ()))
+
     def revoke_tokens(self) -> None:
         self.server.ask("PUT", f"sys/leases/revoke-prefix/auth/{self.mount}", {"sync": True})
+
+
+@dataclass
+class Logins:
+    """Rule for a proxy: counts logins, and answers them with ``status`` unless that is 0."""
+
+    status: int = 0
+    count: int = 0
+
+    def __call__(self, path: str, body: bytes) -> bytes | int:
+        if not path.endswith("/login"):
+            return body
+        self.count += 1
+        return self.status or body
 
 
 @pytest.fixture
@@ -131,17 +155,70 @@ async def test_new_providers_do_not_repeat_a_refused_password(leader: Leader) ->
     await leader.provider(right).inspect()
 
 
-async def test_a_refused_secret_is_tried_again_when_vault_has_forgotten_the_failure(leader: Leader) -> None:
-    role = Role.create(leader.lab.server)
-    provider = leader.provider(role.login(WRONG))
-    with pytest.raises(InvalidConfig):
+async def test_a_refused_secret_is_tried_twice_more_until_vault_has_forgotten_the_failures(leader: Leader) -> None:
+    role, logins = Role.create(leader.lab.server), Logins()
+    with proxy(role.server, logins) as address:
+        provider = leader.provider(role.login(WRONG), address=address)
+        for seconds, count in ((0, 1), (6, 2), (30, 2), (30, 3), (15 * 60, 3)):
+            leader.clock.step(timedelta(seconds=seconds))
+            with pytest.raises(InvalidConfig, match="set a valid secret_id"):
+                await provider.inspect()
+            assert logins.count == count
+        role.server.ask("POST", f"auth/{role.mount}/role/ca/custom-secret-id", {"secret_id": WRONG})
+        leader.clock.step(timedelta(minutes=1))
         await provider.inspect()
-    role.server.ask("POST", f"auth/{role.mount}/role/ca/custom-secret-id", {"secret_id": WRONG})
-    leader.clock.step(timedelta(minutes=15))
-    with pytest.raises(InvalidConfig, match="16 minutes"):
-        await provider.inspect()
-    leader.clock.step(timedelta(minutes=1))
+
+
+@pytest.mark.parametrize("status", [404, 412, 429, 500])
+async def test_a_login_that_fails_at_a_proxy_is_repeated_after_a_short_pause(leader: Leader, status: int) -> None:
+    await leader.initialize()
+    role, logins = Role.create(leader.lab.server), Logins(status)
+    with proxy(role.server, logins) as address:
+        provider = leader.provider(role.login(), address=address)
+        for count in range(1, ATTEMPTS):
+            errors = await provider.sign_leaves([order()] * 20)
+            assert len({repr(each) for each in errors}) == 1
+            assert logins.count == count
+            leader.clock.step(timedelta(seconds=5))
+        logins.status = 0
+        assert isinstance(await sign(provider), SignedLeaf)
+
+
+async def test_a_corrected_role_works_after_a_short_pause(leader: Leader) -> None:
+    role = Role.create(leader.lab.server, secret_id_bound_cidrs=["192.0.2.0/24"])
+    provider = leader.provider(role.login())
+    for _ in range(ATTEMPTS):
+        with pytest.raises(InvalidConfig, match="its role in Vault"):
+            await provider.inspect()
+        leader.clock.step(timedelta(seconds=5))
+    role.change(EVERYTHING, secret_id_bound_cidrs=["127.0.0.0/8"])
     await provider.inspect()
+
+
+async def test_plans_for_a_secret_that_is_being_typed_do_not_lock_the_role(leader: Leader) -> None:
+    role = Role.create(leader.lab.server)
+    secret = role.new_secret()
+    for typed in range(1, len(secret), ATTEMPTS):
+        plans = (leader.provider(role.login(secret[:typed] + "x" * more)).inspect() for more in range(ATTEMPTS))
+        assert {type(each) for each in await asyncio.gather(*plans, return_exceptions=True)} == {InvalidConfig}
+        leader.clock.step(timedelta(seconds=5))
+    with pytest.raises(InvalidConfig, match=r"this secret_id was not tried.* 60 s"):
+        await leader.provider(role.login(secret)).inspect()
+    leader.clock.step(timedelta(minutes=1))
+    await leader.provider(role.login(secret)).inspect()
+
+
+async def test_wrong_secrets_do_not_stop_the_one_in_use(leader: Leader) -> None:
+    await leader.initialize()
+    role = Role.create(leader.lab.server)
+    provider = leader.provider(role.login())
+    assert isinstance(await sign(provider), SignedLeaf)
+    for number in range(ATTEMPTS):
+        leader.clock.step(timedelta(minutes=1))
+        with pytest.raises(InvalidConfig):
+            await leader.provider(role.login(f"{WRONG}{number}")).inspect()
+    role.revoke_tokens()
+    assert isinstance(await sign(provider), SignedLeaf)
 
 
 async def test_a_lock_is_named_and_can_be_lifted(leader: Leader) -> None:
@@ -166,12 +243,57 @@ async def test_a_missing_permission_causes_no_login(leader: Leader) -> None:
     for _ in range(3):
         leader.clock.step(A_WHILE)
         await provider.inspect()
-    assert len(role.server.ask("LIST", f"auth/{role.mount}/role/ca/secret-id")["keys"]) == 1
+    assert role.secrets_left() == 1
+
+
+async def test_a_fault_of_the_configuration_causes_no_login(leader: Leader) -> None:
+    role = Role.create(leader.lab.server, secret_id_num_uses=2)
+    provider = leader.provider(role.login(), root_pki_path="cubbyhole")
+    for _ in range(2):
+        leader.clock.step(A_WHILE)
+        with pytest.raises(InvalidConfig, match="not a PKI engine"):
+            await provider.inspect()
+    assert role.secrets_left() == 1
+
+
+async def test_a_failed_login_does_not_hide_a_missing_permission(leader: Leader) -> None:
+    await leader.initialize()
+    role = Role.create(leader.lab.server, 'path "*" { capabilities = ["read", "list"] }')
+    logins = Logins()
+    with proxy(role.server, logins) as address:
+        provider = leader.provider(role.login(), address=address)
+        for logins.status in (0, 500):
+            leader.clock.step(A_WHILE)
+            with pytest.raises(InvalidConfig, match="lacks permissions"):
+                await provider.inspect()
+    assert logins.count == 2
+
+
+async def test_leaves_use_the_policies_that_the_role_has_now(leader: Leader) -> None:
+    await leader.initialize()
+    role = Role.create(leader.lab.server, NOTHING, token_period="1h")
+    provider = leader.provider(role.login())
+    assert isinstance(await sign(provider), ProviderRefused)
+    role.change(EVERYTHING)
+    leader.clock.step(A_WHILE)
+    assert isinstance(await sign(provider), SignedLeaf)
+
+
+async def test_a_valid_token_stays_if_the_login_is_refused(leader: Leader) -> None:
+    await leader.initialize()
+    role = Role.create(leader.lab.server, NOTHING, secret_id_num_uses=1)
+    provider = leader.provider(role.login())
+    for _ in range(2):
+        leader.clock.step(A_WHILE)
+        assert "the policy of the token needs this line" in str(await sign(provider))
+    (policy,) = role.server.ask("GET", f"auth/{role.mount}/role/ca")["token_policies"]
+    role.server.ask("PUT", f"sys/policies/acl/{policy}", {"policy": EVERYTHING})
+    assert isinstance(await sign(provider), SignedLeaf)
 
 
 async def test_a_change_uses_the_policies_that_the_role_has_now(leader: Leader) -> None:
     """A token keeps the policies of its login."""
-    role = Role.create(leader.lab.server, 'path "nothing" { capabilities = ["read"] }')
+    role = Role.create(leader.lab.server, NOTHING)
     provider = leader.provider(role.login())
     with pytest.raises(InvalidConfig, match="has no permission"):
         await provider.inspect()
@@ -198,6 +320,7 @@ async def test_a_token_that_cannot_be_replaced_is_reported_before_it_expires(lea
         assert code == "VaultTokenExpiring"
         assert "set a valid secret_id" in reason
     assert isinstance(await sign(provider), SignedLeaf)
+    leader.clock.step(A_WHILE)
     assert isinstance(await sign(leader.provider(role.login())), SignedLeaf)
 
 

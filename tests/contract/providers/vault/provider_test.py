@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import json
 import subprocess
 import weakref
 from datetime import timedelta
@@ -21,6 +22,7 @@ from caserver.providers.ports import SignedLeaf
 from caserver.providers.vault.session import Sessions
 from caserver.providers.vault.settings import VaultLocal
 from caserver.state.model import HOUR
+from tests.contract.providers.vault.proxy import proxy
 from tests.contract.providers.vault.steps import prepared_on, refusal, signed_by
 from tests.testkit.keys import key_pem
 from tests.testkit.nodes import CLUSTER_ID
@@ -395,17 +397,40 @@ async def test_a_deleted_issuer_is_reported_and_replaced(vault: VaultLab) -> Non
 # --- cross-signing roots with unusual names ---
 
 
-@pytest.mark.parametrize(("old", "new"), [("ec-256", "rsa-2048"), ("rsa-2048", "ec-256-b")])
+@pytest.mark.parametrize(
+    ("old", "new"), [("ec-256", "ec-384"), ("ec-256", "rsa-2048"), ("rsa-2048", "ec-256-b"), ("rsa-2048", "rsa-4096")]
+)
 async def test_a_root_with_an_unusual_name_is_cross_signed(vault: VaultLab, old: str, new: str) -> None:
     former = vault.configuration(root=imported(vault.server, own_root(key=old), key=old))
     successor = vault.configuration(root=imported(vault.server, own_root(key=new), key=new))
     old_prepared, new_prepared = await prepared_on(vault, former), await prepared_on(vault, successor, epoch=2)
+    starts, ends = now(), now() + 7 * DAY
     crossed = await vault.provider(former, listed(old_prepared)).cross_sign(
-        new_prepared.root_pem, csr_pem=new_prepared.root_csr, serial=1, not_before=now(), not_after=now() + 7 * DAY
+        new_prepared.root_pem, csr_pem=new_prepared.root_csr, serial=77, not_before=starts, not_after=ends
     )
+    facts = describe(crossed)
+    assert (facts.serial, facts.not_before, facts.not_after) == (77, starts.timestamp(), ends.timestamp())
     leaf = await signed_by(vault, successor, new_prepared)
     chain = (*new_prepared.intermediates, crossed)
     assert verify_chain(leaf.pem, chain, (old_prepared.root_pem,), now()) is None
+
+
+async def test_a_cross_signed_certificate_ends_with_its_issuer(vault: VaultLab) -> None:
+    former = vault.configuration(root=imported(vault.server, own_root(ends=10 * DAY)))
+    old = await prepared_on(vault, former)
+    crossed = await vault.provider(former, listed(old)).cross_sign(
+        own_root(key="ec-384"), csr_pem=None, serial=1, not_before=now(), not_after=now() + 20 * DAY
+    )
+    assert describe(crossed).not_after == describe(old.root_pem).not_after
+
+
+async def test_a_cross_signed_certificate_that_ends_too_late_is_refused(vault: VaultLab) -> None:
+    former, target = vault.configuration(), own_root()
+    old = await prepared_on(vault, former)
+    with proxy(vault.server, lambda _path, _body: json.dumps({"certificate": target}).encode()) as address:
+        provider = vault.provider(with_vault(former, address=address), listed(old))
+        with pytest.raises(ProviderRefused, match=r"ends after .*ForceWithoutCrossSigning"):
+            await provider.cross_sign(target, csr_pem=None, serial=1, not_before=now(), not_after=now() + DAY)
 
 
 async def test_a_root_made_by_openssl_is_cross_signed_with_the_policy_of_the_manual(

@@ -9,6 +9,7 @@ import socketserver
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import timedelta
 from pathlib import Path
 from typing import Self
 
@@ -18,12 +19,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from caserver.environment import SystemClock, ThreadWorkers
+from caserver.environment import Clock, SystemClock, ThreadWorkers
 from caserver.errors import ProviderRefused, ProviderUnavailable
 from caserver.fields import Secret
 from caserver.providers.vault.endpoint import Endpoint, Login
-from caserver.providers.vault.session import VaultSession
+from caserver.providers.vault.lockout import Lockout
+from caserver.providers.vault.session import LOGIN_PAUSE, VaultSession
 from tests.testkit.cluster import LOOPBACK, free_ports
+from tests.testkit.in_process import SteppedClock
 from tests.testkit.keys import private_key
 from tests.testkit.openbao import Server, unique
 from tests.testkit.vault import now
@@ -33,10 +36,10 @@ SESAME = "s.sesame"
 
 
 @asynccontextmanager
-async def session(endpoint: Endpoint, *, threads: int = 2) -> AsyncIterator[VaultSession]:
-    workers = ThreadWorkers(threads)
+async def session(endpoint: Endpoint, *, threads: int = 2, clock: Clock | None = None) -> AsyncIterator[VaultSession]:
+    workers, clock = ThreadWorkers(threads), clock or SystemClock()
     try:
-        yield VaultSession(endpoint, clock=SystemClock(), workers=workers, pool_size=threads)
+        yield VaultSession(endpoint, Lockout(clock), clock=clock, workers=workers, pool_size=threads)
     finally:
         workers.close()
 
@@ -219,9 +222,10 @@ async def test_a_login_returns_a_token_and_its_lease(vault_server: Server) -> No
 @both_programs
 async def test_a_revoked_token_is_replaced_by_one_login(vault_server: Server) -> None:
     login, _ = approle(vault_server)
-    async with session(Endpoint(vault_server.address, login=login)) as opened:
+    clock = SteppedClock()
+    async with session(Endpoint(vault_server.address, login=login), clock=clock) as opened:
         first = (await opened.call("get", "auth/token/lookup-self")).data["id"]
-        opened._logged_in_at = None  # allow a new login at once
+        clock.step(timedelta(seconds=LOGIN_PAUSE))
         vault_server.ask("POST", "auth/token/revoke", {"token": first})
         answers = await asyncio.gather(*(opened.call("get", "auth/token/lookup-self") for _ in range(6)))
         assert all(answer.ok for answer in answers)
@@ -292,10 +296,11 @@ async def test_a_jwt_file_is_read_for_each_login(vault_server: Server, tmp_path:
     file = tmp_path / "token"
     file.write_text("no token yet")
     login = Login("jwt", mount, (("role", Secret("ca")),), (("jwt", file),))
-    async with session(Endpoint(vault_server.address, login=login)) as opened:
+    clock = SteppedClock()
+    async with session(Endpoint(vault_server.address, login=login), clock=clock) as opened:
         with pytest.raises(ProviderRefused, match=f"refused the jwt login at auth/{mount}"):
             await opened.look_up_token()
         at = int(now().timestamp())
         file.write_text(f"{signed_jwt(sub='ca', aud='mesh', iat=at, nbf=at, exp=at + 600)}\n")
-        await opened.log_in()
+        clock.step(timedelta(seconds=LOGIN_PAUSE))
         assert (await opened.look_up_token()).ok

@@ -18,9 +18,11 @@ from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.providers.vault.endpoint import Endpoint, resolve
 from caserver.providers.vault.health import HealthCheck
+from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.pki_engine import PKIEngine
 from caserver.providers.vault.session import VaultSession
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
+from caserver.providers.vault.tls_files import read_certificates
 from tests.testkit.scripted_tcp import GOOD, read_request, serving
 from tests.testkit.vault import now, own_root
 from tests.testkit.web_certs import WebCA
@@ -83,7 +85,7 @@ def verifying(tmp_path: Path) -> Iterator[VerifyingServer]:
 @asynccontextmanager
 async def session(endpoint: Endpoint) -> AsyncIterator[VaultSession]:
     workers = ThreadWorkers(1)
-    opened = VaultSession(endpoint, clock=SystemClock(), workers=workers, pool_size=1)
+    opened = VaultSession(endpoint, Lockout(SystemClock()), clock=SystemClock(), workers=workers, pool_size=1)
     try:
         yield opened
     finally:
@@ -164,3 +166,10 @@ async def test_the_health_check_reloads_files_and_reports_unusable_ones(verifyin
         assert "VaultFilesRejected" not in dict((await check.check(now())).problems)
     assert {"first", "second"} == set(verifying.seen)
     assert verifying.seen[-1] == "second"
+
+
+@pytest.mark.parametrize("key", ["CAFile", "CAPath"])
+def test_the_unreadable_one_of_two_settings_is_named(tmp_path: Path, key: str) -> None:
+    paths = {"CAFile": WebCA(tmp_path).file, "CAPath": tmp_path, key: tmp_path / "missing"}
+    with pytest.raises(InvalidConfig, match=f"^{key}: "):
+        read_certificates(Endpoint("https://127.0.0.1", ca_file=paths["CAFile"], ca_path=paths["CAPath"]))
