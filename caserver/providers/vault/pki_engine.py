@@ -211,7 +211,7 @@ class PKIEngine:
         }
         return _pem(await self._do("post", f"{self.path}/intermediate/cross-sign", body), "csr")
 
-    async def sign_ca(self, issuer_id: str, csr_pem: str, *, not_after: datetime, path_length: int = -1) -> str:
+    async def sign_ca(self, issuer_id: str, csr_pem: str, *, not_after: datetime, path_length: int) -> str:
         """Sign the CSR of a CA and return the certificate (PEM); -1 allows any path length."""
         body = {
             "csr": csr_pem,

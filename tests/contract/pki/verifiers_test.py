@@ -141,8 +141,8 @@ def hierarchy(chance: random.Random) -> list[Question]:
     return [Question(chain, list(bundle)) for bundle in dict.fromkeys(((pems[0],), (chance.choice(pems),), (*pems,)))]
 
 
-def go_errors(questions: list[Question]) -> list[str]:
-    asked = json.dumps([{"Chain": each.chain, "Roots": each.roots, "At": AT} for each in questions])
+def go_errors(questions: list[Question], at: int = AT) -> list[str]:
+    asked = json.dumps([{"Chain": each.chain, "Roots": each.roots, "At": at} for each in questions])
     program = Path(__file__).with_name("verify.go")
     return json.loads(
         subprocess.run(["go", "run", program], input=asked, stdout=subprocess.PIPE, text=True, check=True).stdout
