@@ -13,6 +13,7 @@ from tests.testkit.invariants import Witness, check_invariants, verifies
 from tests.testkit.load import change_ttl, under_load
 from tests.testkit.nodes import csr_for
 
+KEYRING = "/v1/operator/keyring"
 SECRET = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 OTHER_SECRET = "YWJjZGVmZ2hpamtsbW5vcHFyc3R1dnd4eXowMTIzNDU="
 ROTATION: dict[str, Any] = {"PrivateKeyBits": 384, "CSRMaxPerSecond": 0}
@@ -163,5 +164,6 @@ def test_a_snapshot_of_another_secret_is_refused_until_the_secret_is_listed(tmp_
         (node,) = both
         assert restored(node, data).status == 200
         assert restorable(node) == saved_state
-        both.wait_for_log("stored secrets are sealed with the current key", node)
+        # Not by the log line: the restore ends the leader's running work, also after it has proposed the new seals.
+        wait_for("a removable key", lambda: any(key["Removable"] for key in node.get(KEYRING).json()["Keys"]) or None)
         assert node.get("/v1/agent/connect/ca/leaf/web").status == 200
