@@ -24,3 +24,8 @@ def last_argument(value: object) -> str:
     """Quote the last argument of a suggested command: a shell must not expand it, nor the command take it for a flag."""
     text = str(value)
     return ("-- " if text.startswith("-") else "") + shlex.quote(text)
+
+
+def without_password(address: str) -> str:
+    """Return the address of a server without the ``user:password@`` that it may have."""
+    return address if address.startswith("unix://") else address.rpartition("@")[2]

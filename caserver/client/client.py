@@ -20,6 +20,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 from caserver.fields import Secret
 from caserver.net.unix_socket import PATH_MAX
 from caserver.net.unix_socket import SCHEME as _UNIX
+from caserver.quoting import without_password
 from caserver.text_files import Unreadable, read_authorities, read_certificates, read_key, read_text
 
 if TYPE_CHECKING:
@@ -105,11 +106,6 @@ class ClientSettings:
             verify=variable(environ, "HTTP_SSL_VERIFY").lower() not in ("0", "f", "false"),
             http_auth=Secret(auth) if (auth := variable(environ, "HTTP_AUTH")) else None,
         )
-
-
-def without_password(address: str) -> str:
-    """Return an address for messages, without the ``user:password@`` that it may begin with."""
-    return address if address.startswith(_UNIX) else address.rpartition("@")[2]
 
 
 def variable(environ: Mapping[str, str], name: str) -> str:

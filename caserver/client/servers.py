@@ -25,9 +25,9 @@ from caserver.client.client import (
     ConnectionFailed,
     UnexpectedResponse,
     variable,
-    without_password,
 )
 from caserver.fields import Secret
+from caserver.quoting import without_password
 from caserver.text_files import Unreadable, read_text
 
 _UNKNOWN = "ACL not found"  # answer to an unknown or expired token

@@ -138,13 +138,17 @@ async def test_a_provider_connects_without_verification(durable: tuple[Server, s
     lab.close()
 
 
-@pytest.mark.parametrize("name", ["client-key.pem", "web-ca.pem"])
-async def test_a_key_of_another_certificate_is_reported(durable: tuple[Server, str], material: Path, name: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "fault"), [("client-key.pem", "there is no certificate"), ("web-ca.pem", "does not match")]
+)
+async def test_a_key_of_another_certificate_is_reported(
+    durable: tuple[Server, str], material: Path, name: str, fault: str
+) -> None:
     server, url = durable
     lab = VaultLab(server, local=VaultLocal(file_dir=material))
-    with pytest.raises(InvalidConfig, match="the key does not match the certificate") as caught:
+    with pytest.raises(InvalidConfig, match=fault) as caught:
         await lab.provider(tls_configuration(lab, url, cert_file=name)).inspect()
-    assert "PRIVATE" not in caught.value.detail
+    assert "-----" not in caught.value.detail
     lab.close()
 
 

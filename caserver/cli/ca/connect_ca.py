@@ -39,7 +39,7 @@ def text_of(name: str, what: str) -> str:
         return read_text(Path(name))
     except Unreadable as exc:
         if exc.errno is None:
-            raise CommandFailed(f"Error reading {what}: {exc}") from exc
+            raise CommandFailed(f"Error parsing {what}: {exc}") from exc
         remedy = "\nTo read standard input, name the file /dev/stdin" if name == "-" else ""
         raise CommandFailed(
             f"Error reading {what}: open {name}: {str(exc.strerror).lower()}{remedy}"
