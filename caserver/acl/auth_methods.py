@@ -10,12 +10,11 @@ from functools import lru_cache
 from urllib.parse import urlsplit
 
 import msgspec
-from cryptography import x509
 
 from caserver.acl.selector import Values
 from caserver.config.addresses import is_loopback
 from caserver.errors import InvalidRequest
-from caserver.pem import certificates
+from caserver.pki.certificates import holds_certificates
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set
 from caserver.state.login import JWTConfig
 
@@ -83,13 +82,8 @@ def _check_sources(config: JWTConfig) -> None:
         raise InvalidRequest(
             f"{_INVALID}error checking JWKSURL: use an https URL without a user; http is accepted only for this machine"
         )
-    try:
-        if config.jwks_ca_cert:
-            x509.load_pem_x509_certificates("".join(certificates(config.jwks_ca_cert)).encode())
-    except ValueError:
-        raise InvalidRequest(
-            f"{_INVALID}error checking JWKSCACert: could not parse CA PEM value successfully"
-        ) from None
+    if config.jwks_ca_cert and not holds_certificates(config.jwks_ca_cert):
+        raise InvalidRequest(f"{_INVALID}error checking JWKSCACert: could not parse CA PEM value successfully")
 
 
 def _is_safe(url: str) -> bool:

@@ -23,6 +23,7 @@ from msgspec import Struct
 
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidConfig, ProviderRefused
+from caserver.pem import certificates
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
 from caserver.pki.spiffe import signing_uri
@@ -105,6 +106,14 @@ def load_certificate(pem: str) -> x509.Certificate:
     except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as exc:
         raise InvalidConfig("error parsing root cert: asn1: structure error: the block is not a certificate") from exc
     return certificate
+
+
+def holds_certificates(text: str) -> bool:
+    """Return whether a text has certificates, and all of them are readable."""
+    try:
+        return bool(x509.load_pem_x509_certificates("".join(certificates(text)).encode()))
+    except ValueError:
+        return False
 
 
 def to_pem(certificate: x509.Certificate) -> str:

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 
-from cryptography import x509
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver import pem
 from caserver.fields import REDACTED, Fields, Secret, fold
+from caserver.pki.certificates import holds_certificates
 from caserver.providers.vault.settings import (
     AUTH_KINDS,
     PARAM_PREFIX,
@@ -42,6 +44,8 @@ def read(fields: Fields) -> VaultConfiguration:
     for name in _SLASHED:
         texts[name] = (texts[name] or "").strip("/")
     address, ca_cert = texts["address"], texts["ca_cert"]
+    with suppress(ValueError):  # ``Completion`` reports it
+        ca_cert = ca_cert and "".join(pem.certificates(ca_cert)).strip()  # it is public, and a file may also have a key
     token = fields.secret("Token")
     values: dict[str, object] = {
         **texts,
@@ -107,6 +111,8 @@ def _redacted(key: str, value: object, vault: VaultConfiguration) -> object:
     match fold(key), value:
         case "token", _:
             return REDACTED if value else value
+        case "cacert", str(text) if vault.ca_cert is not None and text.strip() not in {"", vault.ca_cert.strip()}:
+            return vault.ca_cert
         case "authmethod", Mapping() if vault.auth_method is not None:
             words = {name: _redacted_params(name, each, vault.auth_method) for name, each in value.items()}
             absent = not any(fold(name) == "params" for name in words) and vault.auth_method.secrets
@@ -287,7 +293,7 @@ class Completion(Struct, frozen=True):
         if (complete.cert_file is None) != (complete.key_file is None):
             missing = "CertFile" if complete.cert_file is None else "KeyFile"
             self.reader.fault(missing, "is missing beside the other", "give both, or neither")
-        if complete.ca_cert is not None and not _holds_certificates(complete.ca_cert):
+        if complete.ca_cert is not None and not holds_certificates(complete.ca_cert):
             self.reader.fault("CACert", "holds no certificate that can be read", "give certificates in PEM")
 
     def _check_files(self, complete: VaultConfiguration) -> None:
@@ -325,10 +331,3 @@ def _is_file_name(text: str) -> bool:
 
 def _is_credential(key: str) -> bool:
     return key == "TokenFile" or key.startswith(PARAM_PREFIX)
-
-
-def _holds_certificates(pem: str) -> bool:
-    try:
-        return bool(x509.load_pem_x509_certificates(pem.encode()))
-    except ValueError:
-        return False

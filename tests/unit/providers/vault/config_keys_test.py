@@ -16,7 +16,10 @@ from caserver.providers.vault.settings import VaultAuthMethod, VaultConfiguratio
 from caserver.state.configuration import CAConfiguration, same_meaning, seal
 from caserver.state.model import HOUR
 from caserver.state.settings import not_in_force
+from caserver.text_files import decode
+from tests.testkit import saved
 from tests.testkit.formats import open_stored, parse_initial, parse_update
+from tests.testkit.keys import key_pem
 from tests.testkit.nodes import operator_root
 
 KEYRING = Keyring([b"k" * 32])
@@ -391,3 +394,18 @@ def test_equal_credentials_or_another_server_change_nothing_for_former_paths() -
     former = vault(PLAIN)
     assert former.with_credentials_of(vault({**PLAIN, "IntermediatePKIPath": "present"})) is None
     assert former.with_credentials_of(vault({**PLAIN, "Address": "https://elsewhere:8200", "Token": "s.other"})) is None
+
+
+@pytest.mark.parametrize("way", saved.PEM)
+def test_only_the_certificates_of_ca_cert_are_stored(way: str):
+    """The setting is public, and the file may also have a key."""
+    found = update({**PLAIN, "CACert": decode(saved.PEM[way](key_pem("ec-256") + CA))})
+
+    assert found.settings.ca_cert == found.given["CACert"] == CA
+
+
+@pytest.mark.parametrize(
+    "text", [f"# {CA}", CA + operator_root("ec-384")["RootCert"][:200]], ids=["disabled", "cut off"]
+)
+def test_a_ca_cert_that_no_connection_could_use_is_refused(text: str):
+    assert "CACert: holds no certificate" in refusal({**PLAIN, "CACert": text})
