@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.testkit.cluster import LOOPBACK, free_ports, is_free
+from tests.testkit.cluster import LOOPBACK, free_ports, is_free, wait_for
 
 ROOT_TOKEN = "may-do-everything"
 READY_WITHIN = 60.0  # seconds; raft storage needs its first election
@@ -230,9 +230,9 @@ def in_memory(directory: Path, program: str | None = None) -> Iterator[Server]:
     address = f"-dev-listen-address={LOOPBACK}:{port}"
     options = ["-dev", f"-dev-root-token-id={ROOT_TOKEN}", address, "-dev-no-store-token"]
     with _running(Server([program or binary(), "server", *options], directory, port), HTTP_ACTIVE) as server:
-        while "Root Token:" not in server.log:  # the server is active before it has this token
-            server.wait(HTTP_ACTIVE)
-            time.sleep(POLL)
+        wait_for(
+            "the root token", lambda: "Root Token:" in server.log or None
+        )  # the server is active before it has one
         yield server
 
 

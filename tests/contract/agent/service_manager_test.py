@@ -1,4 +1,4 @@
-"""What systemd expects of the server and of the workload agent."""
+"""Readiness messages and early reloads of the server and the workload agent under systemd."""
 
 from __future__ import annotations
 
