@@ -6,7 +6,6 @@ import codecs
 import re
 import shlex
 import sys
-from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -79,13 +78,17 @@ def _encoding_problem(text: str) -> str | None:
 
 def read_certificates(path: Path) -> str:
     """Return the certificates in a file as clean PEM; Unreadable if there is none."""
-    return _found(path, lambda text: "".join(pem.certificates(text)), "give a file with certificates in PEM")
+    return _certificates(path, read_text(path))
 
 
 def read_key(path: Path) -> Secret:
     """Return the private key in a file as clean PEM; Unreadable unless there is exactly one."""
     remedy = f"give one unencrypted key in PEM, as `openssl pkey -in {shlex.quote(str(path))}` prints it"
-    return Secret(_found(path, pem.private_key, remedy))
+    text = read_text(path)
+    try:
+        return Secret(pem.private_key(text))
+    except ValueError as exc:
+        raise Unreadable(path, str(exc), remedy) from None
 
 
 def read_directory(directory: Path) -> str:
@@ -94,7 +97,8 @@ def read_directory(directory: Path) -> str:
         files = sorted(each for each in directory.iterdir() if each.is_file())
     except OSError as exc:
         raise Unreadable(directory, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
-    return "".join(read_certificates(each) for each in files if pem.has_certificate(read_text(each, may_be_empty=True)))
+    texts = ((each, read_text(each, may_be_empty=True)) for each in files)
+    return "".join(_certificates(path, text) for path, text in texts if pem.has_certificate(text))
 
 
 def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
@@ -106,8 +110,8 @@ def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
     return found
 
 
-def _found(path: Path, find: Callable[[str], str], remedy: str) -> str:
+def _certificates(path: Path, text: str) -> str:
     try:
-        return find(read_text(path))
+        return "".join(pem.certificates(text))
     except ValueError as exc:
-        raise Unreadable(path, str(exc), remedy) from None
+        raise Unreadable(path, str(exc), "give a file with certificates in PEM") from None

@@ -26,7 +26,6 @@ MAX_CSR_CHARS = 16 * 1024  # a CSR with an RSA-8192 key and a URI of 2 KiB has 7
 ELEMENTS_MAX = 128  # extensions, and names of the SAN
 LEAF_CURVES = ("secp256r1", "secp384r1", "secp521r1")
 
-_HASHES = (hashes.SHA256, hashes.SHA384, hashes.SHA512)
 _ECDSA = {
     SignatureAlgorithmOID.ECDSA_WITH_SHA256: ec.ECDSA(hashes.SHA256()),
     SignatureAlgorithmOID.ECDSA_WITH_SHA384: ec.ECDSA(hashes.SHA384()),
@@ -120,7 +119,7 @@ def _sound_key(request: x509.CertificateSigningRequest) -> keys.PublicKey:
         raise InvalidCSR(f"unsupported key type in the CSR; {_KEY_POLICY}")
     if fault is not None:
         raise InvalidCSR(f"the key of the CSR is refused: {fault}; {_KEY_POLICY}")
-    if not isinstance(algorithm, _HASHES):
+    if not isinstance(algorithm, keys.STRONG_HASHES):
         raise InvalidCSR("the CSR is not signed with SHA-256, SHA-384 or SHA-512")
     if not _is_signed(request, public_key):
         raise InvalidCSR("the signature of the CSR does not match its key; sign the CSR with the key that it contains")

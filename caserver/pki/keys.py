@@ -33,6 +33,7 @@ MAX_RSA_BITS = 8192  # longer keys cost every verifier milliseconds in each hand
 MIN_RSA_EXPONENT = 65537
 MAX_RSA_EXPONENT = 2**31 - 1  # the limit of Go's crypto/rsa
 MAX_KEY_PEM_CHARS = 32 * 1024  # RSA-16384 in PEM has 13 KiB
+STRONG_HASHES = (hashes.SHA256, hashes.SHA384, hashes.SHA512)  # of signatures that every verifier accepts
 
 # SubjectPublicKeyInfo of a P-256 key up to the two coordinates of its uncompressed point.
 P256_HEAD = bytes.fromhex("3059301306072a8648ce3d020106082a8648ce3d03010703420004")

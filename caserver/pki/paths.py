@@ -12,11 +12,11 @@ from collections.abc import Iterable, Sequence
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtensionOID
 
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
+from caserver.pki.keys import STRONG_HASHES
 from caserver.pki.name_constraints import has_unknown_types, is_readable, permits_name
 from caserver.pki.spiffe import signing_uri
 
@@ -118,6 +118,6 @@ def _names(certificate: x509.Certificate) -> list[x509.GeneralName]:
 def has_strong_hash(certificate: x509.Certificate) -> bool:
     """Return whether the signature uses a hash that every verifier accepts."""
     try:
-        return isinstance(certificate.signature_hash_algorithm, hashes.SHA256 | hashes.SHA384 | hashes.SHA512)
+        return isinstance(certificate.signature_hash_algorithm, STRONG_HASHES)
     except UnsupportedAlgorithm:
         return False

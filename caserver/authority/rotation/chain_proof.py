@@ -75,9 +75,8 @@ class _Handshakes(Struct, frozen=True):
         new, active = self.new.with_chain(intermediates), self.active_root
         # A fault of the active root must not keep the cluster from renewing its intermediate, or from leaving that root.
         cell = partial(Cell, openssl_only=self.openssl_only)
-        cells = [
-            (cell if active == self.new_root else Cell)("new leaf under the new root alone", new, (self.new_root,))
-        ]
+        stays_lenient = self.openssl_only and active == self.new_root
+        cells = [Cell("new leaf under the new root alone", new, (self.new_root,), openssl_only=stays_lenient)]
         if active is not None:
             cells.append(cell("new leaf under old and new root", new, (active, self.new_root)))
         if active is not None and self.old is not None:
