@@ -15,6 +15,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import format_flag, say, show
 from caserver.client import UnexpectedResponse
+from caserver.client.files import replacing
 from caserver.text_files import Unreadable, read_text
 
 _UUID_LENGTH = 36
@@ -95,6 +96,28 @@ class ACL:
             say(done)
         show(self.parsed, document, lambda found: as_text(found, self.parsed.switch("meta")) + "\n")
 
+    def create(self, request: Callable[[], Document], as_text: Callable[[Any, bool], str], *secrets: str) -> None:
+        """Print the answer of ``request`` without its ``secrets`` if -out names a file, which gets the first of them.
+
+        The file is opened before the request, because the server shows a secret only once.
+        """
+        if "out" not in self.parsed.given:
+            return self.show(request(), as_text)
+        path, created = Path(self.parsed.text("out")), None
+        failure = f'Cannot write -out="{self.parsed.text("out")}"'
+        try:
+            if path.is_symlink() or (path.exists() and not path.is_file()):
+                raise CommandFailed(f"{failure}: not a regular file. Nothing was created")
+            with replacing(path) as file:
+                created = request()
+                file.write(f"{created[secrets[0]]}\n".encode())
+        except OSError as exc:
+            if created is None:
+                raise CommandFailed(f"{failure}: {exc.strerror}. Nothing was created") from exc
+            self.show(created, as_text)
+            raise CommandFailed(f"{failure}: {exc.strerror}. Copy the secret from the output") from exc
+        return self.show({name: value for name, value in created.items() if name not in secrets}, as_text)
+
 
 # Layout
 
@@ -171,7 +194,7 @@ def go_time(text: str) -> str:
 
 
 def _bootstrap(acl: ACL) -> None:
-    acl.show(acl.call("Failed ACL bootstrapping", "PUT", "bootstrap"), _token_text)
+    acl.create(lambda: acl.call("Failed ACL bootstrapping", "PUT", "bootstrap"), _token_text, "SecretID")
 
 
 def _enable(acl: ACL) -> None:
@@ -207,7 +230,9 @@ def _create_token(acl: ACL) -> None:
     }
     if lifetime := parsed.text("expires-ttl"):
         document["ExpirationTTL"] = lifetime
-    acl.show(acl.call("Failed to create new token", "PUT", "token", document=document), _token_text)
+    acl.create(
+        lambda: acl.call("Failed to create new token", "PUT", "token", document=document), _token_text, "SecretID"
+    )
 
 
 def _read_token(acl: ACL) -> None:
@@ -330,6 +355,7 @@ FORMAT = (
     format_flag("pretty", "json"),
     Flag("meta", "Also show the hash and the indexes.", takes=Takes.NOTHING),
 )
+OUT = Flag("out", "Write the secret to this file (0600) and do not print it. A failure leaves the file as it is.")
 _TOKEN_ID = (
     Flag("id", "Accessor ID of the token. A unique prefix is enough."),
     Flag("accessor-id", "The same as -id."),
@@ -371,8 +397,9 @@ COMMANDS = (
         "bootstrap",
         "Create the first management token. Its secret is shown only once. Authenticate with the bootstrap secret, which "
         "is in the file acl-bootstrap-secret in the data_dir of every server.",
-        "bootstrap -token-file=/var/lib/caserver/acl-bootstrap-secret",
+        "bootstrap -token-file=/var/lib/caserver/acl-bootstrap-secret -out=management.token",
         _bootstrap,
+        OUT,
         *FORMAT,
     ),
     acl_command(
@@ -448,6 +475,7 @@ COMMANDS = (
         *_TOKEN_LINKS,
         Flag("expires-ttl", "Lifetime of the token, 1m to 24h. The default is unlimited."),
         Flag("local", "Mark the token as local to this datacenter.", takes=Takes.NOTHING),
+        OUT,
         *FORMAT,
     ),
     acl_command("token delete", "Delete a token.", "token delete -id=b6b85", _delete_token, *_TOKEN_ID),

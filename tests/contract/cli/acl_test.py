@@ -288,3 +288,51 @@ def test_policies_can_be_listed_and_deleted(session: Session) -> None:
 
     session.run("policy", "delete", f"-id={POLICY}", answers=(True,))
     assert session.out == f'Policy "{POLICY}" deleted successfully\n'
+
+
+creating = pytest.mark.parametrize("words", [("bootstrap",), ("token", "create", "-policy-name=web")])
+
+
+@creating
+@pytest.mark.parametrize("layout", ["pretty", "json"])
+def test_out_gets_the_secret_and_the_output_does_not(session, tmp_path, words, layout):
+    file = tmp_path / "token"
+    file.write_text("former")
+
+    assert session.run(*words, f"-out={file}", f"-format={layout}", answers=(TOKEN,)) == 0
+    assert (file.read_text(), file.stat().st_mode & 0o777) == (f"{TOKEN['SecretID']}\n", 0o600)
+    assert ACCESSOR in session.out
+    assert TOKEN["SecretID"] not in session.out + session.err
+
+
+@creating
+def test_a_refusal_leaves_the_out_file_as_it_was(session, tmp_path, words):
+    file = tmp_path / "token"
+    file.write_text("former")
+    session.server.answers("Permission denied", 403)
+
+    assert session.run(*words, f"-out={file}") == 1
+    assert (file.read_text(), list(tmp_path.iterdir())) == ("former", [file])
+
+
+@creating
+@pytest.mark.parametrize("name", ["missing/token", "folder", "link", ""])
+def test_no_token_is_created_for_an_out_file_that_cannot_be_written(session, tmp_path, words, name):
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "link").symlink_to(tmp_path / "elsewhere")
+
+    assert session.run(*words, f"-out={name and tmp_path / name}", answers=(TOKEN,)) == 1
+    assert f'Cannot write -out="{name and tmp_path / name}"' in session.err
+    assert session.targets == []
+
+
+def test_the_secret_is_printed_if_the_out_file_fails_after_the_request(session, tmp_path):
+    class TakingTheName(list):
+        def append(self, _):
+            (tmp_path / "token").mkdir()
+
+    session.server.asked = TakingTheName()
+
+    assert session.run("bootstrap", f"-out={tmp_path / 'token'}", answers=(TOKEN,)) == 1
+    assert session.out == PRETTY_TOKEN
+    assert "Is a directory. Copy the secret from the output" in session.err
