@@ -51,7 +51,7 @@ class Terminal:
         (self._exports,) = blocks("recovery.md")
 
     def adapt(self, command: str) -> str:
-        return _ABSOLUTE.sub(f"{self.root}/", re.sub(r" -g (caserver|prometheus) ", " -g root ", command))
+        return _ABSOLUTE.sub(f"{self.root}/", re.sub(r"( -g|chown) (caserver|prometheus) ", r"\1 root ", command))
 
     def type(self, *commands: str, fails: bool = False, **values: str) -> str:
         """Type commands, with ``values`` for their placeholders. Return the output; fail if a command does."""
