@@ -241,8 +241,8 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
     if config.exposed:
         reader.warnings.append(
             f"client_addr: {', '.join(config.exposed)} is not loopback and port {config.ports.http} is plain HTTP, so "
-            "private keys and the configuration are not served there; use HTTPS, or set "
-            "http_config { allow_insecure_http = true }"
+            "private keys and the configuration are served there only over loopback; use HTTPS, which "
+            "tls { auto = true } turns on, or accept the risk with http_config { allow_insecure_http = true }"
         )
     if config.unauthenticated and not reader.incomplete:
         key = "addresses.https" if ("addresses", "https") in reader.settings.origins else "client_addr"

@@ -28,7 +28,7 @@ SLOWEST = 256 << 10  # bytes per second that a large body needs
 # A refused body is skipped up to these limits, so that its sender can read the error (Go skips as many bytes).
 LINGER_BYTES = 256 << 10
 LINGER_SECONDS = 2.0
-KNOWN_MAX = 1024  # remembered reads of each listener
+KNOWN_MAX = 1024  # remembered reads of each listener, for each kind of connection
 KNOWN_BYTES = 1024  # size of the largest one
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
@@ -80,18 +80,12 @@ class Entrance:
     def __init__(
         self, front: Front, address: Address, *, limits: Limits, tls: SSLContext | None, exposed: bool
     ) -> None:
-        """``exposed``: plain HTTP that leaves the machine."""
+        """``exposed``: plain HTTP that other machines can reach."""
         self.exposed = exposed
-        self.known: dict[bytes, Request] = {}  # requests of the last second with an answer that may be repeated
+        # Requests of the last second with an answer that may be repeated, by ``Connection.is_loopback``.
+        # They carry the result of their checks, so the two kinds of connections must never share one.
+        self.known: dict[bool, dict[bytes, Request]] = {False: {}, True: {}}
         self.listening = Listening(address, connection=partial(Connection, front, self), limits=limits, tls=tls)
-
-    def remember(self, request: Request) -> None:
-        """Remember a read for a second; clients repeat them byte by byte."""
-        if not request.raw or len(self.known) >= KNOWN_MAX:
-            return
-        if not self.known:
-            asyncio.get_running_loop().call_later(1.0, self.known.clear)  # also because some answers contain keys
-        self.known[request.raw] = request
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -104,6 +98,8 @@ class Connection(asyncio.BufferedProtocol):
         self.address = ""  # IP address; empty for a Unix socket
         self.client = ""  # the same, or the user of a Unix socket
         self.remote = ""  # with the port
+        self.is_loopback = False  # both ends have a loopback address
+        self.known = entrance.known[False]
         self.request: Request | None = None  # the current one
         self.task: asyncio.Task[None] | None = None  # that answers it; cancelled if the client disconnects
         self.has_eof = False  # the client sends nothing more; it may still read, or be gone
@@ -136,7 +132,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         incoming = self._incoming
         is_next = self.request is None and self._drained is None and incoming.is_empty
-        if is_next and (known := self.entrance.known.get(data)) is not None:
+        if is_next and (known := self.known.get(data)) is not None:
             self._begin(known)
             return
         if is_next and self._front.refuse_again(self, data):
@@ -196,6 +192,14 @@ class Connection(asyncio.BufferedProtocol):
     def _begin(self, request: Request) -> None:
         self.request, self._since = request, 0.0
         self._front.begin(self, request)
+
+    def remember(self, request: Request) -> None:
+        """Remember a read for a second; clients repeat them byte by byte."""
+        if not request.raw or len(self.known) >= KNOWN_MAX:
+            return
+        if not self.known:
+            asyncio.get_running_loop().call_later(1.0, self.known.clear)  # also because some answers contain keys
+        self.known[request.raw] = request
 
     # -- the body of the current request
 
@@ -297,6 +301,8 @@ class Connection(asyncio.BufferedProtocol):
         if isinstance(peer, tuple):
             self.address = self.client = str(peer[0])
             self.remote = f"{peer[0]}:{peer[1]}"
+            self.is_loopback = _is_loopback(peer) and _is_loopback(made.get_extra_info("sockname"))
+            self.known = self.entrance.known[self.is_loopback]
         else:
             with suppress(OSError):
                 self.client = self.remote = client_of(made.get_extra_info("socket"), peer)
@@ -341,6 +347,11 @@ class Connection(asyncio.BufferedProtocol):
 def bare_answer(status: HTTPStatus) -> bytes:
     """Return an answer without a text, after which the connection ends."""
     return f"HTTP/1.1 {status} {status.phrase}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode()
+
+
+def _is_loopback(end: tuple[str, int] | None) -> bool:
+    """Judge an address as the kernel writes it; ``ipaddress`` is too slow for each connection."""
+    return end is not None and (end[0].startswith(("127.", "::ffff:127.")) or end[0] == "::1")
 
 
 def _too_large(limit: int) -> TooLarge:

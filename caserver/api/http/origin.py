@@ -97,7 +97,8 @@ def refuse_exposed(path: str) -> PermissionDenied:
     """Return the error for a route with secrets or changes over plain HTTP that leaves the machine."""
     return PermissionDenied(
         f"{path} is not served over plain HTTP on an address that is not loopback, because it carries secrets or changes "
-        "things; use HTTPS (cert_file, key_file), or set http_config { allow_insecure_http = true }"
+        "things; use HTTPS, which tls { auto = true } turns on, or accept the risk with "
+        "http_config { allow_insecure_http = true }"
     )
 
 

@@ -75,7 +75,7 @@ def plan_of(connection: Connection, request: Request, hosts: Hosts, restrictions
             return Plan(endpoint, refusal=method_reply(method, endpoint.allow))
         restrictions.check_write(method, connection.address)
         hosts.check(method, request.headers)
-        if route.protected and connection.entrance.exposed:
+        if route.protected and connection.entrance.exposed and not connection.is_loopback:
             raise refuse_exposed(route.path)
         options = parse(request.target.partition("?")[2], request.headers, reading=route.method == "GET")
     except CaserverError as exc:

@@ -189,7 +189,7 @@ class Responder:
         is_same_second = until - began <= 1.0  # a token or leaf may have expired at its end
         if reply.is_current is not None and is_same_second and read.valid_token is not False and not request.is_last:
             plan.repeat = Repeat(data, until, client, read.acl, read.valid_token, reply.is_current, reply.status)
-            connection.entrance.remember(request)
+            connection.remember(request)
 
     def refuse_again(self, connection: Connection, data: bytes) -> bool:
         """Refuse a new leaf by the bytes of the request, like an equal request for another service in this second."""
@@ -197,7 +197,7 @@ class Responder:
         if not node.overload.lasts:
             return False
         service, others = without_service(data)
-        known = connection.entrance.known.get(others)
+        known = connection.known.get(others)
         if known is None or service in node.leaf_cache or not isinstance(known.plan, Plan):
             return False
         return self._repeat(connection, known.plan)

@@ -29,7 +29,7 @@ CONNECTIONS = 1024
 class Listener(Struct, frozen=True):
     """One address to listen on; port 0 takes a free one, ``tls`` makes it HTTPS.
 
-    ``exposed``: plain HTTP that leaves the machine; routes with secrets are refused there.
+    ``exposed``: plain HTTP that other machines can reach; only loopback connections get routes with secrets there.
     """
 
     host: str | UnixSocket
@@ -122,7 +122,8 @@ class ApiServer:
         self._responder.renew(hosts=hosts, restrictions=restrictions, rate=unauthenticated_per_second)
         for entrance, listener in zip(self._entrances, listeners, strict=False):
             entrance.exposed = listener.exposed
-            entrance.known.clear()
+            for known in entrance.known.values():
+                known.clear()
             entrance.listening.renew(limits=self._limits, tls=listener.tls)
 
     async def close(self, *, grace: float = SHUTDOWN_DEADLINE) -> None:

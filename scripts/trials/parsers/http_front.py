@@ -254,7 +254,7 @@ class _Server:
         if not self.skips(reading.head):
             with suppress(InvalidRequest):
                 reading.body = await connection.read_body(1 << 64)
-        self._entrance.remember(request)
+        connection.remember(request)
         connection.answer(b"answer", is_last=not connection.skip_body())
 
     async def receive(self, stream: bytes, sizes: Iterable[int]) -> tuple[list[_Reading], bool]:

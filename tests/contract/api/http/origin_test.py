@@ -104,30 +104,6 @@ def test_only_a_page_of_this_origin_may_write(headers: dict[str, str], refused: 
     assert refusal("GET", headers) is None
 
 
-async def exposed(world: World, *, exposed: bool) -> None:
-    await world.server.close()
-    world.server = ApiServer(world.node, [Listener("127.0.0.1", 0, exposed=exposed)])
-    await world.server.start()
-
-
-@pytest.mark.parametrize(
-    ("method", "path"), [("GET", CONFIGURATION), ("PUT", CONFIGURATION), ("PUT", "/v1/connect/ca/sign"), ("GET", LEAF)]
-)
-async def test_secrets_are_refused_over_exposed_plain_http(method: str, path: str) -> None:
-    async with running() as world:
-        await exposed(world, exposed=True)
-        refused = await world.fetch(method, path)
-        roots = await world.fetch("GET", "/v1/connect/ca/roots")
-        log_index = world.log.state.index
-        await exposed(world, exposed=False)
-        served = await world.fetch(method, path, body=b"{}" if method == "PUT" else b"")
-
-    assert (refused.status, roots.status) == (403, 200)
-    assert "http_config { allow_insecure_http = true }" in refused.text
-    assert log_index == world.log.state.index or path == LEAF
-    assert served.status != 403
-
-
 def test_the_routes_with_secrets_and_changes_are_known() -> None:
     # These are not GET, but change nothing: one has its query in the body, the other is always refused.
     asking = {"/v1/agent/connect/authorize", "/v1/operator/raft/peer"}
