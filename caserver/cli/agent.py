@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import gc
+import os
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -12,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from caserver.cli.api import API, api_flags
+from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.consul_flags import consul_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import complain, say
@@ -228,13 +229,29 @@ def _validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if not parsed.arguments and not parsed.texts("config-file"):
         raise CommandFailed("Must specify at least one config file or directory")
     try:
-        config = load(parsed, environ, parsed.arguments, check_expiry=True)
+        warnings = _warnings(parsed, environ)
     except InvalidConfig as exc:
         raise CommandFailed(listed("Config validation failed:", exc)) from exc
-    for warning in config.warnings:
+    for warning in warnings:
         complain(f"Warning: {warning}")
     if not parsed.switch("quiet"):
         say("Configuration is valid!")
+
+
+def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
+    """Check the files of a server or a workload agent, which their keys tell apart; InvalidConfig for faults."""
+    from caserver.config.sources import Keys, gather  # noqa: PLC0415 - as in ``load``
+    from caserver.workload.settings import read_settings  # noqa: PLC0415
+
+    try:
+        return load(parsed, environ, parsed.arguments, check_expiry=True).warnings
+    except InvalidConfig:
+        paths = [*parsed.texts("config-file"), *parsed.arguments]
+        again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
+        keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
+        if keys & {"data_dir", "peer", "connect"} or not keys & {"workload", "servers", "join_file", "state_dir"}:
+            raise
+    return read_settings(paths, client=client_settings(parsed, environ)).warnings
 
 
 def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
@@ -273,7 +290,8 @@ COMMANDS = (
         words="validate",
         usage="[options] FILE_OR_DIRECTORY...",
         description="Check a configuration without starting a server. It is read as `caserver agent` would read it with the "
-        "same options and environment, and all faults are reported at once.",
+        "same options and environment, and all faults are reported at once. The files of a workload agent are read as "
+        "`caserver workload` would read them.",
         example="caserver validate /etc/caserver/node1.hcl",
         flags=(
             ("Output", (Flag("quiet", "Print nothing if the configuration is valid.", takes=Takes.NOTHING),)),

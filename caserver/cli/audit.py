@@ -61,7 +61,7 @@ def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, bytes]:
     except (Corrupt, OSError) as exc:
         raise CommandFailed(f"Nothing was verified: {exc}") from exc
     if keyring is None:
-        raise UsageError("no cluster_secret is known: give -config-file, or set CASERVER_CLUSTER_SECRET")
+        raise UsageError("no cluster_secret is known: give -config-file, or set CASERVER_CLUSTER_SECRET_FILE")
     return keyring.audit_keys
 
 

@@ -196,7 +196,11 @@ def read_secrets(reader: ConfigReader, top: Fields, peers: Mapping[str, Peer]) -
             top.fault("cluster_secret_file", "is given beside cluster_secret", "keep one of them")
         return _checked(top, "cluster_secret_file", _lines(reader, top, Path(file)))
     if not texts and peers and not reader.incomplete:
-        top.fault("cluster_secret", "missing", "make one with `caserver keygen` and give it to every server")
+        remedy = (
+            "name the file with the secret of this cluster in cluster_secret_file or CASERVER_CLUSTER_SECRET_FILE, such "
+            "as /etc/caserver/cluster_secret; only a new cluster gets a new secret, from `caserver init`"
+        )
+        top.fault("cluster_secret", "missing", remedy)
     if not texts and not peers and not reader.dev:
         reader.warnings.append(
             "cluster_secret: not set, so the server keeps a generated one in data_dir, beside the keys that it protects; "
@@ -212,7 +216,11 @@ def _lines(reader: ConfigReader, top: Fields, file: Path) -> tuple[str, ...]:
         top.fault("cluster_secret_file", f"{file} cannot be read ({exc.strerror})", exc.remedy)
         return ()
     if not lines:
-        top.fault("cluster_secret_file", f"{file} is empty", "write the output of `caserver keygen` into it")
+        top.fault(
+            "cluster_secret_file",
+            f"{file} is empty",
+            "copy the secret of this cluster into it; for a new one, use `caserver keygen`",
+        )
     if excess_mode(file.stat()):
         reader.warnings.append(f"cluster_secret_file: other users can read {file}; run chmod 600 {last_argument(file)}")
     return lines

@@ -281,3 +281,44 @@ def test_the_flags_of_consul_agent_are_accepted() -> None:
     assert config.own_address == "10.0.0.2"
     assert [str(each) for each in config.http.write_from] == ["10.0.0.0/8"]
     assert config.warnings[-1].startswith("ignored settings of Consul, which have no meaning here: ")
+
+
+@pytest.mark.parametrize("is_directory", [False, True])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("a.hcl", 'workload "web" { directory = "/run/web" }'), ("a.json", '{"workload": {"web": {"directory": "/w"}}}')],
+)
+def test_validate_accepts_the_file_of_a_workload_agent(tmp_path, capsys, name, text, is_directory):
+    (tmp_path / name).write_text(text)
+    path = tmp_path if is_directory else tmp_path / name
+
+    assert (main(["validate", str(path)], {}), main(["validate", "-quiet", f"-config-file={path}"], {})) == (0, 0)
+    assert capsys.readouterr() == ("Configuration is valid!\n", "")
+
+
+@pytest.mark.parametrize(
+    ("text", "faults"),
+    [
+        ('workload "web" { directory = "/w", drectory = "/w" }', ["workload.web.drectory"]),
+        ('servers = ["ca1:8500"]', ["workload"]),
+        ('data_dir = "/d"\nservers = ["ca1:8500"]', ["servers"]),  # a server with a wrong key
+    ],
+)
+def test_validate_reports_the_faults_of_the_right_kind_of_file(tmp_path, capsys, text, faults):
+    (tmp_path / "a.hcl").write_text(text)
+
+    assert main(["validate", str(tmp_path / "a.hcl")], {}) == 1
+    heading, *lines = capsys.readouterr().err.splitlines()
+    assert heading == "Config validation failed:"
+    assert [re.match(r"    (?:\S+:\d: )?([\w.]+):", each)[1] for each in lines] == faults
+
+
+@pytest.mark.parametrize("words", [["validate"], ["audit", "verify", "audit.log"], ["operator", "recover", "export"]])
+def test_a_missing_cluster_secret_is_not_replaced_by_a_new_one(tmp_path, capsys, words):
+    file = tmp_path / "a.hcl"
+    file.write_text(f'data_dir = "{tmp_path}"\nnode_name = "a"\npeer "a" {{ address = "127.0.0.1" }}')
+
+    assert main([*words, f"-config-file={file}", *([f"-out={tmp_path}/out"] if "export" in words else [])], {}) == 1
+    err = capsys.readouterr().err
+    assert "cluster_secret_file or CASERVER_CLUSTER_SECRET_FILE" in err
+    assert "keygen" not in err

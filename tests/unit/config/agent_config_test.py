@@ -296,7 +296,11 @@ def test_a_wrong_setting_is_refused(tmp_path: Path, document: Mapping[str, objec
     [
         (
             {"cluster_secret": None},
-            "0.json: cluster_secret: missing; make one with `caserver keygen` and give it to every server",
+            (
+                "0.json: cluster_secret: missing; name the file with the secret of this cluster in cluster_secret_file or "
+                "CASERVER_CLUSTER_SECRET_FILE, such as /etc/caserver/cluster_secret; only a new cluster gets a new secret, "
+                "from `caserver init`"
+            ),
         ),
         ({"cluster_secret": "x"}, "0.json: cluster_secret: not base64; make one with `caserver keygen`"),
         (

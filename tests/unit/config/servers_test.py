@@ -33,7 +33,7 @@ def test_the_cluster_secret_is_read_from_a_file(tmp_path: Path) -> None:
     [
         (None, {}, "cannot be read (No such file or directory); check the path and its permissions"),
         (b"\xff", {}, "cannot be read (line 1 is not UTF-8 text); save it as UTF-8"),
-        (b"\n", {}, "is empty; write the output of `caserver keygen` into it"),
+        (b"\n", {}, "copy the secret of this cluster into it; for a new one, use `caserver keygen`"),
         (b"AAAA", {}, "cluster_secret_file: holds 3 bytes, 32 are needed; make one with `caserver keygen`"),
         (SECRET.encode(), {"cluster_secret": SECRET}, "is given beside cluster_secret; keep one of them"),
     ],
