@@ -1,5 +1,5 @@
 #!/bin/sh
-# Create the secrets of a cluster: secrets.sh DIRECTORY HOST...
+# For clusters whose secrets this script has created: secrets.sh DIRECTORY HOST... New clusters use `caserver init`.
 # Existing files stay. To renew the certificate of the HTTPS API, delete https/tls.crt and run this again.
 set -eu
 umask 077
@@ -14,10 +14,12 @@ certify() { # NAME KEY CERTIFICATE OPTION...
         -keyout "$key" -out "$certificate" "$@"
 }
 
+names=$(printf 'DNS:%s\n' "$@" | sed -E 's/^DNS:([0-9]+(\.[0-9]+){3}|.*:.*)$/IP:\1/' | paste -sd, -)
+
 # All servers share it. Whoever has it has the CA.
 [ -e cluster_secret ] || openssl rand -base64 32 > cluster_secret
 
 # Clients trust https/ca.crt. Its key only renews the certificate of the API: servers do not need it.
 [ -e https/ca.crt ] || certify "caserver API" ca.key https/ca.crt -days 3650 -addext keyUsage=critical,keyCertSign
 [ -e https/tls.crt ] || certify "$1" https/tls.key https/tls.crt -days 825 -CA https/ca.crt -CAkey ca.key \
-    -addext basicConstraints=critical,CA:FALSE -addext "subjectAltName=$(printf 'DNS:%s,' "$@" | sed 's/,$//')"
+    -addext basicConstraints=critical,CA:FALSE -addext "subjectAltName=$names"

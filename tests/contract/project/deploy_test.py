@@ -213,3 +213,13 @@ def test_a_rollout_begins_only_while_every_server_is_ready(down: str) -> None:
 
     rollouts = re.compile(r"apply -k|rollout\s+restart")
     assert rollouts.findall(ran) == (rollouts.findall(text) if down == "none" else [])
+
+
+def test_the_former_script_tells_addresses_from_names(tmp_path):
+    hosts = ["10.0.0.1", "ca1", "fd00::1", "10.0.0.1.example", "1.cafe"]
+    subprocess.run([DEPLOY / "secrets.sh", tmp_path, *hosts], check=True, capture_output=True)
+
+    extensions = load_certificate((tmp_path / "https" / "tls.crt").read_text()).extensions
+    names = extensions.get_extension_for_class(SubjectAlternativeName).value
+    assert [str(each.value) for each in names] == hosts
+    assert names.get_values_for_type(DNSName) == ["ca1", "10.0.0.1.example", "1.cafe"]
