@@ -48,7 +48,7 @@ def https_certificate(node: str, not_before: int, not_after: int) -> Expiry:
     return Expiry(
         subject=f"HTTPS certificate of {node}",
         action="Replace cert_file, then run: caserver reload",
-        act_at=not_after,
+        act_at=not_after - min(7 * _DAY, (not_after - not_before) // 6),  # time to reach every server
         expires_at=not_after,
         automatic=False,
         notice_from=_last_third(not_before, not_after),

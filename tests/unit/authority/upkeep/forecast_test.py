@@ -103,7 +103,7 @@ async def test_the_token_of_the_provider_is_renewed_or_must_be_replaced(renewed:
 def test_short_lived_certificates_are_announced_in_their_last_third() -> None:
     certificate = https_certificate("ca1", 0, 90 * DAY)
 
-    assert [notice(certificate, day * DAY) for day in (1, 59, 60, 83, 89, 95)] == [
+    assert [notice(certificate, day * DAY) for day in (1, 59, 60, 76, 82, 95)] == [
         None,
         None,
         NOTICES[2],
@@ -111,6 +111,13 @@ def test_short_lived_certificates_are_announced_in_their_last_third() -> None:
         NOTICES[0],
         NOTICES[0],
     ]
+
+
+@pytest.mark.parametrize(("lifetime", "margin"), [(825 * DAY, 7 * DAY), (90 * DAY, 7 * DAY), (DAY, 4 * 3600)])
+def test_a_person_must_replace_an_https_certificate_before_it_expires(lifetime, margin):
+    certificate = https_certificate("ca1", 0, lifetime)
+
+    assert (certificate.act_at, fails_at([certificate])) == (lifetime - margin, lifetime)
 
 
 def test_a_certificate_for_a_day_is_urgent_only_in_its_last_third() -> None:
