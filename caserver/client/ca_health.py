@@ -10,6 +10,7 @@ from caserver.fields import go_duration
 from caserver.pki.diagnosis import Check
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
+_SERVERS_MIN = 3
 _READ_MANUAL = "follow the reason; `caserver help operations` explains the codes"
 
 # For each code of /v1/status/ready.
@@ -103,3 +104,28 @@ def check_expiry(forecast: Any) -> list[Check]:
     unchecked = ", ".join(forecast["UncheckedServers"])
     unknown = f"; not checked: HTTPS certificates of {unchecked}" if unchecked else ""
     return found or [Check("expiry", next(later, "nothing to replace by hand") + unknown)]
+
+
+def check_production(health: Any, settings: Any) -> list[Check]:
+    """Warn of everything that a production cluster lacks; ``settings`` are those of one server, or empty."""
+    name, count = settings.get("NodeName", "this server"), len(health["Servers"])
+    found = []
+    if settings.get("ACLsEnabled") is False:
+        found.append(("ACLs are off, so every client may do everything", "turn them on, with the default policy deny"))
+    elif settings.get("ACLDefaultPolicy") == "allow":
+        problem = "the default policy of ACLs is allow, so a client without a token gets every identity"
+        found.append((problem, "give the services tokens, then run caserver acl enable -default-policy=deny"))
+    if settings.get("HTTPSAddrs") == []:
+        found.append((f"{name} does not serve HTTPS", "set tls { auto = true } on every server"))
+    if settings.get("Backups") == "off":
+        found.append((f"{name} writes no automatic backups", 'set snapshot { dir = "..." } on every server'))
+    if count < _SERVERS_MIN:
+        found.append((f"the cluster has {count} of at least 3 servers, so one failure stops the CA", "add servers"))
+    topics = {"ACLsEnabled": "ACLs", "HTTPSAddrs": "HTTPS", "Backups": "backups"}
+    if unknown := ", ".join(topic for key, topic in topics.items() if settings.get(key) is None):
+        remedy = "upgrade it, or read its configuration" if settings else "use a token that has agent:read"
+        found.append((f"unknown, because {name} does not report it: {unknown}", remedy))
+    return [
+        Check("production", problem, f"{remedy}; see caserver help production", is_warning=True)
+        for problem, remedy in found
+    ] or [Check("production", f"ACLs deny by default; {name} has HTTPS and automatic backups")]

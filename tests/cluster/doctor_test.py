@@ -51,7 +51,7 @@ class Doctor:
         assert err == ""
         report = json.loads(out)
         assert (code, report["Healthy"]) in {(0, True), (1, False)}
-        return {each["Name"]: each["Result"] for each in report["Checks"] if each["Remedy"]}
+        return {each["Name"]: each["Result"] for each in report["Checks"] if each["Remedy"] and not each["IsWarning"]}
 
 
 @pytest.fixture
@@ -151,5 +151,31 @@ def test_a_name_outside_the_alphabet_of_spiffe_is_a_warning(tmp_path: Path, caps
 
         codes = [main(command, {}), main([*command, f"-cert={tmp_path}/leaf"], {})]
 
-    warned = [line.rpartition(": ")[2] for line in capsys.readouterr().out.splitlines() if line.startswith("WARN")]
+    warned = [
+        line.rpartition(": ")[2]
+        for line in capsys.readouterr().out.splitlines()
+        if line.startswith("WARN") and "production" not in line
+    ]
     assert (codes, warned) == ([0, 0], ['"a b", "a:b"', '"a b"'])
+
+
+LACKS = {
+    "off": "ACLs are off, so every client may do everything",
+    "allow": "the default policy of ACLs is allow, so a client without a token gets every identity",
+    "https": "n1 does not serve HTTPS",
+    "backups": "n1 writes no automatic backups",
+    "servers": "the cluster has 1 of at least 3 servers, so one failure stops the CA",
+}
+
+
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_a_cluster_that_is_not_fit_for_production_gets_warnings(tmp_path, capsys, is_prepared):
+    settings = {"acl": {"enabled": True, "default_policy": "allow"}, "snapshot": {"dir": str(tmp_path / "backups")}}
+    with Cluster(tmp_path, ["n1"], settings=settings if is_prepared else {}).start_ready() as cluster:
+        (node,) = cluster.nodes
+        code = main(["connect", "ca", "doctor", f"-http-addr={node.url}", "-format=json"], {})
+
+    warnings = [each for each in json.loads(capsys.readouterr().out)["Checks"] if each["IsWarning"]]
+    expected = ["allow", "https", "servers"] if is_prepared else ["off", "https", "backups", "servers"]
+    assert (code, [each["Result"] for each in warnings]) == (0, [LACKS[each] for each in expected])
+    assert all(each["Remedy"].endswith("caserver help production") for each in warnings)

@@ -75,7 +75,8 @@ async def get_self(node: NodeView, call: Call) -> Reply:
     status = await node.raft.status()
     found = servers(status, now=node.clock.now().timestamp())
     settings = debug_config(node.settings(), node.gate.mode, status.contact_max)
-    return json_reply(node, call, AgentSelf.of(settings, status, found, node.cluster))
+    headers = {"X-Caserver-Backups": "off" if node.settings().snapshot.dir is None else "on"}  # the body is Consul's
+    return json_reply(node, call, AgentSelf.of(settings, status, found, node.cluster), headers)
 
 
 async def authorize(node: NodeView, call: Call) -> Reply:

@@ -77,7 +77,7 @@ def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
 
 
 def _check_cluster(api: API) -> list[Check]:
-    from caserver.client.ca_health import check_expiry, check_problems, check_releases, check_servers  # noqa: PLC0415 - as above
+    from caserver.client import ca_health  # noqa: PLC0415 - as above
     from caserver.pki.diagnosis import Check, check_service_names  # noqa: PLC0415
 
     problems = _document(api, "/v1/status/ready")["Degraded"]
@@ -88,22 +88,31 @@ def _check_cluster(api: API) -> list[Check]:
         forecast = _document(api, "/v1/connect/ca/forecast", **query)
         releases = []
         with contextlib.suppress(NoLevels):
-            releases = [check_releases(read_upgrade(api, **query))]
+            releases = [ca_health.check_releases(read_upgrade(api, **query))]
     except CommandFailed as exc:
         remedy = "try again, with a token that has operator:read: -token-file=FILE"
         if is_unknown_token(exc.__cause__):
             remedy += "; if the token is right, the servers may have started empty: caserver help recovery"
-        return [Check("CA", str(exc), remedy), *check_problems("this server", problems)]
+        return [Check("CA", str(exc), remedy), *ca_health.check_problems("this server", problems)]
     known = health.get("Degraded", [])  # by the leader; it alone watches the provider
     problems = [each for each in problems if each not in known and each["Code"] != "ServerUnreachable"]
     return [
-        *check_servers(health),
+        *ca_health.check_servers(health),
         *releases,
-        *(check_problems("CA", known) if is_led else ()),
-        *check_problems("this server", problems),
-        *check_expiry(forecast),
+        *(ca_health.check_problems("CA", known) if is_led else ()),
+        *ca_health.check_problems("this server", problems),
+        *ca_health.check_expiry(forecast),
         *check_service_names(_services(api)),
+        *ca_health.check_production(health, _settings(api)),
     ]
+
+
+def _settings(api: API) -> Any:
+    """Return the settings of the server that answers; none without the permission."""
+    with contextlib.suppress(CommandFailed):
+        answer = api.call("", "GET", "/v1/agent/self")
+        return answer.json().get("DebugConfig", {}) | {"Backups": answer.headers.get("X-Caserver-Backups")}
+    return {}
 
 
 def _services(api: API) -> Iterator[str]:
@@ -191,7 +200,8 @@ COMMANDS = (
     Command(
         words="connect ca doctor",
         description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, it checks the whole "
-        "CA: servers, provider, chains, clocks and expiry. The exit code is 1 if something is wrong.",
+        "CA: servers, provider, chains, clocks and expiry. The exit code is 1 if something is wrong. Missing ACLs, HTTPS, "
+        "backups or servers are warnings, which do not change it.",
         example="caserver connect ca doctor -tls=payments.internal:8443",
         flags=api_flags(
             Flag(

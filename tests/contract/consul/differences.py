@@ -330,6 +330,7 @@ LEAF_DIFFERENCES: Mapping[str, str] = {
 OWN_HEADERS: Mapping[str, str] = {
     "Retry-After": "tells a client when to retry",
     "X-Caserver-Renew-After": "tells a client when to request its next leaf",
+    "X-Caserver-Backups": "tells the doctor whether a server writes automatic backups",
     "X-Caserver-Datacenter": "tells a client the datacenter of the SPIFFE ID in its CSR",
     "X-Caserver-Reissue-Window": "tells a client over how many seconds to spread its new leaves after a rotation",
     "X-Caserver-Leaf-Domains": "tells a client when its leaf has other DNS names than a new one",

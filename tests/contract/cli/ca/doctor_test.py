@@ -66,3 +66,27 @@ def test_an_unknown_token_may_mean_that_the_servers_lost_their_data(capsys):
         main(["connect", "ca", "doctor", f"-http-addr={server.address}"], {})
 
     assert "started empty" in capsys.readouterr().out
+
+
+FIT = {"NodeName": "ca2", "ACLsEnabled": True, "ACLDefaultPolicy": "deny", "HTTPSAddrs": ["tcp://0.0.0.0:8501"]}
+
+
+@pytest.mark.parametrize(
+    ("own", "line"),
+    [
+        (FIT, "WARN  production   unknown, because ca2 does not report it: backups"),
+        (None, "WARN  production   unknown, because this server does not report it: ACLs, HTTPS, backups"),
+    ],
+    ids=["earlier release", "no permission"],
+)
+def test_unknown_is_neither_fine_nor_lacking(capsys, own, line):
+    server_state = {"Leader": True, "SerfStatus": "alive", "Healthy": True, "Voter": True, "LastContact": "0s"}
+    health = {"FailureTolerance": 1, "Servers": [{"Name": f"ca{number}", **server_state} for number in (1, 2, 3)]}
+    answers = [{"Degraded": []}, health, {"Events": [], "UncheckedServers": []}]
+    answers += [{"Servers": [], "Level": 2, "Hint": ""}, {"Leaves": []}, *([{"DebugConfig": own}] if own else [])]
+    with scripted_server() as server:
+        server.answers_in_turn(NO_ROOTS, *map(json.dumps, answers))
+        server.answers("Permission denied", 403)
+        main(["connect", "ca", "doctor", f"-http-addr={server.address}"], {})
+
+    assert [each for each in capsys.readouterr().out.splitlines() if each[6:].startswith("production")] == [line]
