@@ -5,6 +5,7 @@ The pages are Markdown. Only what they use is rendered: headings, paragraphs, li
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import textwrap
@@ -12,12 +13,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from caserver.cli.flags import Command, Parsed, UsageError
-from caserver.cli.output import table
+from caserver.cli.output import say, table
 from caserver.fields import nearest
 
 WIDTH_MAX = 110  # columns; longer lines are tiring to read
 _INDEX = "README"  # the list of pages, which GitHub shows for the directory, too
 _PAGES = Path(__file__).parents[1] / "docs"
+SHIPPED = _PAGES.with_name("shipped")  # in the repository, links to deploy/ and configs/
 _CODE = re.compile(r"^( *```.*?^ *```)$", re.MULTILINE | re.DOTALL)
 _ITEM = re.compile(r"^(?=\* |\d+\. )", re.MULTILINE)
 _LINK = re.compile(r"\[([^]]+)\]\(([^)]+)\)")
@@ -105,9 +107,24 @@ def _column_widths(rows: Sequence[Sequence[str]], width: int) -> list[int]:
     return widths
 
 
+def _shipped(name: str) -> str:
+    """Return a file of ``deploy/`` or ``configs/``, or the list of those below a directory."""
+    walked = os.walk(SHIPPED, followlinks=True)
+    files = sorted(f"{top}/{each}" for top, _, names in walked for each in names if "__pycache__" not in top)
+    files = [each.removeprefix(f"{SHIPPED}/") for each in files]
+    if name in files:
+        return (SHIPPED / name).read_text(encoding="utf-8")
+    if below := [each for each in files if each.startswith(name.rstrip("/") + "/")]:
+        return "\n".join(below)
+    raise UsageError(f'the package has no file "{name}"; `caserver help {name.partition("/")[0]}` lists the files')
+
+
 def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
     import pydoc  # noqa: PLC0415 - as above
 
+    if (name := " ".join(parsed.arguments)).partition("/")[0] in ("deploy", "configs"):
+        say(_shipped(name))
+        return 0
     wanted = "-".join(parsed.arguments).lower() or _INDEX
     known = pages()
     if wanted not in (*known, _INDEX):
@@ -124,8 +141,9 @@ def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
 COMMANDS = (
     Command(
         words="help",
-        usage="[PAGE]",
-        description="Show a page of the manual, or the list of pages. The page `commands` lists all commands.",
+        usage="[PAGE|FILE]",
+        description="Show a page of the manual, or the list of pages. The page `commands` lists all commands. "
+        "A path that begins with deploy or configs prints that example file, or lists that directory.",
         example="caserver help operations",
         run=_help,
     ),

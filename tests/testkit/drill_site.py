@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.testkit.callers import Callers
-from tests.testkit.cluster import LOOPBACK, READY_WITHIN, ROOT, SLOW_POLL, Value, free_ports, give_back, wait_for
+from tests.testkit.cluster import LOOPBACK, READY_WITHIN, SLOW_POLL, Value, free_ports, give_back, wait_for
 from tests.testkit.examples import Machine
 from tests.testkit.forgery import Forgery
 from tests.testkit.installed import Installed, Terminal
@@ -115,7 +115,6 @@ def drill_site(
 def _set_up_monitoring(terminal: Terminal) -> Path:
     files = terminal.root / "etc/prometheus"
     files.mkdir()
-    (terminal.home / "deploy").symlink_to(ROOT / "deploy")
     (commands,) = blocks("monitoring.md#set-it-up")
     terminal.type(*commands)
     return files

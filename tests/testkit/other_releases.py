@@ -20,7 +20,7 @@ def installed(commit: str, directory: Path) -> dict[str, str]:
     if not shutil.which("git") or subprocess.call([*git, "cat-file", "-e", commit], stderr=subprocess.DEVNULL):
         pytest.skip(f"needs git and a clone whose history has commit {commit}")
     source, target = directory / "source.tar", directory / "installed"
-    files = ["pyproject.toml", "README.md", "caserver"]
+    files = ["pyproject.toml", "README.md", "caserver", "configs", "deploy"]
     subprocess.check_call([*git, "archive", "--prefix=source/", f"--output={source}", commit, *files])
     options = ["--quiet", "--no-index", "--no-deps", "--no-build-isolation", f"--target={target}"]
     subprocess.check_call([sys.executable, "-m", "pip", "install", *options, source])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -23,9 +24,14 @@ def run(*arguments: str, directory: Path, **environ: str) -> str:
 def test_a_wheel_from_the_source_archive_runs_elsewhere(tmp_path: Path) -> None:
     source, built, installed = (tmp_path / name for name in ("source", "built", "installed"))
     source.mkdir()  # the build writes into its directory
-    shutil.copytree(ROOT / "caserver", source / "caserver", ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(ROOT / name, source)
+    for pattern in re.findall(r"^!(.+)$", (ROOT / ".dockerignore").read_text(), re.MULTILINE):  # as for the image
+        for path in ROOT.glob(pattern):
+            copy = source / path.relative_to(ROOT)
+            copy.parent.mkdir(exist_ok=True)
+            if path.is_dir():
+                shutil.copytree(path, copy, symlinks=True, ignore=shutil.ignore_patterns("__pycache__"))
+            else:
+                shutil.copy(path, copy)
     run("-c", BUILD, "build_sdist", str(built), directory=source)
     (archive,) = built.glob("caserver-*.tar.gz")
     run("-m", "tarfile", "-e", str(archive), str(tmp_path), directory=tmp_path)
@@ -38,3 +44,11 @@ def test_a_wheel_from_the_source_archive_runs_elsewhere(tmp_path: Path) -> None:
     assert Path(where.strip()).is_relative_to(installed)
     pages = (ROOT / "caserver" / "docs").iterdir()
     assert {page.name for page in pages} == {page.name for page in (installed / "caserver" / "docs").iterdir()}
+
+    def shown(name: str) -> str:
+        return run("-m", "caserver", "help", name, directory=tmp_path, PYTHONPATH=str(installed))
+
+    patterns = ("configs/*", "deploy/caserver*", "deploy/monitoring/*", "deploy/vault/*", "deploy/examples/**/*")
+    files = [path for each in patterns for path in ROOT.glob(each) if path.is_file() and path.suffix != ".pyc"]
+    assert (shown("configs") + shown("deploy/")).split() == sorted(str(path.relative_to(ROOT)) for path in files)
+    assert shown("deploy/monitoring/dashboard.json") == (ROOT / "deploy/monitoring/dashboard.json").read_text()
