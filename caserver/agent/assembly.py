@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 
 from msgspec import Struct
 
@@ -31,9 +32,10 @@ from caserver.authority.access.tokens import ResetFile, Tokens
 from caserver.authority.authority import Authority
 from caserver.authority.cluster_servers import ClusterServers
 from caserver.authority.dispatch import Dispatcher
-from caserver.authority.upkeep.forecast import https_certificate
+from caserver.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, Workers
+from caserver.internode import https_ca
 from caserver.internode.keyring import Keyring
 from caserver.node.gate import NodeGate
 from caserver.node.inventory import Inventory
@@ -102,7 +104,8 @@ def assemble(
         if (validity := certificate()) is None:
             return ()
         begin, end = (int(each.timestamp()) for each in validity)
-        return (https_certificate(config.node_name, begin, end),)
+        expiry = own_https_certificate if settings().auto_tls else https_certificate
+        return (expiry(config.node_name, begin, end),)
 
     def expiries() -> tuple[Expiry, ...]:
         return (*authority.expiries, *certificates())
@@ -265,6 +268,7 @@ def assemble(
         entropy=entropy,
         node_name=config.node_name,
         peers=servers,
+        https_cas=partial(https_ca.listed, keyring),
         settings=settings,
         reload=reload,
         ready=health.readiness,

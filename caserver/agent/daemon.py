@@ -77,13 +77,13 @@ async def _serve(config: AgentConfig, read: Callable[[], AgentConfig], restore: 
 class _Agent:
     """One server and its process."""
 
+    _settings: Reloading  # set at the start, before a signal is handled
+
     def __init__(self, config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> None:
-        self._restore = restore
+        self._first_config, self._read, self._restore = config, read, restore
         self._clock = SystemClock()
         self._entropy = SystemEntropy()
         self._workers = ThreadWorkers(WORKERS)
-        # Reads certificates and keys first: a server with unusable files must not win an election.
-        self._settings = Reloading(config, read=read, workers=self._workers, check_connect=_initial_configuration)
         self._reloads: set[asyncio.Task[None]] = set()
         self._supervisor = Supervisor()
         self._stopping = asyncio.Event()
@@ -113,12 +113,16 @@ class _Agent:
         return EXIT_OK
 
     async def _start(self, stack: AsyncExitStack) -> RaftLog:
-        config, clock, entropy, workers = self._settings.config, self._clock, self._entropy, self._workers
+        config, clock, entropy, workers = self._first_config, self._clock, self._entropy, self._workers
         stack.callback(workers.close)
-        peers = len(set(config.peers) - {config.node_name})
-        shares = Shares.of(raise_limit(), listeners=len(self._settings.endpoints.listeners), peers=peers)
         restored = None if self._restore is None else begin_from_snapshot(config, self._restore)
         keyring = keyring_of(config, entropy)
+        # Reads certificates and keys before the log starts: a server with unusable files must not win an election.
+        self._settings = Reloading(
+            config, read=self._read, keyring=keyring, clock=clock, workers=workers, check_connect=_initial_configuration
+        )
+        peers = len(set(config.peers) - {config.node_name})
+        shares = Shares.of(raise_limit(), listeners=len(self._settings.endpoints.listeners), peers=peers)
         channel = channel_to_peers(config, keyring, connections_per_peer=shares.per_peer) if config.peers else None
         trail = await start_trail(config, stack, self._supervisor, keyring=keyring, clock=clock)
         if trail is not None and restored is not None:
@@ -146,7 +150,7 @@ class _Agent:
             await channel.start(server.execute)
             stack.push_async_callback(self._close, channel)
             stack.push_async_callback(server.node.receipts.hand_over)
-        for name, work in server.background.items():
+        for name, work in {**server.background, "HTTPS certificate": self._settings.keep_certificate}.items():
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)
         return log

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from datetime import datetime
+from pathlib import Path
+from ssl import SSLContext
+
 from msgspec import Struct
 
 from caserver.agent.health import Validity
 from caserver.api.http.origin import Hosts, Restrictions
 from caserver.api.serving.server import Listener
-from caserver.config import listener_tls as tls
+from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.agent_config import AgentConfig
+from caserver.config.interfaces import local_interfaces
+from caserver.config.listener_tls import Certificate, read_certificate
+from caserver.config.tls_settings import TLSFiles
+from caserver.environment import SystemEntropy
+from caserver.internode import https_ca
+from caserver.internode.keyring import Keyring
 from caserver.net.unix_socket import UnixSocket
 
 
@@ -19,27 +30,61 @@ class Endpoints(Struct, frozen=True):
     hosts: Hosts
     restrictions: Restrictions
     certificate: Validity | None = None  # of the HTTPS listeners
+    stamp: object = None  # see ``tls_stamp``
 
 
-def read_endpoints(config: AgentConfig) -> Endpoints:
-    """Read the certificates, keys and CAs that ``config`` names; InvalidConfig names every unusable file."""
+def read_endpoints(config: AgentConfig, keyring: Keyring, now: datetime) -> Endpoints:
+    """Read or issue the certificate, and read the CAs that ``config`` names; InvalidConfig names every unusable file."""
     http = config.http
     restrictions = Restrictions(http.block_endpoints, http.write_from, http.response_headers)
-    listeners = _listeners(config)
-    names, validity = ((), None) if config.tls is None else tls.names_and_validity(config.tls)
-    return Endpoints(listeners, _hosts(config, names), restrictions, validity)
+    if config.tls is None:
+        return Endpoints(_listeners(config, None), _hosts(config, ()), restrictions)
+    stamp = tls_stamp(config.tls, now)  # first, so that a change during the read is noticed later
+    found = _certificate(config, config.tls, keyring, now)
+    return Endpoints(
+        _listeners(config, found.context), _hosts(config, found.names), restrictions, found.validity, stamp
+    )
 
 
-def _listeners(config: AgentConfig) -> tuple[Listener, ...]:
+def tls_stamp(tls: TLSFiles | None, now: datetime) -> object:
+    """Return a value that changes when a file of HTTPS changes, or the server must issue a new certificate."""
+    if tls is None:
+        return None
+    files = (each for each in (tls.cert_file, tls.key_file, tls.ca_file, tls.ca_path) if each)
+    return None if tls.cert_file else https_ca.day_of(now), *map(_version, files)
+
+
+def _version(file: Path) -> tuple[int, int, int] | None:
+    try:
+        found = file.stat()
+    except OSError:
+        return None
+    return found.st_ino, found.st_size, found.st_ctime_ns
+
+
+def _certificate(config: AgentConfig, tls: TLSFiles, keyring: Keyring, now: datetime) -> Certificate:
+    if tls.cert_file is not None:
+        return read_certificate(tls)
+    names = *filter(is_host, _own_names(config)), *tls.names
+    return read_certificate(tls, https_ca.issue(keyring, names, now, SystemEntropy()))
+
+
+def _own_names(config: AgentConfig) -> Iterator[str]:
+    yield from (config.node_name, config.own_address, "localhost", "127.0.0.1", "::1")
+    for each in config.listen.https:
+        if isinstance(each, str):
+            yield from (str(found.address) for found in local_interfaces()) if is_wildcard(each) else (each,)
+
+
+def _listeners(config: AgentConfig, context: SSLContext | None) -> tuple[Listener, ...]:
     found = []
     for where in config.listen.http:
         if isinstance(where, UnixSocket):
             found.append(Listener(where))
         elif config.ports.http is not None:
             found.append(Listener(where, config.ports.http, exposed=config.http.exposes(where)))
-    if config.tls is None:
+    if context is None:
         return tuple(found)
-    context = tls.context_of_files(config.tls)
     for where in config.listen.https:
         if isinstance(where, UnixSocket):
             found.append(Listener(where, tls=context))

@@ -1,7 +1,8 @@
 """The settings in force, and their reload while the agent runs.
 
 A reload reads all files again, checks everything, and only then applies what may change. One fault, also in a certificate
-or key, leaves all settings as they are. Changes that need a restart are logged and not applied.
+or key, leaves all settings as they are. Changes that need a restart are logged and not applied. The certificate of HTTPS
+is replaced without a reload.
 """
 
 from __future__ import annotations
@@ -12,12 +13,15 @@ from collections.abc import Callable
 import structlog
 from msgspec.structs import fields, replace
 
-from caserver.agent.endpoints import Endpoints, read_endpoints
+from caserver.agent.endpoints import Endpoints, read_endpoints, tls_stamp
 from caserver.api.documents.agent import KeptSetting, Reloaded
 from caserver.config.agent_config import AgentConfig, ConnectSettings
-from caserver.environment import Workers
+from caserver.environment import Clock, Workers
 from caserver.errors import InvalidConfig, ReloadFailed
+from caserver.internode.keyring import Keyring
+from caserver.pki.certificates import format_time
 
+TLS_CHECK = 2.0  # seconds between two looks at the files of HTTPS and at the date
 # Fields of AgentConfig that a reload applies. HTTPS itself cannot be turned on or off.
 RELOADABLE = frozenset({"acl", "http", "limits", "log_json", "log_level", "snapshot", "tls"})
 _NOT_SETTINGS = frozenset({"warnings"})
@@ -46,6 +50,8 @@ class Reloading:
         config: AgentConfig,
         *,
         read: Callable[[], AgentConfig],
+        keyring: Keyring,
+        clock: Clock,
         workers: Workers,
         check_connect: Callable[[AgentConfig], object],
     ) -> None:
@@ -55,7 +61,8 @@ class Reloading:
         InvalidConfig.
         """
         self.config = config
-        self.endpoints = read_endpoints(config)
+        self._keyring, self._clock = keyring, clock
+        self.endpoints = self._endpoints(config)
         self._read = read
         self._workers = workers
         self._check_connect = check_connect
@@ -88,6 +95,34 @@ class Reloading:
             self.config, self.endpoints = config, endpoints
             return found
 
+    async def keep_certificate(self) -> None:
+        """Renew the certificate of HTTPS, or follow its files, until cancelled. It reads no configuration file."""
+        apply, _ = await asyncio.shield(self._started)
+        logged = ""
+        while True:
+            await self._clock.sleep(TLS_CHECK)
+            async with self._one_at_a_time:
+                try:
+                    endpoints = await self._workers.run(self._renewed)
+                except (InvalidConfig, OSError) as exc:  # for example, the new key is not there yet
+                    if logged != (logged := str(exc)):
+                        _log.warning("the HTTPS certificate stays as it is", faults=logged.splitlines())
+                    continue
+                if endpoints is not None:
+                    apply(self.config, endpoints)
+                    self.endpoints, logged = endpoints, ""
+                    _log.info("HTTPS certificate renewed")
+
+    def _renewed(self) -> Endpoints | None:
+        """Return endpoints with another certificate, if there is one. Reads files: on a thread."""
+        if tls_stamp(self.config.tls, self._clock.now()) == self.endpoints.stamp:
+            return None
+        found = self._endpoints(self.config)
+        if found.certificate and not found.certificate[0] <= self._clock.now() < found.certificate[1]:
+            begin, end = map(format_time, found.certificate)
+            raise InvalidConfig(f"cert_file: the new certificate is only valid from {begin} to {end}")
+        return found
+
     def _checked(self, initialized: bool) -> tuple[AgentConfig, Reloaded, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
         """Return the next settings, the effect of the reload, and the endpoints. Reads files: on a thread."""
         fresh, current = self._read(), self.config
@@ -109,7 +144,10 @@ class Reloading:
         config = replace(current, warnings=fresh.warnings, **values)
         if connect != current.connect:
             self._check_connect(config)
-        return config, found, read_endpoints(config)
+        return config, found, self._endpoints(config)
+
+    def _endpoints(self, config: AgentConfig) -> Endpoints:
+        return read_endpoints(config, self._keyring, self._clock.now())
 
 
 def _with_first_configuration(current: ConnectSettings, fresh: ConnectSettings) -> ConnectSettings:

@@ -30,6 +30,7 @@ from caserver.node.receipts import Receipts
 from caserver.node.snapshots import Backups
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import Expiry
+from caserver.pki.ca_list import CAList
 from caserver.raft.ports import Leadership
 from caserver.state.holders import holder_of
 from caserver.state.lifecycle import links
@@ -140,6 +141,7 @@ class NodeView(Struct, frozen=True):
     entropy: Entropy
     node_name: str
     peers: Mapping[str, tuple[str, int]]  # name -> (Raft address, Raft port), including this server
+    https_cas: Callable[[str], CAList]  # takes the nonce of a client
     settings: Callable[[], AgentConfig]  # in force now
     reload: Callable[[], Awaitable[Reloaded]]  # read them again; ReloadFailed
     ready: Callable[[], Readiness]

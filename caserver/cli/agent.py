@@ -132,7 +132,7 @@ def load(
     """
     # Imported here because they load the certificate library, which `version` does not need.
     from caserver.config.agent_config import AgentConfig  # noqa: PLC0415
-    from caserver.config.listener_tls import context_of_files  # noqa: PLC0415
+    from caserver.config.listener_tls import check_files  # noqa: PLC0415
 
     flags = {
         flag.key: parsed.given[flag.name]
@@ -147,7 +147,7 @@ def load(
         environ=environ,
         hostname=socket.gethostname(),
         check_ca=partial(_check_ca, environ=environ, initialized=initialized, check_expiry=check_expiry),
-        check_tls=context_of_files,
+        check_tls=check_files,
     )
 
 

@@ -62,6 +62,8 @@ KEYS = Keys(
         "key_file",
         "verify_incoming",
         "verify_incoming_https",
+        "tls.auto",
+        "tls.names",
         "tls_cipher_suites",
         "tls_min_version",
         "tls_prefer_server_cipher_suites",
@@ -100,6 +102,7 @@ KEYS = Keys(
     ),
     lists=(
         "cluster_secret",
+        "tls.names",
         "http_config.allowed_hosts",
         "http_config.block_endpoints",
         "http_config.allow_write_http_from",
@@ -151,6 +154,11 @@ class AgentConfig(msgspec.Struct, frozen=True):
     log_json: bool
     warnings: tuple[str, ...] = ()
     snapshot: SnapshotSettings = SnapshotSettings()
+
+    @property
+    def auto_tls(self) -> bool:
+        """Whether this server issues the certificate of HTTPS itself."""
+        return self.tls is not None and self.tls.cert_file is None
 
     @property
     def exposed(self) -> tuple[str, ...]:

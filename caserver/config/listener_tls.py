@@ -13,6 +13,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from msgspec import Struct
 
 from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
@@ -25,47 +26,63 @@ from caserver.text_files import Unreadable, read_certificates, read_directory, r
 _VERSIONS = {"tls12": TLS12, "tls13": TLS13}
 
 
-def context_of_files(files: TLSFiles) -> ssl.SSLContext:
-    """Create the TLS context of the listener; InvalidConfig with one line for each unusable file."""
+class Certificate(Struct, frozen=True):
+    """The certificate of the listener, in its TLS context."""
+
+    context: ssl.SSLContext
+    names: tuple[str, ...]  # DNS names
+    validity: tuple[datetime, datetime]  # NotBefore and NotAfter
+
+
+def check_files(files: TLSFiles) -> None:
+    """Raise InvalidConfig with one line for each unusable file."""
     faults: list[Fault] = []
-    chain = _read("cert_file", files.cert_file, read_certificates, faults)
-    key = _read("key_file", files.key_file, lambda path: read_key(path).reveal(), faults)
+    if files.cert_file is None:
+        _authorities(files, faults)
+    else:
+        read_certificate(files)
+    if faults:
+        raise InvalidConfig(fault_text(faults))
+
+
+def read_certificate(files: TLSFiles, issued: tuple[str, Secret] | None = None) -> Certificate:
+    """Create the TLS context with the files, or with an ``issued`` certificate and key; InvalidConfig as above."""
+    faults: list[Fault] = []
+    chain, key = issued or (
+        _read("cert_file", files.cert_file, read_certificates, faults),
+        Secret(_read("key_file", files.key_file, lambda path: read_key(path).reveal(), faults)),
+    )
     authorities = _authorities(files, faults)
     if not faults:
-        faults += _pair_faults(files, chain, key)
+        faults += _pair_faults(files, chain, key.reveal())
     if faults:
         raise InvalidConfig(fault_text(faults))
     try:
         context = server_context(
             chain,
-            Secret(key),
+            key,
             ca_pems=authorities if files.verify_incoming else (),
             require_client=files.verify_incoming,
             minimum=_VERSIONS[files.min_version],
         )
         if files.cipher_suites:
             context.set_ciphers(":".join(files.cipher_suites))
+        leaf = x509.load_pem_x509_certificate(chain.encode())
+        names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
     except (ssl.SSLError, ValueError) as exc:
         reason = getattr(exc, "reason", None) or exc
         raise InvalidConfig(f"cert_file: cannot use {files.cert_file} and {files.key_file}: {reason}") from exc
     if not files.prefer_server_ciphers:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
-    return context
-
-
-def names_and_validity(files: TLSFiles) -> tuple[tuple[str, ...], tuple[datetime, datetime]]:
-    """Return the DNS names, NotBefore and NotAfter of the certificate that ``context_of_files`` has accepted."""
-    certificate = x509.load_pem_x509_certificate(read_certificates(files.cert_file).encode())
-    names = extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
-    validity = certificate.not_valid_before_utc, certificate.not_valid_after_utc
-    return tuple(names.get_values_for_type(x509.DNSName)), validity
+    validity = leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    return Certificate(context, tuple(names.get_values_for_type(x509.DNSName)), validity)
 
 
 def _authorities(files: TLSFiles, faults: list[Fault]) -> list[str]:
     """Read the CA certificates for client certificates, one PEM text for each setting."""
     texts = []
     for name, path, read in (("ca_file", files.ca_file, read_certificates), ("ca_path", files.ca_path, read_directory)):
-        if path is not None and (text := _read(name, path, read, faults)):
+        if text := _read(name, path, read, faults):
             texts.append(text)
             if _first_public_key(text) is None:
                 faults.append(Fault(name, f"{path} contains an unreadable certificate", "give CA certificates in PEM"))
@@ -75,9 +92,9 @@ def _authorities(files: TLSFiles, faults: list[Fault]) -> list[str]:
     return texts
 
 
-def _read(name: str, path: Path, read: Callable[[Path], str], faults: list[Fault]) -> str:
+def _read(name: str, path: Path | None, read: Callable[[Path], str], faults: list[Fault]) -> str:
     try:
-        return read(path)
+        return read(path) if path else ""
     except Unreadable as exc:
         faults.append(Fault(name, exc.problem, exc.remedy))
         return ""

@@ -125,7 +125,7 @@ def read_ports(reader: ConfigReader, given: Mapping[str, object], own: Peer | No
     server = _port(fields, "server", own.server_port if own else SERVER_PORT)
     forward = _port(fields, "forward", own.forward_port if own else FORWARD_PORT)
     if https is not None and not has_tls:
-        reader.warnings.append("ports.https: HTTPS is off, it needs cert_file and key_file")
+        reader.warnings.append("ports.https: HTTPS is off, it needs cert_file and key_file, or tls { auto = true }")
         https = None
     if own:
         _check_peer_port(reader, fields, "server", server, own.name, own.server_port)

@@ -23,6 +23,7 @@ from caserver.fields import Fault, fold, nearest
 from caserver.quoting import last_argument
 
 PREFIX = "CASERVER_"
+DIRECTORY = "${dir}"  # in a file, it stands for the directory of that file
 # Read by the client commands, not by the agent.
 _CLIENT_NAMES = ("ADDR", "TOKEN", "TOKEN_FILE", "SSL", "SSL_VERIFY")
 _CLIENT_TLS_NAMES = ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "TLS_SERVER_NAME")
@@ -172,12 +173,12 @@ def _files(paths: Sequence[str], settings: Settings, file_format: str | None) ->
 
 def _overlay_file(settings: Settings, path: Path, file_format: str | None) -> None:
     read = document.read(path, file_format=file_format)
-    _overlay(settings, read)
+    _overlay(settings, read, path.absolute().parent)
     if _holds_secret(read.values):
         _warn_of_readers(path, settings)
 
 
-def _overlay(settings: Settings, read: document.Document) -> None:
+def _overlay(settings: Settings, read: document.Document, directory: Path | None = None) -> None:
     settings.faults.extend(read.faults)
     settings.incomplete = settings.incomplete or bool(read.faults)
 
@@ -185,7 +186,18 @@ def _overlay(settings: Settings, read: document.Document) -> None:
         line = read.lines.get(key)
         return f"{read.name}:{line}" if line else read.name
 
-    settings.merge((), read.values, origin)
+    settings.merge((), read.values if directory is None else _in_directory(read.values, directory), origin)
+
+
+def _in_directory(value: object, directory: Path) -> object:
+    """Replace ``DIRECTORY`` at the beginning of each text."""
+    if isinstance(value, Mapping):
+        return {key: _in_directory(each, directory) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_in_directory(each, directory) for each in value]
+    if isinstance(value, str) and value.partition("/")[0] == DIRECTORY:
+        return f"{directory}{value.removeprefix(DIRECTORY)}"
+    return value
 
 
 def _holds_secret(value: object, key: str = "") -> bool:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.paths import may_reach
 from caserver.config.reader import ConfigReader
 from caserver.errors import InvalidConfig
@@ -33,14 +34,15 @@ _SUITES = {
 class TLSFiles(Struct, frozen=True):
     """PEM files and TLS options of the HTTPS listener."""
 
-    cert_file: Path
-    key_file: Path
+    cert_file: Path | None  # None, like key_file: the server issues its certificate itself
+    key_file: Path | None
     ca_file: Path | None  # CAs of client certificates
     verify_incoming: bool  # a client certificate is required
     min_version: str = _MIN  # or tls13
     ca_path: Path | None = None  # directory of more such CAs
     cipher_suites: tuple[str, ...] = ()  # for TLS 1.2, in OpenSSL's names; empty: all secure ones
     prefer_server_ciphers: bool = False
+    names: tuple[str, ...] = ()  # further ones for the certificate that the server issues
 
 
 CheckTLS = Callable[[TLSFiles], object]  # raises InvalidConfig for unusable files
@@ -55,6 +57,9 @@ class _Layers:
     def __init__(self, reader: ConfigReader, top: Fields) -> None:
         given = reader.section("tls", top.mapping("tls"))
         newer = [reader.section(f"tls.{name}", given.mapping(name)) for name in ("https", "defaults")]
+        self.auto, self.names = given.flag("auto"), _names(given)
+        if self.names and not self.auto:
+            given.fault("names", "has no meaning without auto = true", "set that, or remove names")
         reader.done(given)
         for fields in newer:
             for key in _LAYERED:
@@ -81,21 +86,32 @@ def read_tls(reader: ConfigReader, top: Fields, check_tls: CheckTLS | None) -> T
     verifying = [each for each in ("verify_incoming_https", "verify_incoming") if layers.of(each).flag(each)]
     suites, prefer = _suites(reader, layers), top.flag("tls_prefer_server_cipher_suites")
     min_version = _min_version(layers)
-    if (cert is None) != (key is None):
+    if layers.auto and (cert or key):
+        own = "cert_file" if cert else "key_file"
+        layers.of(own).fault(own, "is given beside tls { auto = true }", "keep one of them")
+    elif (cert is None) != (key is None):
         missing = "key_file" if key is None else "cert_file"
         top.fault(missing, "missing", "HTTPS needs cert_file and key_file")
-    if verifying and (cert is None or (ca is None and ca_path is None)):
-        problem = "needs cert_file, key_file and ca_file or ca_path"
+    if verifying and not ((cert or layers.auto) and (ca or ca_path)):
+        problem = f"needs {'' if layers.auto else 'cert_file, key_file and '}ca_file or ca_path"
         layers.of(verifying[0]).fault(verifying[0], problem, f"set them, or remove {verifying[0]}")
-    if cert is None or key is None:
+    if not (layers.auto or (cert and key)):
         return None
-    found = TLSFiles(cert, key, ca, bool(verifying), min_version, ca_path, suites, prefer)
+    found = TLSFiles(cert, key, ca, bool(verifying), min_version, ca_path, suites, prefer, layers.names)
     if check_tls is not None and files_exist:
         try:
             check_tls(found)
         except InvalidConfig as exc:
             reader.add_faults(exc)
     return found
+
+
+def _names(fields: Fields) -> tuple[str, ...]:
+    names = tuple(each.removeprefix("[").removesuffix("]") for each in fields.texts("names"))
+    for each in names:
+        if not is_host(each.removeprefix("*.")) or is_wildcard(each):
+            fields.fault("names", f'"{each}" is not a name', "give DNS names or IP addresses, without a port")
+    return names
 
 
 def _min_version(layers: _Layers) -> str:

@@ -27,6 +27,7 @@ URI_PREFIX = "spiffe://caserver.internal/node/"
 _NOT_BEFORE = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_AFTER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280 4.1.2.5: no expiry
 _SERIAL_BYTES = 16
+_NODES = "caserver nodes"
 
 
 def node_uri(node: str) -> str:
@@ -41,7 +42,7 @@ class NodeIdentity:
         """``peers`` are the names of the other servers; they may include this one."""
         self.node = node
         self._names = frozenset(peers) | {node}
-        authorities = [_authority(key, key_id) for key, key_id in zip(keyring.ca_keys, keyring.key_ids, strict=True)]
+        authorities = [authority(_NODES, *each) for each in zip(keyring.ca_keys, keyring.key_ids, strict=True)]
         key = keyring.node_key(node)
         self._chain_pem = to_pem(_node_certificate(node, key, issuer=authorities[0], issuer_key=keyring.ca_keys[0]))
         self._key_pem = pkcs8_pem(key)
@@ -73,8 +74,9 @@ def certified_name(connection: ssl.SSLObject | ssl.SSLSocket | None) -> str | No
     return node if uri == node_uri(node) else None
 
 
-def _authority(key: ec.EllipticCurvePrivateKey, key_id: str) -> x509.Certificate:
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"caserver nodes {key_id}")])
+def authority(name: str, key: ec.EllipticCurvePrivateKey, key_id: str) -> x509.Certificate:
+    """Return the certificate of a CA that never expires. The same arguments give the same bytes."""
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{name} {key_id}")])
     return (
         _builder(subject, key.public_key(), issuer=subject, serial_of=f"authority {key_id}")
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)

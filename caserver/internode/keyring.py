@@ -53,6 +53,7 @@ class _Derived(Struct, frozen=True):
     key_id: bytes
     cipher: AESGCM
     ca_key: ec.EllipticCurvePrivateKey
+    https_ca_key: ec.EllipticCurvePrivateKey
     node_seed: bytes
     audit_key: bytes
     bootstrap_seed: bytes
@@ -76,6 +77,7 @@ def _derive(secret: bytes) -> _Derived:
         key_id=hashlib.sha256(_labelled(secret, b"key-id", 32)).digest()[:KEY_ID_BYTES],
         cipher=AESGCM(_labelled(secret, b"seal", 32)),
         ca_key=_p256_key(secret, b"internode-ca"),
+        https_ca_key=_p256_key(secret, b"https-ca"),
         node_seed=_labelled(secret, b"internode-nodes", 32),
         audit_key=_labelled(secret, b"audit", 32),
         bootstrap_seed=_labelled(secret, b"acl-bootstrap", 32),
@@ -103,6 +105,11 @@ class Keyring:
     def ca_keys(self) -> tuple[ec.EllipticCurvePrivateKey, ...]:
         """CA keys for server certificates, current first."""
         return tuple(each.ca_key for each in self._all)
+
+    @property
+    def https_ca_keys(self) -> tuple[ec.EllipticCurvePrivateKey, ...]:
+        """CA keys for HTTPS certificates, current first."""
+        return tuple(each.https_ca_key for each in self._all)
 
     @property
     def audit_keys(self) -> dict[str, bytes]:

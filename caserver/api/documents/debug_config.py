@@ -80,7 +80,7 @@ def _listeners(config: AgentConfig) -> dict[str, object]:
         "AllowWriteHTTPFrom": [str(each) for each in config.http.write_from],
         "CAFile": "" if tls is None or tls.ca_file is None else str(tls.ca_file),
         "CAPath": "" if tls is None or tls.ca_path is None else str(tls.ca_path),
-        "CertFile": "" if tls is None else str(tls.cert_file),
+        "CertFile": "" if tls is None else str(tls.cert_file or ""),
         "ClientAddrs": list(config.listen.hosts),
         "HTTPAddrs": _addresses(config.listen.http, config.ports.http),
         "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,

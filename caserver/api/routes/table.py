@@ -69,6 +69,7 @@ from caserver.api.routes.acl import ACL_ROUTES
 from caserver.node.archive import ARCHIVE_MAX
 from caserver.operations import ca, cluster
 from caserver.operations.request import Request
+from caserver.pki.ca_list import CAList
 from caserver.state.lifecycle import roots_index
 
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
@@ -259,6 +260,13 @@ ROUTES: tuple[Route, ...] = (
         answer=Readiness,
         aliases=("HEAD", "OPTIONS"),  # HAProxy checks with OPTIONS by default
         other_statuses={HTTPStatus.SERVICE_UNAVAILABLE: "The server cannot serve; the body says why."},
+    ),
+    Route(
+        "GET",
+        "/v1/status/https-ca",
+        operator.get_https_ca,
+        answer=CAList,
+        parameters=(Parameter("nonce", "Random text that the signatures cover."),),
     ),
     _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
     Route(

@@ -12,6 +12,7 @@ from caserver.authority.ca_keys import cross_signed, issuer_of
 from caserver.authority.rotation.root_change import cross_signed_ttl
 from caserver.authority.upkeep.maintenance import Failures, renewal_at
 from caserver.fields import ROOT_ID_SHOWN
+from caserver.internode import https_ca
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
@@ -53,6 +54,12 @@ def https_certificate(node: str, not_before: int, not_after: int) -> Expiry:
         automatic=False,
         notice_from=_last_third(not_before, not_after),
     )
+
+
+def own_https_certificate(node: str, not_before: int, not_after: int) -> Expiry:
+    """Return the expiry of an HTTPS certificate that the server has issued itself."""
+    renewal = not_before + int((https_ca.BACKDATED + https_ca.RENEW_AFTER).total_seconds())
+    return Expiry(f"HTTPS certificate of {node}", "Renew the certificate", renewal, not_after, automatic=True)
 
 
 def in_order(expiries: Iterable[Expiry]) -> tuple[Expiry, ...]:

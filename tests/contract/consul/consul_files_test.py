@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from caserver.config.agent_config import AgentConfig
-from caserver.config.listener_tls import context_of_files
+from caserver.config.listener_tls import check_files
 from caserver.errors import InvalidConfig
 from tests.testkit.cluster import LOOPBACK, Node, agent_command, free_ports, wait_for
 from tests.testkit.formats import parse_initial
@@ -41,7 +41,7 @@ def load(*files: Path) -> AgentConfig:
         environ={},
         hostname="consul-server-0",
         check_ca=lambda connect: parse_initial(connect.ca_provider, connect.ca_config),
-        check_tls=context_of_files,
+        check_tls=check_files,
     )
 
 

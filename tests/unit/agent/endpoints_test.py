@@ -1,16 +1,22 @@
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
-from caserver.agent.endpoints import read_endpoints
+from caserver.agent import endpoints
 from caserver.config.agent_config import AgentConfig
 from caserver.errors import Misdirected
 from caserver.net.unix_socket import UnixSocket
+from tests.testkit.nodes import KEYRING
 from tests.testkit.web_certs import WebCA
 
 BROWSER = {"accept-language": "en"}
+
+
+def read_endpoints(settings):
+    return endpoints.read_endpoints(settings, KEYRING, datetime.now(UTC))
 
 
 def config(**flags: object) -> AgentConfig:

@@ -14,10 +14,11 @@ from caserver.agent.reloading import Reloading
 from caserver.api.documents.agent import KeptSetting, Reloaded
 from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
-from caserver.environment import InlineWorkers
+from caserver.environment import InlineWorkers, SystemClock
 from caserver.errors import InvalidConfig, ReloadFailed
 from caserver.fields import Secret
 from tests.testkit.formats import parse_initial
+from tests.testkit.nodes import KEYRING
 from tests.testkit.web_certs import WebCA
 
 
@@ -45,7 +46,9 @@ def check_connect(settings: AgentConfig) -> None:
 
 
 def reloading(agent: Agent, before: AgentConfig, read: Callable[[], AgentConfig]) -> Reloading:
-    made = Reloading(before, read=read, workers=InlineWorkers(), check_connect=check_connect)
+    made = Reloading(
+        before, read=read, keyring=KEYRING, clock=SystemClock(), workers=InlineWorkers(), check_connect=check_connect
+    )
     made.start(agent.apply, initialized=lambda: agent.initialized)
     return made
 
@@ -149,6 +152,8 @@ async def test_a_reload_during_the_start_waits_for_its_end() -> None:
     held = Reloading(
         settings,
         read=lambda: structs.replace(settings, log_level="warn"),
+        keyring=KEYRING,
+        clock=SystemClock(),
         workers=InlineWorkers(),
         check_connect=check_connect,
     )

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 from msgspec.structs import replace
 
-from caserver.config.listener_tls import context_of_files, names_and_validity
+from caserver.config.listener_tls import read_certificate
 from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
@@ -25,6 +25,10 @@ ENCRYPTED = private_key(mesh.LEAF_KEY).private_bytes(
     Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")
 )
 OTHER_KEY = keys.pkcs8_pem(private_key("ec-384")).reveal().encode()
+
+
+def context_of_files(files):
+    return read_certificate(files).context
 
 
 @pytest.fixture
@@ -128,12 +132,12 @@ def test_cipher_suites_and_their_order_are_configurable(files: TLSFiles) -> None
 
 
 def test_dns_names_are_read_from_the_first_certificate(files: TLSFiles) -> None:
-    assert names_and_validity(files)[0] == ()
+    assert read_certificate(files).names == ()
     named = (
         x509.CertificateBuilder()
         .subject_name(x509.Name([]))
         .issuer_name(x509.Name([]))
-        .public_key(private_key("ec-256").public_key())
+        .public_key(private_key(mesh.LEAF_KEY).public_key())
         .serial_number(1)
         .not_valid_before(datetime(2026, 1, 1, tzinfo=UTC))
         .not_valid_after(datetime(2027, 1, 1, tzinfo=UTC))
@@ -143,4 +147,4 @@ def test_dns_names_are_read_from_the_first_certificate(files: TLSFiles) -> None:
 
     files.cert_file.write_bytes(named.public_bytes(Encoding.PEM) + ROOT.encode())
 
-    assert names_and_validity(files)[0] == ("ca.example.com",)
+    assert read_certificate(files).names == ("ca.example.com",)

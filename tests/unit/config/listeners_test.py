@@ -70,7 +70,7 @@ def test_a_port_for_https_without_a_certificate_is_ignored_with_a_warning(tmp_pa
     config = load({**SINGLE, "ports": {"https": 8501}}, at=tmp_path)
 
     assert (config.ports.http, config.ports.https) == (8500, None)
-    assert "ports.https: HTTPS is off, it needs cert_file and key_file" in config.warnings
+    assert "ports.https: HTTPS is off, it needs cert_file and key_file, or tls { auto = true }" in config.warnings
 
 
 def test_spaces_separate_addresses(tmp_path: Path) -> None:

@@ -79,6 +79,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/status/leader"): Line(""),
     ("GET", "/v1/status/peers"): Line(""),
     ("GET", "/v1/status/live"): Line(""),
+    ("GET", "/v1/status/https-ca"): Line(""),
     ("GET", "/v1/status/ready"): Line(""),
     ("GET", "/v1/operator/raft/configuration"): Line("operator:read"),
     ("GET", "/v1/operator/upgrade"): Line("operator:read"),
