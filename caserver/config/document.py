@@ -72,7 +72,7 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
         text = read_text(path, may_be_empty=suffix == ".hcl", limit=MAX_BYTES)
     except Unreadable as exc:
         return _failed(name, f"cannot be read ({exc.strerror})", exc.remedy)
-    return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text)
+    return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text, is_file=True)
 
 
 def parse_json(name: str, text: str, *, max_values: int = untrusted_json.MAX_VALUES) -> Document:
@@ -84,9 +84,9 @@ def parse_json(name: str, text: str, *, max_values: int = untrusted_json.MAX_VAL
     return Document(name, values) if isinstance(values, dict) else _failed(name, "not a JSON object", "write { ... }")
 
 
-def parse_hcl(name: str, text: str) -> Document:
-    """Read HCL text."""
-    reader = _HCL(name, text)
+def parse_hcl(name: str, text: str, *, is_file: bool = False) -> Document:
+    """Read HCL text. In a file, ``${dir}`` at the beginning of a path stays for the caller to replace."""
+    reader = _HCL(name, text, is_file=is_file)
     try:
         values = reader.file()
     except _SyntaxFault as exc:
@@ -117,8 +117,8 @@ class _Token(Struct, frozen=True):
 class _HCL:
     """Recursive-descent reader of one text. A wrong value is noted as a fault and reading goes on."""
 
-    def __init__(self, name: str, text: str) -> None:
-        self._name, self._text = name, text
+    def __init__(self, name: str, text: str, *, is_file: bool) -> None:
+        self._name, self._text, self._is_file = name, text, is_file
         self._line_ends = [found.start() for found in re.finditer("\n", text)]
         self._at = 0  # offset behind the current token
         self._token = _Token(_END, "", 0)
@@ -310,6 +310,8 @@ class _HCL:
         short, long, simple, doubled = found.groups()
         if doubled:
             return f"{doubled}{{"
+        if self._is_file and found.start() == 0 and found.string.partition("/")[0] == "${dir}":
+            return found[0]
         if found[0][0] != "\\":
             self._fault(line, path, "interpolation is not evaluated", "write $${ for the characters ${")
             return ""
