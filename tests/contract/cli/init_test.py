@@ -1,0 +1,123 @@
+"""``caserver init`` writes a cluster that runs, or nothing."""
+
+import stat
+import subprocess
+import uuid
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from caserver.cli import main
+from caserver.config.agent_config import AgentConfig
+from tests.testkit.cluster import agent_command, free_ports, wait_for
+
+PORTS = ("http", "https", "server", "forward")
+
+
+def loaded(folder):
+    return AgentConfig.load([str(folder / "agent.hcl")], flags={}, environ={}, hostname="other")
+
+
+def sourced(out):
+    shell = subprocess.run(["sh", "-ec", '. "$0"; env -0', out / "admin.env"], env={}, capture_output=True, check=True)
+    return dict(each.split("=", 1) for each in shell.stdout.decode().split("\0") if each)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
+    out, names = tmp_path / "it's $HOME", [f"ca{each}" for each in range(1, count + 1)]
+    ports = [f"-{name}-port={port}" for name, port in zip(PORTS, free_ports(4), strict=True)]
+    assert main(["init", f"-out={out}", *ports, *(f"{name}=127.0.0.{name[-1]}" for name in names)], {}) == 0
+    environ = sourced(out)
+    with ExitStack() as running, (tmp_path / "log").open("w") as log:
+        for name in names:
+            assert loaded((out / name).rename(tmp_path / name)).warnings == ()
+            command = agent_command("agent", f"-config-file={tmp_path / name}/agent.hcl")
+            running.callback(running.enter_context(subprocess.Popen(command, cwd="/", stdout=log, stderr=log)).kill)
+
+        wait_for("a leaf", lambda: main(["connect", "ca", "leaf", "web"], environ) == 0 or None)
+        wait_for("a backup", lambda: next(tmp_path.glob("ca1/backups/*"), None))
+        capsys.readouterr()
+        assert main(["connect", "ca", "leaf", "web"], environ | {"CONSUL_HTTP_TOKEN_FILE": ""}) == 1
+
+    assert "403" in capsys.readouterr().err
+    assert (tmp_path / "ca1/audit.log").read_text()
+
+
+def test_each_server_listens_on_the_family_of_its_address(tmp_path, capsys):
+    servers = ["a=[2001:DB8::1]", "b=192.0.2.2", "c=ca.example.com", "d=192.0.2.4"]
+
+    assert main(["init", f"-out={tmp_path}", "-datacenter=East", "-name=lb.example.com", *servers], {}) == 0
+
+    configs = [loaded(tmp_path / name) for name in "abc"]
+    assert [each.bind_addr for each in configs] == ["::", *["0.0.0.0"] * 2]  # noqa: S104
+    assert all(each.listen.https == (each.bind_addr,) and each.listen.http == ("127.0.0.1",) for each in configs)
+    assert {each.datacenter for each in configs} == {"east"}
+    assert 'names = ["lb.example.com"]' in (tmp_path / "a/agent.hcl").read_text()
+    assert sourced(tmp_path)["CONSUL_HTTP_ADDR"] == "https://[2001:db8::1]:8501"
+    assert "Warning: 4 servers" in capsys.readouterr().err
+
+
+def test_secrets_are_private_and_never_replaced(tmp_path, capsys):
+    out = tmp_path / "new" / "cluster"
+    assert main(["init", f"-out={out}", "ca1=192.0.2.1"], {}) == 0
+    secrets = {name: (out / name).read_text() for name in ("management.token", "ca1/cluster_secret", "ca1/agent.hcl")}
+
+    assert main(["init", f"-out={out}", "ca2=192.0.2.2"], {}) == 1
+
+    printed = capsys.readouterr()
+    assert "is not empty" in printed.err
+    assert "caserver install ca1" in printed.out
+    assert uuid.UUID(secrets["management.token"].strip())
+    for name, text in secrets.items():
+        assert (out / name).read_text() == text
+        assert text.strip() not in printed.out
+        assert [stat.S_IMODE(each.stat().st_mode) for each in (out / name, (out / name).parent)] == [0o600, 0o700]
+
+
+def test_the_empty_working_directory_can_be_used(tmp_path, monkeypatch):
+    (tmp_path / "lost+found").mkdir()
+    monkeypatch.chdir(tmp_path)
+
+    assert main(["init", "-out=.", "ca1=192.0.2.1"], {}) == 0
+    assert Path("ca1/agent.hcl").exists()
+
+
+@pytest.mark.parametrize(
+    ("words", "faults"),
+    [
+        ("a=192.0.2.1 A=192.0.2.2 a=192.0.2.3", ["A=192.0.2.2: the name is repeated", "a=192.0.2.3: the name is"]),
+        ("a=2001:db8::1 b=[2001:DB8:0::1]", ["b=[2001:DB8:0::1]: the address is repeated"]),
+        ("a=localhost b=127.0.0.1", ["the address is repeated"]),
+        ("../a=192.0.2.1 Admin.env=192.0.2.2", ["init writes a file", "../a: not a valid name"]),
+        ('a=192.0.2.1:8300 b=10.0.0.256 c=fe80::1%" d={{GetPrivateIP}}', ["not an address"] * 4),
+        ("192.0.2.1", ["no address"]),
+        ("a=0.0.0.0 b=::", ["means every address"] * 2),
+        ("a=127.0.0.1 b=192.0.2.2", ["127.0.0.1: other machines cannot reach loopback"]),
+        ("-datacenter=a/b -name=a/b a=192.0.2.1", ['-name: "a/b"', '-datacenter: "a/b"']),
+        ("-datacenter= -https-port=-1 a=192.0.2.1", ["-datacenter: no value", "-https-port: -1"]),
+        ("-http-port=x -server-port=70000 a=192.0.2.1", ["-http-port: ", "-server-port: "]),
+        ("-https-port=8500 a=192.0.2.1 a=192.0.2.2", ["name is repeated", "-https-port: 8500 is also -http-port"]),
+    ],
+)
+def test_each_fault_is_reported_once_and_nothing_is_written(words, faults, tmp_path, capsys):
+    assert main(["init", f"-out={tmp_path}/out", *words.split()], {}) == 1
+
+    for fault, line in zip(faults, capsys.readouterr().err.splitlines()[1:], strict=True):
+        assert fault in line
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_list_without_servers_is_refused(tmp_path, capsys):
+    assert main(["init", f"-out={tmp_path}"], {}) == 1
+    assert "at least one server" in capsys.readouterr().err
+
+
+def test_a_failed_write_leaves_nothing(tmp_path):
+    command = agent_command("init", f"-out={tmp_path}/new/out", "ca1=192.0.2.1")
+
+    done = subprocess.run(["prlimit", "--fsize=100", *command], capture_output=True, text=True, check=False)
+
+    assert (done.returncode, list(tmp_path.iterdir())) == (1, [])
+    assert "File too large" in done.stderr
