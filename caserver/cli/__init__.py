@@ -71,7 +71,7 @@ GROUPS: Mapping[str, tuple[str, str]] = {
     "snapshot": ("Save, inspect and restore the state of the cluster.", "caserver snapshot save backup.snap"),
 }
 _EVERYDAY = (
-    *("agent", "workload", "members", "snapshot save"),
+    *("init", "install", "agent", "workload", "members", "snapshot save"),
     *(f"connect ca {each}" for each in ("roots", "leaf", "status", "doctor", "rotate")),
 )
 

@@ -1,0 +1,220 @@
+"""The verb ``install``: set up a server, or the workload agent, as a unit of systemd."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from caserver.cli.agent import load
+from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, UsageError, options
+from caserver.cli.output import complain, say
+from caserver.client import ClientSettings
+from caserver.errors import Corrupt
+from caserver.quoting import last_argument
+from caserver.text_files import read_text
+
+if TYPE_CHECKING:
+    from caserver.cli.machine import Machine
+    from caserver.config.agent_config import AgentConfig
+
+_AGENT, _SECRET = "/etc/caserver/conf.d/agent.hcl", "/etc/caserver/cluster_secret"
+_DATA, _BACKUPS, _LOGS = "/var/lib/caserver", "/var/lib/caserver-backups", "/var/log/caserver"
+_LAYOUT = {"data": _DATA, "cluster_secret": _SECRET, "audit.log": f"{_LOGS}/audit.log", "backups": _BACKUPS}
+_WORKLOAD, _STATE, _UNITS = "/etc/caserver/workload.hcl", "/var/lib/caserver-workload", "/etc/systemd/system"
+_PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
+_HOST = (
+    Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path"),
+    Flag("service", "Name of a service that runs on this host."),
+    Flag("out", "Directory for its files, such as /run/caserver/web.", placeholder="path", key="directory"),
+    Flag("socket", "Socket for the SPIFFE Workload API and Envoy's SDS, for root.", placeholder="path", key="socket"),
+    Flag("exec", "Command to run after each change of the files. It is started without a shell.", key="exec"),
+)
+
+
+def _installed_text(folder: Path, config: AgentConfig) -> str:
+    """Return agent.hcl with the paths of the unit; CommandFailed if a part of the folder would be lost."""
+    text = read_text(folder / "agent.hcl")
+    if config.data_dir and config.data_dir != Path(_DATA) and any(config.data_dir.glob("*")):
+        raise CommandFailed(
+            f"{config.data_dir} has data, so this server has run in place. To keep its CA, stop it and move the data to "
+            f"{_DATA}; otherwise delete the data. Move audit.log and backups out of the folder, too"
+        )
+    if further := sorted({each.name for each in folder.iterdir()} - {"agent.hcl", "cluster_secret"}):
+        remedy = "move them away, such as to /etc/caserver, and name them in agent.hcl by their absolute paths"
+        raise CommandFailed(f"{folder} has files that install does not copy: {', '.join(further)}; {remedy}")
+    if '"${dir}/cluster_secret"' not in text:
+        raise CommandFailed(f'{folder}/agent.hcl: the unit needs cluster_secret_file = "${{dir}}/cluster_secret"')
+    for name, path in _LAYOUT.items():
+        text = text.replace(f'"${{dir}}/{name}"', f'"{path}"')
+    if left := re.search(r'(?m)^(?:[^"#/\n]|"[^"\n]*")*?("\$\{dir\}[^"]*")', text):
+        raise CommandFailed(f"{folder}/agent.hcl: {left[1]} has no place after the install; write an absolute path")
+    for each in (config.data_dir, config.snapshot.dir, config.audit.file):
+        if str(each).startswith("/") and not str(each).startswith((str(folder.resolve()), _DATA, _LOGS)):
+            complain(f"Warning: the unit cannot write to {each}; add ReadWritePaths= with `systemctl edit caserver`")
+    return text
+
+
+def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, secret: str) -> None:
+    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
+    from caserver.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
+
+    if machine.read(_SECRET) not in (None, secret):
+        remedy = f"use the folder of that cluster, or stop caserver and move /etc/caserver and {_DATA} away"
+        raise CommandFailed(f"{_SECRET} holds another secret, which the data and backups here need; {remedy}")
+    found = machine.read(_AGENT)
+    if found not in (None, text):
+        remedy = "edit that file and run `systemctl restart caserver`, or move it away and run install again"
+        raise CommandFailed(f"{_AGENT} differs from the file in the folder; {remedy}")
+    others = [each.name for each in machine.at(_AGENT).parent.glob("*") if each.suffix in (".hcl", ".json")]
+    if found is None and (others := sorted(set(others) - {"agent.hcl"})):
+        remedy = "move them away, and put the settings that you need into agent.hcl of the folder"
+        raise CommandFailed(f"/etc/caserver/conf.d has files of another configuration: {', '.join(others)}; {remedy}")
+    if marker := machine.read(f"{_DATA}/{MARKER_FILE}"):
+        keys = Keyring([decode_secret(each) for each in secret.split()]).file_keys(MARKER_FILE)
+        remedy = "use the folder of that server, or move the data away"
+        try:
+            node = Marker.decode(marker.encode(), keys).node
+        except (ValueError, Corrupt) as exc:
+            raise CommandFailed(f"{_DATA} has data that the secret of this folder does not fit; {remedy}") from exc
+        if node != config.node_name:
+            raise CommandFailed(f"{_DATA} has the data of server {node}, not of {config.node_name}; {remedy}")
+
+
+def install_server(machine: Machine, folder: Path) -> None:
+    """Install and start the server whose folder ``init`` wrote."""
+    if not (folder / "agent.hcl").exists():
+        raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
+    config = load(Parsed(), {}, [str(folder / "agent.hcl")])
+    text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
+    machine.require("/root", "/home", "/run/user", *_PRIVATE)
+    _refuse_another_server(machine, config, text, secret)
+    if machine.execute(["getent", "group", "caserver"])[0]:
+        machine.command("groupadd", "--system", "caserver")
+    if machine.execute(["getent", "passwd", "caserver"])[0]:
+        machine.command(
+            "useradd", "--system", "-M", "-g", "caserver", "-d", _DATA, "-s", "/usr/sbin/nologin", "caserver"
+        )
+    machine.shipped("caserver.service", f"{_UNITS}/caserver.service", user="caserver")
+    for each in (_DATA, _BACKUPS, _LOGS):
+        machine.directory(each, 0o700, "caserver:caserver")
+    machine.file(_SECRET, secret, 0o600)
+    machine.file(_AGENT, text, 0o640, "root:caserver")
+    machine.shipped("caserver.logrotate", "/etc/logrotate.d/caserver")
+    machine.apply(restart=False)
+    if not machine.dry_run:
+        say(f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}")
+
+
+def _quoted(text: str) -> str:
+    return re.sub(r"([$%])\{", r"\1\1{", json.dumps(text, ensure_ascii=False))
+
+
+def _workload_text(machine: Machine, service: str, block: Mapping[str, str], join_file: Path | None) -> str:
+    """Return workload.hcl with the block of this service; InvalidConfig or CommandFailed."""
+    from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
+    from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
+
+    found = machine.read(_WORKLOAD)
+    text = found or f'# `caserver help workload` explains all settings.\nstate_dir = "{_STATE}"\n'
+    flags = {"state_dir": str(machine.at(_STATE))} | ({"join_file": str(join_file)} if join_file else {})
+    values = parse_hcl(_WORKLOAD, text).values
+    if values and values.get("state_dir") != _STATE:
+        raise CommandFailed(f'{_WORKLOAD} lacks state_dir = "{_STATE}"; edit that file, or move it away')
+    paths = [str(machine.at(_WORKLOAD))] if found else []
+    read_settings(paths, client=ClientSettings(), flags=flags, workloads={service: block})
+    known = values.get("workload")
+    if not isinstance(known, dict) or service not in known:
+        lines = "".join(f"  {key:9} = {_quoted(value)}\n" for key, value in block.items())
+        return f"{text.rstrip()}\n\nworkload {_quoted(service)} {{\n{lines}}}\n"
+    if differing := [key for key, value in block.items() if known[service].get(key) != value]:
+        remedy = (
+            "edit its block and run `systemctl reload caserver-workload`, or delete the block and run install again"
+        )
+        raise CommandFailed(f'{_WORKLOAD} has "{service}" with another {" and ".join(differing)}; {remedy}')
+    return text
+
+
+def install_workload(machine: Machine, parsed: Parsed) -> None:
+    """Join, add a service to the workload agent, and start it."""
+    from caserver.cli.machine import unit_word  # noqa: PLC0415 - as above
+    from caserver.client.join_string import read_join  # noqa: PLC0415
+    from caserver.workload.joining import has_joined, join  # noqa: PLC0415
+
+    if unprintable := [each.name for each in _HOST if not parsed.text(each.name).isprintable()]:
+        raise UsageError(f"-{unprintable[0]} has a control character")
+    service, state = parsed.text("service"), machine.at(_STATE)
+    block = {each.key: parsed.text(each.name) for each in _HOST if each.key and parsed.text(each.name)}
+    block |= {key: str(Path(value).absolute()) for key, value in block.items() if key != "exec"}
+    join_file = Path(parsed.text("join-file")).absolute() if parsed.text("join-file") else None
+    machine.require(*_PRIVATE)
+    servers = read_join(join_file).servers if join_file else ()
+    if not (join_file or machine.dry_run or has_joined(state)):
+        raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
+    text = _workload_text(machine, service, block, join_file)
+    machine.shipped("caserver-workload.service", f"{_UNITS}/{machine.unit}.service", user="root")
+    for key in sorted(block.keys() - {"exec"}):
+        place = Path(os.path.realpath(block[key] if key == "directory" else Path(block[key]).parent))
+        if place.is_relative_to("/run/caserver"):
+            continue
+        if place == place.parent or any(map(place.is_relative_to, ("/run", *_PRIVATE))):
+            raise CommandFailed(f"the unit cannot use {place}; give a path below /run/caserver, or one on a disk")
+        machine.directory(str(place))
+        setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
+        machine.file(f"{_UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
+    machine.file(_WORKLOAD, text)
+    if join_file and machine.dry_run:
+        say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
+    elif join_file and join(join_file, state):
+        say(f"Joined. This host now has exactly the services of this join token. You can delete {join_file}.")
+        if not machine.steps and not machine.execute(["systemctl", "is-active", machine.unit])[0]:
+            machine.run("systemctl", "reload", machine.unit)
+    machine.apply(restart=True)
+    if "directory" in block and not machine.dry_run and not machine.at(f"{block['directory']}/cert.pem").exists():
+        remedy = f"check that the join token names {service}, and read `journalctl -u {machine.unit}`"
+        raise CommandFailed(f"{block['directory']} has no certificate yet, and the agent keeps trying; {remedy}")
+
+
+def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
+    from caserver.cli.machine import Machine  # noqa: PLC0415 - as above
+
+    is_host = any(each.name in parsed.given for each in _HOST)
+    if len(parsed.arguments) != (0 if is_host else 1) or (is_host and not parsed.text("service")):
+        raise UsageError("give either the folder of one server, or -service with -out or -socket")
+    script = Path(sys.argv[0]).absolute()
+    program = [str(script)] if script.name == "caserver" else [sys.executable, "-m", "caserver"]
+    machine = Machine("caserver-workload" if is_host else "caserver", program, parsed.switch("dry-run"))
+    umask = os.umask(0o022)  # the service must reach its files
+    try:
+        if is_host:
+            install_workload(machine, parsed)
+        else:
+            install_server(machine, Path(parsed.arguments[0]))
+    except OSError as exc:
+        raise CommandFailed(f"Cannot install: {exc}. Correct that, and run install again.") from exc
+    finally:
+        os.umask(umask)
+
+
+COMMANDS = (
+    Command(
+        words="install",
+        usage="[-dry-run] FOLDER | [-dry-run] -join-file=FILE -service=NAME [options]",
+        description="Install and start a server or workload agent with systemd. Run it as root. You can repeat it: it takes "
+        "only the missing steps, and never replaces another secret or configuration.\n\n"
+        f"With a FOLDER of `caserver init`, it creates the user and the unit caserver, {_AGENT}, {_SECRET}, {_DATA}, "
+        f"{_BACKUPS} and {_LOGS} with its rotation.\n\n"
+        f"With -service, it joins the cluster, adds the service to {_WORKLOAD}, and starts the unit caserver-workload. Run "
+        "it once for each service of the host. A new join token replaces the former one, so it must name all of them.\n\n"
+        "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "
+        "It never restarts a running server.",
+        example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "
+        "-exec='systemctl try-reload-or-restart nginx'",
+        flags=(*options(DRY_RUN), ("For the workload agent", _HOST)),
+        run=_install,
+    ),
+)

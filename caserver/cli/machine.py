@@ -1,0 +1,159 @@
+"""The steps that install a unit of systemd. All are planned first, so that a refusal changes nothing."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from textwrap import indent
+from zlib import crc32
+
+from caserver.cli.flags import CommandFailed
+from caserver.cli.help import SHIPPED
+from caserver.cli.output import complain, say
+from caserver.client.files import replacing
+from caserver.text_files import Unreadable, read_text
+
+_STAMP = "# Written by `caserver install`, which replaces this file only while it is unchanged ({:08x}).\n"
+_HIDDEN_KEY = r"""(?i)((?:management|master|agent|encrypt|token|secret_?id|private_?key|password|jwt)"?\s*[=:]\s*)"""
+_HIDDEN = re.compile(_HIDDEN_KEY + r"""(?:"(?:[^"\\]|\\.)*"|<<-?(\S+)(?s:.*?)\n\s*\2)""")
+
+
+def execute(command: Sequence[str]) -> tuple[int, str]:
+    """Run a program of the system; return its exit code and output."""
+    environ = os.environ | {"PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"}  # `su` leaves them out
+    done = subprocess.run(command, capture_output=True, cwd="/", env=environ, check=False)  # noqa: S603
+    return done.returncode, (done.stdout + done.stderr).decode(errors="replace").strip()
+
+
+def unit_word(text: str) -> str:
+    """Return a path as one word of a unit."""
+    return (text if shlex.quote(text) == text else '"' + re.sub(r'["\\]', r"\\\g<0>", text) + '"').replace("%", "%%")
+
+
+@dataclass(slots=True)
+class Machine:
+    """The machine below ``root``, and the steps that it needs for ``unit``."""
+
+    unit: str
+    program: Sequence[str]  # the command line of caserver
+    dry_run: bool = False
+    root: Path = Path("/")
+    execute: Callable[[Sequence[str]], tuple[int, str]] = execute
+    steps: list[tuple[str, Callable[[], object]]] = field(default_factory=list)
+
+    def at(self, path: str) -> Path:
+        """Return the place of an absolute path."""
+        return self.root / path.lstrip("/")
+
+    def read(self, path: str) -> str | None:
+        """Return the text of a file; None if it is missing, or closed to a dry run."""
+        try:
+            return read_text(self.at(path), may_be_empty=True)
+        except Unreadable as exc:
+            if self.dry_run and isinstance(exc.__cause__, PermissionError):
+                complain(f"Warning: only root can check {path}; this plan assumes that it is missing")
+            elif not isinstance(exc.__cause__, FileNotFoundError):
+                raise
+        return None
+
+    def require(self, *hidden: str) -> None:
+        """Refuse a machine on which the unit cannot run; a dry run only warns. The unit cannot see below ``hidden``."""
+        faults = []
+        if not self.dry_run and self.root.stat().st_uid != os.geteuid():
+            faults.append("install needs root; run it with sudo, or look at its steps with -dry-run")
+        if not self.at("/run/systemd/system").is_dir():
+            faults.append("systemd does not run here; start `caserver agent` or `caserver workload` in another way")
+        program = Path(self.program[0])
+        if places := [each for each in hidden if any(p.is_relative_to(each) for p in (program, program.resolve()))]:
+            faults.append(f"the unit hides {places[0]}, so it cannot run {program}; install caserver in /opt/caserver")
+        if faults and not self.dry_run:
+            raise CommandFailed("\n".join(faults))
+        for each in faults:
+            complain(f"Warning: {each}")
+
+    def run(self, *command: str, remedy: str = "correct that, and run install again") -> str:
+        """Run a command now; CommandFailed with its output."""
+        code, output = self.execute(command)
+        if code:
+            if command[:2] in (("systemctl", "start"), ("systemctl", "restart")):
+                output += "\n" + self.execute(["journalctl", f"--unit={self.unit}", "--lines=15", "--output=cat"])[1]
+            raise CommandFailed(f"`{shlex.join(command)}` failed; {remedy}:\n{indent(output, '    ')}")
+        return output
+
+    def command(self, *command: str) -> None:
+        """Plan a command."""
+        self.steps.append((f"run {shlex.join(command)}", partial(self.run, *command)))
+
+    def directory(self, path: str, mode: int = 0o755, owner: str = "") -> None:
+        """Plan a directory and its parents, unless they exist."""
+        if not os.path.isdir(self.at(path)):  # noqa: PTH112 - Path raises below a closed directory
+            make = partial(self.at(path).mkdir, mode, parents=True, exist_ok=True)
+            self.steps.append((f"create {path} ({mode:04o})", make))
+            if owner:
+                self.command("chown", owner, str(self.at(path)))
+
+    def file(self, path: str, text: str, mode: int = 0o644, owner: str = "") -> None:
+        """Plan to write a file, unless it has this text. It appears with its content and owner, or not at all."""
+
+        def write() -> None:
+            self.at(path).parent.mkdir(parents=True, exist_ok=True)
+            with replacing(self.at(path), mode=mode) as file:
+                file.write(text.encode())
+                if owner:
+                    self.run("chown", owner, f"{self.at(path)}.new")
+
+        if self.read(path) != text:
+            shown = "(secret)" if mode == 0o600 else _HIDDEN.sub(r'\1"(secret)"', text).rstrip()  # noqa: PLR2004
+            content = f"\n{indent(shown, '    ')}" if self.dry_run else ""
+            self.steps.append((f"write {path} ({mode:04o} {owner or 'root'}){content}", write))
+
+    def shipped(self, name: str, path: str, *, user: str = "") -> None:
+        """Plan to install or refresh a file of ``deploy/``. An edited file stays. ``user`` must be able to run caserver."""
+        text = (SHIPPED / "deploy" / name).read_text(encoding="utf-8")
+        text = text.replace("=/opt/caserver/bin/caserver ", f"={' '.join(map(unit_word, self.program))} ")
+        found = self.read(path)
+        body = (found or "").partition("\n")[2]
+        if found not in (None, text, _STAMP.format(crc32(body.encode())) + body):
+            remedy = "to get the file of this release, move yours away and run install again"
+            complain(f"Warning: kept {path}, which differs from `caserver help deploy/{name}`; {remedy}")
+        elif body != text:
+            if user:
+                probe = ("setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--reset-env", *self.program)
+                remedy = f"the user {user} cannot run caserver; install it in /opt/caserver with umask 022"
+                self.steps.append((f"check the program as {user}", partial(self.run, *probe, "version", remedy=remedy)))
+            self.file(path, _STAMP.format(crc32(text.encode())) + text)
+
+    def apply(self, *, restart: bool) -> None:
+        """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed."""
+        pending = self.at(f"/run/{self.unit}.installing")  # an interrupted run wrote files that systemd has not read
+        changed = bool(self.steps) or pending.exists()
+        has_systemd = self.at("/run/systemd/system").is_dir()
+        enabled, active = (
+            has_systemd and not self.execute(["systemctl", each, self.unit])[0] for each in ("is-enabled", "is-active")
+        )
+        if changed:
+            self.command("systemctl", "daemon-reload")
+        if not enabled:
+            self.command("systemctl", "enable", self.unit)
+        if not active or (changed and restart):
+            self.command("systemctl", "restart" if active else "start", self.unit)
+        if self.dry_run:
+            say("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
+            return
+        if changed:
+            pending.touch()
+        for text, step in self.steps:
+            say(text[0].upper() + text[1:])
+            sys.stdout.flush()
+            step()
+        pending.unlink(missing_ok=True)
+        say(f"{self.unit} is running." if self.steps else f"{self.unit} is installed and running; no file changed.")
+        if changed and active and not restart:
+            say(f"It was not restarted. Run `systemctl restart {self.unit}`, on one server at a time.")

@@ -1,0 +1,323 @@
+"""``caserver install`` on a directory that stands for a machine, with a model of its users and its systemd."""
+
+import re
+import stat
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from caserver.cli import VERBS, main
+from caserver.cli.flags import CommandFailed, UsageError
+from caserver.cli.install import install_server, install_workload
+from caserver.cli.machine import Machine
+from caserver.client import ClientError
+from caserver.config.agent_config import AgentConfig
+from caserver.config.document import read
+from caserver.errors import InvalidConfig
+from caserver.internode.keyring import Keyring, decode_secret
+from caserver.raft.storage.data_dir import MARKER_FILE, Marker
+from tests.contract.cli.init_test import PORTS, sourced
+from tests.testkit.cluster import agent_command, free_ports, wait_for
+
+AGENT, SECRET = "etc/caserver/conf.d/agent.hcl", "etc/caserver/cluster_secret"
+UNIT, WORKLOAD = "etc/systemd/system/caserver.service", "etc/caserver/workload.hcl"
+WEB = ("-service=web", "-out=/run/caserver/web")
+
+
+class System:
+    """Users, groups, owners and one unit. ``failing`` is a word of the commands that fail."""
+
+    def __init__(self, root):
+        self.root, self.failing, self.program = root, None, "/opt/ca/bin/caserver"
+        self.names, self.owners, self.events = {"group": set(), "passwd": {"root"}}, {}, []
+        self.is_enabled, self.loaded, self.running = False, None, None
+        (root / "run/systemd/system").mkdir(parents=True)
+
+    def __call__(self, command):
+        if self.failing in command:
+            return 1, "it broke"
+        works = True
+        match command:
+            case ["getent", kind, name]:
+                works = name in self.names[kind]
+            case ["groupadd", *_, name]:
+                works = name not in self.names["group"]
+                self.names["group"].add(name)
+            case ["useradd", *_, name]:
+                works = name in self.names["group"] - self.names["passwd"]
+                self.names["passwd"].add(name)
+            case ["setpriv", user, *_]:
+                works = user.removeprefix("--reuid=") in self.names["passwd"]
+            case ["chown", owner, path]:
+                works = Path(path).exists() and owner.partition(":")[2] in self.names["group"]
+                self.owners[Path(path).stat().st_ino] = owner
+            case ["journalctl", *_]:
+                return 0, "address in use"
+            case ["systemctl", verb, *_]:
+                works = self._systemctl(verb)
+        return int(not works), ""
+
+    def _systemctl(self, verb):
+        if verb.startswith("is-"):
+            return self.is_enabled if verb == "is-enabled" else self.running is not None
+        if verb == "daemon-reload":
+            self.loaded = "".join(each.read_text() for each in self.root.glob("etc/systemd/**/*") if each.is_file())
+        elif verb == "enable":
+            self.is_enabled = True
+        else:
+            self.events.append(verb)
+            self.running = self.running if verb == "reload" else self.loaded
+            for service, block in read(self.root / WORKLOAD).values.get("workload", {}).items():
+                if service != "denied" and "directory" in block:
+                    (self.root / block["directory"][1:]).mkdir(parents=True, exist_ok=True)
+                    (self.root / block["directory"][1:] / "cert.pem").touch()
+        return True
+
+    def server(self, folder, dry_run=False):
+        install_server(Machine("caserver", [self.program], dry_run, self.root, self), folder)
+
+    def workload(self, *words):
+        parsed = VERBS["install"].parse(words)
+        install_workload(
+            Machine("caserver-workload", [self.program], parsed.switch("dry-run"), self.root, self), parsed
+        )
+
+    def write(self, name, text):
+        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / name).write_text(text)
+
+    def text(self, name):
+        return (self.root / name).read_text()
+
+    def files(self):
+        return {each: each.is_file() and (each.stat().st_ino, each.read_bytes()) for each in self.root.rglob("*")}
+
+
+@pytest.fixture
+def system(tmp_path):
+    return System(tmp_path / "root")
+
+
+@pytest.fixture
+def folder(tmp_path, capsys):
+    assert main(["init", f"-out={tmp_path}/cluster", "ca1=192.0.2.1"], {}) == 0
+    capsys.readouterr()
+    return tmp_path / "cluster/ca1"
+
+
+def edit(file, old, new):
+    assert old in file.read_text()
+    file.write_text(file.read_text().replace(old, new))
+
+
+def marker(node, secret):
+    return Marker.of(node, [node]).encode(Keyring([decode_secret(secret.strip())]).file_keys(MARKER_FILE)).decode()
+
+
+def test_a_server_is_installed_once(system, folder, capsys):
+    system.program = "/opt/my ca%/caserver"
+    edit(folder / "agent.hcl", "connect {", 'log_level = "debug" # not "${dir}/log"\nconnect {')
+
+    system.server(folder)
+
+    flags = {"cluster_secret_file": str(system.root / SECRET)}
+    config = AgentConfig.load([str(system.root / AGENT)], flags=flags, environ={}, hostname="other")
+    assert (config.log_level, config.audit.file) == ("debug", "/var/log/caserver/audit.log")
+    assert (config.data_dir, config.snapshot.dir) == (Path("/var/lib/caserver"), Path("/var/lib/caserver-backups"))
+    assert read(system.root / AGENT).values["cluster_secret_file"] == f"/{SECRET}"
+    assert system.text(SECRET) == (folder / "cluster_secret").read_text()
+    found = [(system.root / each).stat() for each in (AGENT, SECRET, "var/lib/caserver")]
+    assert [stat.S_IMODE(each.st_mode) for each in found] == [0o640, 0o600, 0o700]
+    assert [system.owners.get(each.st_ino) for each in found] == ["root:caserver", None, "caserver:caserver"]
+    assert 'ExecStart="/opt/my ca%%/caserver" agent' in system.running
+    assert system.is_enabled
+    assert "rotate" in system.text("etc/logrotate.d/caserver")
+    assert "holds secrets" in capsys.readouterr().out
+
+    system.write("etc/caserver/conf.d/mine.hcl", "log_json = true")
+    system.write("var/lib/caserver/node.json", marker("ca1", system.text(SECRET)))
+    before = system.files()
+    system.server(folder)
+
+    assert (system.files(), system.events) == (before, ["start"])
+    assert "no file changed" in capsys.readouterr().out
+
+
+def test_a_dry_run_shows_all_but_secrets(system, folder, capsys):
+    edit(folder / "agent.hcl", "connect {", 'acl { tokens { agent = "mellon" } }\nconnect {')
+    before = system.files()
+
+    system.server(folder, dry_run=True)
+
+    shown = capsys.readouterr().out
+    assert (system.files(), system.names["group"], system.events) == (before, set(), [])
+    assert all(each in shown for each in ("useradd", SECRET, "node_name  ", "ExecStart=", "systemctl start"))
+    for secret in ((folder / "cluster_secret").read_text(), (folder.parent / "management.token").read_text(), "mellon"):
+        assert secret.strip() not in shown
+
+
+@pytest.mark.parametrize("word", ["useradd", "setpriv", "root:caserver", "daemon-reload", "enable", "start"])
+def test_a_failed_run_can_be_repeated(word, system, folder):
+    system.failing = word
+    with pytest.raises(CommandFailed, match="it broke\n +address in use" if word == "start" else "it broke"):
+        system.server(folder)
+
+    system.failing = None
+    system.server(folder)
+
+    assert (system.running, system.is_enabled) == (system.text(UNIT), True)
+    assert system.owners[(system.root / AGENT).stat().st_ino] == "root:caserver"
+
+
+OTHER = "A" * 43 + "="
+REFUSED = {
+    "holds another secret": lambda system, _: system.write(SECRET, OTHER),
+    "differs from the file": lambda system, _: system.write(AGENT, 'node_name = "ca2"'),
+    "another configuration: node1.hcl": lambda system, _: system.write("etc/caserver/conf.d/node1.hcl", ""),
+    "does not fit": lambda system, _: system.write("var/lib/caserver/node.json", marker("ca1", OTHER)),
+    "data of server ca2": lambda system, folder: system.write(
+        "var/lib/caserver/node.json", marker("ca2", (folder / "cluster_secret").read_text())
+    ),
+    "has run in place": lambda system, folder: system.write(folder / "data/node.json", "{}"),
+    "does not copy: vault.pem": lambda _, folder: (folder / "vault.pem").touch(),
+    "has no place": lambda _, folder: edit(folder / "agent.hcl", "/backups", "/other"),
+    "has no agent.hcl": lambda _, folder: (folder / "agent.hcl").unlink(),
+    "cluster_secret_file: .* cannot be read": lambda _, folder: (folder / "cluster_secret").unlink(),
+    "systemd does not run": lambda system, _: (system.root / "run/systemd/system").rmdir(),
+    "hides /home": lambda system, _: setattr(system, "program", "/home/me/.venv/bin/caserver"),
+}
+
+
+@pytest.mark.parametrize("message", REFUSED)
+def test_a_refusal_changes_nothing(message, system, folder):
+    REFUSED[message](system, folder)
+    before = system.files()
+
+    with pytest.raises((CommandFailed, InvalidConfig), match=message):
+        system.server(folder)
+
+    assert (system.files(), system.names["group"]) == (before, set())
+
+
+def test_the_unit_is_refreshed_unless_it_was_edited(system, folder, capsys):
+    system.server(folder)
+    system.program = "/opt/new/caserver"
+    system.server(folder)
+
+    assert ("/opt/new/" in system.loaded, system.events) == (True, ["start"])
+    assert "systemctl restart caserver" in capsys.readouterr().out
+
+    edit(system.root / UNIT, "RestartSec=2", "RestartSec=9")
+    system.program = "/opt/newer/caserver"
+    system.server(folder)
+
+    assert "RestartSec=9" in system.text(UNIT)
+    assert f"kept /{UNIT}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", [[], ["a", "b"], ["ca1", "-service=web"], ["-out=/run/caserver/web"]])
+def test_the_two_forms_do_not_mix(words, capsys):
+    assert main(["install", "-dry-run", *words], {}) == 1
+    assert "give either the folder" in capsys.readouterr().err
+
+
+# The workload agent
+
+
+@pytest.fixture(scope="module")
+def admin(tmp_path_factory):
+    """Run a server, and return the variables of its operator."""
+    out = tmp_path_factory.mktemp("cluster")
+    ports = [f"-{name}-port={port}" for name, port in zip(PORTS, free_ports(4), strict=True)]
+    assert main(["init", f"-out={out}", *ports, "ca1=127.0.0.1"], {}) == 0
+    command, environ = agent_command("agent", f"-config-file={out}/ca1/agent.hcl"), sourced(out)
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+        try:
+            wait_for("the server", lambda: main(["acl", "token", "list"], environ) == 0 or None)
+            yield environ
+        finally:
+            server.kill()
+
+
+@pytest.fixture
+def join_flag(admin, tmp_path_factory):
+    def create():
+        file = tmp_path_factory.mktemp("join") / "web.join"
+        assert main(["acl", "join-token", "create", "-service=web", f"-out={file}"], admin) == 0
+        return f"-join-file={file}"
+
+    return create
+
+
+def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
+    command = r"""sh -c 'echo "${HOME} $${x} %{y} \n ä"'"""
+    words = (*WEB, f"-exec={command}")
+    flag, before = join_flag(), system.files()
+    system.workload("-dry-run", flag, *words)
+    assert system.files() == before
+
+    system.workload(flag, *words)
+
+    assert read(system.root / WORKLOAD).values == {
+        "state_dir": "/var/lib/caserver-workload",
+        "workload": {"web": {"directory": "/run/caserver/web", "exec": command}},
+    }
+    assert "ExecStart=/opt/ca/bin/caserver workload" in system.running
+    before = system.files()
+    system.workload(flag, *words)
+    assert (system.files(), system.events) == (before, ["start"])
+
+    system.workload(join_flag(), *words)
+    assert system.events == ["start", "reload"]
+
+
+def test_further_services_are_added_and_none_is_replaced(system, join_flag):
+    system.workload(join_flag(), *WEB)
+    edit(system.root / WORKLOAD, "state_dir", "log_json = true\nstate_dir")
+    words = ("-service=db", "-out=/srv/my db", "-socket=/srv/sockets/db.sock")
+    system.failing = "restart"
+    with pytest.raises(CommandFailed):
+        system.workload(*words)
+
+    system.failing = None
+    system.workload(*words)
+
+    values = read(system.root / WORKLOAD).values
+    assert (values["log_json"], list(values["workload"])) == (True, ["web", "db"])
+    assert sorted(re.findall("(?m)^ReadWritePaths=(.*)", system.running)) == ['"-/srv/my db"', "-/srv/sockets"]
+    with pytest.raises(CommandFailed, match='"web" with another directory'):
+        system.workload("-service=web", "-out=/run/caserver/other")
+    with pytest.raises(CommandFailed, match="no certificate yet"):
+        system.workload("-service=denied", "-out=/run/caserver/denied")
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["-service=a/b", "-out=/run/caserver/web"], "SPIFFE ID"),
+        (["-service=web"], "nobody gets this identity"),
+        (["-service=web", "-out=/tmp/web"], "cannot use /tmp/web"),
+        (["-service=web", "-out=/srv/a\nUser=x"], "control character"),
+        ([*WEB, "-exec=true && true"], "needs a shell"),
+        ([*WEB, "-join-file="], "has not joined"),
+    ],
+)
+def test_bad_flags_do_not_use_up_the_join_string(words, message, system, join_flag):
+    flag, before = join_flag(), system.files()
+
+    with pytest.raises((CommandFailed, InvalidConfig, UsageError), match=message):
+        system.workload(flag, *words)
+
+    assert system.files() == before
+    system.workload(flag, *WEB)
+
+
+def test_a_used_join_string_leaves_nothing(system, join_flag, tmp_path):
+    flag, before = join_flag(), system.files()
+    System(tmp_path / "first").workload(flag, *WEB)
+
+    with pytest.raises(ClientError):
+        system.workload(flag, *WEB)
+
+    assert system.files() == before
