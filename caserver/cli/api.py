@@ -49,9 +49,11 @@ def api_flags(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
 class API:
     """The API of the agent that flags and environment name."""
 
-    def __init__(self, parsed: Parsed, environ: Mapping[str, str], *, with_token: bool = True) -> None:
+    def __init__(
+        self, parsed: Parsed, environ: Mapping[str, str], *, with_token: bool = True, ca_pems: tuple[str, ...] = ()
+    ) -> None:
         """UsageError if the token file cannot be read, ClientError for an invalid address or token."""
-        settings = client_settings(parsed, environ)
+        settings = replace(client_settings(parsed, environ), ca_pems=ca_pems)
         # As in Consul, a file beats the token itself, wherever each comes from.
         if not with_token:
             settings = replace(settings, token=None)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from caserver import untrusted_json
-from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents, go_time
+from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, contents, go_time
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain
@@ -211,7 +211,8 @@ def _host_rows(host: Document) -> list[tuple[str, object]]:
 
 def _host_text(host: Document, _meta: bool) -> str:  # noqa: FBT001
     proxies = ", ".join(f"{service}-sidecar-proxy" for service in host["Services"])
-    return _rows([("ID", host["ID"]), ("JoinToken", host["JoinToken"]), *_host_rows(host), ("Also Allows", proxies)])
+    shown = [(name, host[name]) for name in ("ID", "JoinToken", "Join") if name in host]
+    return _rows([*shown, *_host_rows(host), ("Also Allows", proxies)])
 
 
 def _hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
@@ -219,13 +220,36 @@ def _hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
 
 
 def _create_join_token(acl: ACL) -> None:
+    # Imported here because they load slowly.
+    from msgspec.structs import replace  # noqa: PLC0415
+
+    from caserver.client.join_string import SERVER, parse_join  # noqa: PLC0415
+
     services = acl.parsed.texts("service")
     if not services:
         raise CommandFailed("Missing required '-service' flag")
     document: Document = {"Services": services, "Description": acl.parsed.text("description")}
     if lifetime := acl.parsed.text("ttl"):
         document["TTL"] = lifetime
-    acl.show(acl.call("Failed to create the join token", "PUT", "join-token", document=document), _host_text)
+    servers = tuple(acl.parsed.texts("server"))
+    if wrong := [each for each in servers if not SERVER.fullmatch(each)]:
+        raise CommandFailed(
+            f'Invalid -server "{wrong[0]}": give the host and port of HTTPS, such as ca.example.com:8501'
+        )
+
+    def request() -> Document:
+        host: Document = acl.call("Failed to create the join token", "PUT", "join-token", document=document)
+        if "Join" not in host and (servers or "out" in acl.parsed.given):
+            acl.call("Failed to delete the join token", "DELETE", "host", host["ID"])
+            raise CommandFailed(
+                "This server makes no join strings: it has no HTTPS, or an older release\n"
+                "Set tls { auto = true } there, or use the JoinToken that this command prints without -out and -server"
+            )
+        if servers:
+            host["Join"] = replace(parse_join(host["Join"]), servers=servers).reveal()
+        return host
+
+    acl.create(request, _host_text, "Join", "JoinToken")
 
 
 def _delete_host(acl: ACL) -> None:
@@ -369,13 +393,17 @@ COMMANDS = (
     ),
     acl_command(
         "join-token create",
-        "Create a token with which one host can join. The host then gets tokens for its services with its own key. "
-        "Consul has no such command.",
-        "join-token create -service=web -service=db",
+        "Create a token with which one host can join. The line Join has it together with the servers and their CA, for "
+        "`caserver workload -join-file`. The host then gets tokens for its services with its own key. Consul has no such command.",
+        "join-token create -service=web -service=db -out=web.join",
         _create_join_token,
         Flag("service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES),
         DESCRIPTION,
         Flag("ttl", "Time in which the host must join: 1m to 24h. The default is 1h."),
+        Flag(
+            "server", "Address at which the host reaches HTTPS. The default is all servers.", Takes.VALUES, "host:port"
+        ),
+        OUT,
         FORMAT[0],
     ),
     acl_command(

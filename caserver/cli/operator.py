@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
-from caserver.cli.api import API, api_flags
+from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed
 from caserver.cli.output import format_flag, say, show, table
+from caserver.client.files import replacing
 
 _FORMAT = format_flag("table", "json")
 # The fields that Consul shows, in its order.
@@ -73,7 +75,30 @@ def _limits(document: Any) -> str:
 
 
 def _keyring_status(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    show(parsed, API(parsed, environ).get("Error reading the keyring", "/v1/operator/keyring"), _keyring)
+    show(parsed, _following(parsed, environ).get("Error reading the keyring", "/v1/operator/keyring"), _keyring)
+
+
+def _https_ca(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    found = _following(parsed, environ).get("Error reading the CA", "/v1/status/https-ca")
+    text, out = "".join(found["Certificates"]), parsed.text("out")
+    if "out" not in parsed.given:
+        return say(text)
+    path = Path(out).resolve()
+    try:
+        if path.exists() and not path.is_file():
+            raise CommandFailed(f'Cannot write -out="{out}": not a regular file')
+        with replacing(path, mode=0o644) as file:
+            file.write(text.encode())
+    except OSError as exc:
+        raise CommandFailed(f'Cannot write -out="{out}": {exc.strerror}') from exc
+    return say(f"Saved to {out}. Number of CAs: {len(found['Certificates'])}")
+
+
+def _following(parsed: Parsed, environ: Mapping[str, str]) -> API:
+    """Return the API, also if the CA file has only the CA of a former secret that the server still lists."""
+    from caserver.client.authorities import Authorities  # noqa: PLC0415 - loads the certificate library
+
+    return API(parsed, environ, ca_pems=Authorities().of_server(client_settings(parsed, environ)))
 
 
 def _keyring(document: Any) -> str:
@@ -91,6 +116,8 @@ def _keyring(document: Any) -> str:
             "No server needs a removable key. Old exports, backups and *.old files may still hold secrets sealed with it: "
             "delete them, too.\n"
         )
+    if steps := document.get("BeforeRemoval"):
+        text += "\nThe CA of HTTPS changes with the secret.\n" + "".join(f"* {each}\n" for each in steps)
     return text
 
 
@@ -100,6 +127,14 @@ COMMANDS = (
         description="Show the limits that decide whether a server is healthy. They follow from the configuration files.",
         flags=api_flags(_FORMAT),
         run=_autopilot,
+    ),
+    Command(
+        words="operator keyring https-ca",
+        description="Print the CA of the HTTPS certificates that servers issue with tls.auto. There is one for each listed "
+        "cluster secret. It needs no token.",
+        example="caserver operator keyring https-ca -out=https-ca.pem",
+        flags=api_flags(Flag("out", "Replace this file, which may be that of -ca-file.", placeholder="path")),
+        run=_https_ca,
     ),
     Command(
         words="operator keyring status",

@@ -43,6 +43,12 @@ _AGENT = (
 )
 _API = (
     Flag(
+        "join-file", "File with the join string of `caserver acl join-token create`. Needed once.", placeholder="path"
+    ),
+    Flag(
+        "state-dir", "Directory in which a host that joins keeps its key, servers and certificates.", placeholder="path"
+    ),
+    Flag(
         "http-addr",
         "Address of a server: host:port, a URL or unix:///path. The others are used when one fails. Also CONSUL_HTTP_ADDR.",
         takes=Takes.VALUES,
@@ -58,7 +64,9 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
     from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
     flags = {each.key: parsed.given[each.name] for each in (*_AGENT, *_API) if each.key and each.name in parsed.given}
-    flags |= _paths(parsed, {"ca_file": "ca-file", "token_file": "token-file"})
+    flags |= _paths(
+        parsed, {"ca_file": "ca-file", "token_file": "token-file", "join_file": "join-file", "state_dir": "state-dir"}
+    )
     workload = _paths(parsed, {"directory": "out", "socket": "socket"})
     if parsed.text("exec"):
         workload["exec"] = parsed.text("exec")
@@ -91,7 +99,7 @@ COMMANDS = (
         words="workload",
         description="Give the services of this host their certificates, and renew them, until it is interrupted. Private keys are "
         "made on this host. `caserver help workload` explains the files, the sockets and the configuration.",
-        example="caserver workload -http-addr=ca1:8500 -service=web -out=/etc/nginx/tls -exec='nginx -s reload'",
+        example="caserver workload -join-file=web.join -state-dir=/var/lib/caserver-workload -service=web -out=/etc/nginx/tls",
         flags=(("For one service", _SERVICE), ("Options", _AGENT), ("Servers of the certificate authority", _API)),
         run=_workload,
     ),

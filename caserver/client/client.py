@@ -86,6 +86,7 @@ class ClientSettings:
     verify: bool = True
     read_timeout: float = READ_TIMEOUT  # seconds
     http_auth: Secret | None = None  # user:password for a proxy with basic authentication
+    ca_pems: tuple[str, ...] = ()  # CAs in PEM; like ca_file, they replace the trust store of the system
 
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> ClientSettings:
@@ -174,6 +175,11 @@ class Client:
             raise _invalid(self._settings)
         self._socket, self._https = path, self._settings.https
         self._host, self._port, self._authority = "localhost", 0, path
+
+    @property
+    def is_https(self) -> bool:
+        """Whether calls use TLS."""
+        return self._https
 
     def roots(self, **query: str) -> Answer:
         """Return the trust bundle."""
@@ -309,8 +315,9 @@ class Client:
             connection.connect()
         except ssl.SSLError as exc:
             remedy = "name the CA that signed the server's certificate with -ca-file or CONSUL_CACERT"
+            remedy += "; with tls.auto, `caserver operator keyring https-ca` on a server prints it"
             if "mismatch" in _tls_reason(exc):
-                remedy = "use a name in the server's certificate as the address, or as -tls-server-name"
+                remedy = "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
             raise ConnectionFailed(f"{self._shown(method, target)}: {_tls_reason(exc)}", remedy) from exc
         except OSError as exc:
             network = "tcp" if self._socket is None else "unix"
@@ -382,7 +389,9 @@ def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
         context = tls.client_context(
             read_certificates(cert) if cert else None,
             read_key(key) if key else None,
-            ca_pems=read_authorities(settings.ca_file, settings.ca_path) if settings.verify else (),
+            ca_pems=(*settings.ca_pems, *read_authorities(settings.ca_file, settings.ca_path))
+            if settings.verify
+            else (),
             check_hostname=settings.verify,
             minimum=tls.TLS12,
         )
@@ -390,7 +399,7 @@ def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
         raise ClientError(f"cannot set up TLS: {exc.problem}", exc.remedy) from exc
     except (OSError, ValueError) as exc:  # ssl.SSLError is an OSError
         raise ClientError(f"cannot set up TLS: {exc}", "check the CA, certificate and key files") from exc
-    if settings.ca_file is None and settings.ca_path is None:
+    if settings.verify and not (settings.ca_file or settings.ca_path or settings.ca_pems):
         context.load_default_certs()
     if not settings.verify:
         context.verify_mode = ssl.CERT_NONE

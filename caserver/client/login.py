@@ -70,7 +70,12 @@ class HostLogin:
     path = "/v1/acl/join"
 
     def __init__(
-        self, join_token_file: Path, key_file: Path, *, clock: Clock | None = None, entropy: Entropy | None = None
+        self,
+        join_token_file: Path | None,
+        key_file: Path,
+        *,
+        clock: Clock | None = None,
+        entropy: Entropy | None = None,
     ) -> None:
         """The join token may be removed after the host has joined."""
         self._join_token, self._key_file = join_token_file, key_file
@@ -80,26 +85,30 @@ class HostLogin:
     def members(self) -> Mapping[str, str]:
         """Return a proof that is later than the last one, and the join token if it is there."""
         self._proved_at = max(epoch_seconds(self._clock), self._proved_at + 1)
-        return {"Proof": make_proof(self._key(), self._proved_at), "JoinToken": _text(self._join_token, missing="")}
+        proof = make_proof(host_key(self._key_file, self._entropy), self._proved_at)
+        return {"Proof": proof, "JoinToken": _text(self._join_token, missing="") if self._join_token else ""}
 
-    def _key(self) -> ec.EllipticCurvePrivateKey:
-        try:
-            key = load_private_key(Secret(_text(self._key_file, missing="") or self._new_key()))
-        except InvalidConfig as exc:
-            raise ClientError(f"{self._key_file}: {exc}") from exc
-        if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
-            raise ClientError(f"{self._key_file}: not a P-256 key; remove the file and join again")
-        return key
 
-    def _new_key(self) -> str:
-        pem = pkcs8_pem(self._entropy.private_key("ec", 256)).reveal()
-        try:
-            self._key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with replacing(self._key_file) as file:
-                file.write(pem.encode())
-        except OSError as exc:
-            raise ClientError(f"cannot create the key of this host: {exc}") from exc
-        return pem
+def host_key(file: Path, entropy: Entropy) -> ec.EllipticCurvePrivateKey:
+    """Return the key of this host, and create it if it is missing; ClientError if that fails."""
+    try:
+        key = load_private_key(Secret(_text(file, missing="") or _new_key(file, entropy)))
+    except InvalidConfig as exc:
+        raise ClientError(f"{file}: {exc}") from exc
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise ClientError(f"{file}: not a P-256 key; remove the file and join again")
+    return key
+
+
+def _new_key(path: Path, entropy: Entropy) -> str:
+    pem = pkcs8_pem(entropy.private_key("ec", 256)).reveal()
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with replacing(path) as file:
+            file.write(pem.encode())
+    except OSError as exc:
+        raise ClientError(f"cannot create the key of this host: {exc}") from exc
+    return pem
 
 
 def _text(path: Path, *, missing: str | None = None) -> str:

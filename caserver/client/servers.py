@@ -1,7 +1,7 @@
 """The servers of a cluster as one: calls go to one of them, and to the next after a failure.
 
-A server gets tokens and CSRs only after it has shown acceptable roots. Only that question goes to several servers at a time: it
-needs no token and changes nothing.
+A server gets tokens and CSRs only after it has shown its CAs and acceptable roots. Only these questions go to several servers at
+a time: they need no token and change nothing.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Protocol
 
+from caserver.client.authorities import Authorities
 from caserver.client.client import (
     Answer,
     Client,
@@ -38,6 +39,11 @@ _LATE = 10.0  # by which its answer may be late
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
+_WAITS_MAX = (
+    50  # blocking queries between two questions for the CAs: behind a load balancer, a restart may go unnoticed
+)
+
+_Shown = tuple[Answer, tuple[str, ...]]  # the roots of a server, and the CAs of its HTTPS
 
 _log = logging.getLogger("caserver.client")
 
@@ -105,6 +111,7 @@ class Servers:
         settings: ClientSettings | None = None,
         credentials: Credentials | None = None,
         start: int = 0,
+        authorities: Authorities | None = None,
     ) -> None:
         """``settings`` are those of every server; their address and token are ignored. ClientError for a wrong address.
 
@@ -113,6 +120,8 @@ class Servers:
         self._settings = settings or ClientSettings()
         self._addresses = tuple(addresses)
         self._credentials = credentials or FixedToken(None)
+        self.authorities = authorities or Authorities()
+        self._waits = 0
         self._current = start % len(self._addresses)
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
         self._checked: int | None = None  # the server that has passed the check, and not failed since
@@ -136,23 +145,24 @@ class Servers:
     def roots(self) -> Answer:
         """Return the first acceptable roots that any server shows, and use that server from now on."""
         count, first = len(self._addresses), self._current
-        clients = [self._client(each, None, _ANSWER_TIME) for each in self._addresses]
+        clients, self._waits = list[Client](), 0
         idle, failures = deque((first + step) % count for step in range(count)), dict[int, ClientError]()
-        results = queue.SimpleQueue[tuple[int, Answer | ClientError]]()
+        results = queue.SimpleQueue[tuple[int, _Shown | ClientError]]()
         is_due = True
         try:
             while len(failures) < count:
                 if idle and (is_due or idle[0] not in failures):
                     at = idle.popleft()
-                    threading.Thread(target=self._ask, args=(at, clients[at], results.put), daemon=True).start()
+                    threading.Thread(target=self._ask, args=(at, clients, results.put), daemon=True).start()
                 try:
                     at, result = results.get(timeout=_HEAD_START)
                 except queue.Empty:
                     is_due = True
                     continue
-                if isinstance(result, Answer):
+                if not isinstance(result, ClientError):
+                    answer, self.authorities.pems = result
                     self._use(at, failures)
-                    return result
+                    return answer
                 failures[at], is_due = result, False
                 idle.append(at)  # it may recover while another one hangs
         finally:
@@ -163,8 +173,8 @@ class Servers:
 
     def newer_roots(self, index: int) -> Answer:
         """Return the roots after a change or a while. If the server fails, return those of any other."""
-        at = self._checked
-        if at is not None:
+        at, self._waits = self._checked, self._waits + 1
+        if at is not None and not (self.authorities.pems and self._waits > _WAITS_MAX):
             try:
                 # Roots need no token, but servers prefer clients with one.
                 client = self._client(self._addresses[at], self._token, self._wait + _LATE)
@@ -241,10 +251,19 @@ class Servers:
                 if interrupt and server == at:
                     client.interrupt()
 
-    def _ask(self, at: int, client: Client, report: Callable[[tuple[int, Answer | ClientError]], None]) -> None:
-        result: Answer | ClientError = ClientError("unexpected error")
+    def _ask(self, at: int, clients: list[Client], report: Callable[[tuple[int, _Shown | ClientError]], None]) -> None:
+        """Report the roots and the CAs of one server. The caller can interrupt the ``clients``."""
+
+        def call(client: Client, method: str, path: str, *, query: Mapping[str, str]) -> Answer:
+            clients.append(client)
+            return self._call_one(client, None, method, path, query=query, body=None)
+
+        result: _Shown | ClientError = ClientError("unexpected error")
+        settings = replace(self._settings, address=self._addresses[at], token=None, read_timeout=_ANSWER_TIME)
         try:
-            result = self._roots_of(client, None, None)
+            pems = self.authorities.of_server(settings, call)
+            clients.append(client := Client(replace(settings, ca_pems=pems)))
+            result = self._roots_of(client, None, None), pems
         except ClientError as exc:
             result = exc
         finally:
@@ -275,7 +294,8 @@ class Servers:
             self._calling.pop(client, None)
 
     def _client(self, address: str, token: Secret | None, timeout: float) -> Client:
-        return Client(replace(self._settings, address=address, token=token, read_timeout=timeout))
+        pems = self.authorities.pems
+        return Client(replace(self._settings, address=address, token=token, read_timeout=timeout, ca_pems=pems))
 
 
 def is_outage(error: ClientError) -> bool:

@@ -15,7 +15,7 @@ import msgspec
 
 from caserver.config import sources
 from caserver.config.acl_settings import ACLSettings, read_acl
-from caserver.config.addresses import is_loopback, read_address
+from caserver.config.addresses import is_loopback, is_wildcard, read_address
 from caserver.config.audit_settings import AuditSettings, read_audit
 from caserver.config.consul_keys import JOIN_KEYS
 from caserver.config.former_keys import RENAMED, without_sources
@@ -32,7 +32,15 @@ from caserver.config.listeners import (
 from caserver.config.log_settings import read_log_level
 from caserver.config.paths import may_reach
 from caserver.config.reader import ConfigReader
-from caserver.config.servers import Peer, check_joins, read_node_name, read_own_address, read_peers, read_secrets
+from caserver.config.servers import (
+    Peer,
+    check_joins,
+    machine_address,
+    read_node_name,
+    read_own_address,
+    read_peers,
+    read_secrets,
+)
 from caserver.config.snapshot_settings import SnapshotSettings, read_snapshot
 from caserver.config.sources import Keys
 from caserver.config.tls_settings import CheckTLS, TLSFiles, read_tls
@@ -159,6 +167,21 @@ class AgentConfig(msgspec.Struct, frozen=True):
     def auto_tls(self) -> bool:
         """Whether this server issues the certificate of HTTPS itself."""
         return self.tls is not None and self.tls.cert_file is None
+
+    @property
+    def https_servers(self) -> tuple[str, ...]:
+        """Address and port of HTTPS at all servers, if they have the same port; none without HTTPS."""
+        own = [each for each in self.listen.https if isinstance(each, str)]
+        if self.ports.https is None or not own:
+            return ()
+        hosts = [each.address for each in self.peers.values()] or [self.own_address]
+        if not self.peers and is_loopback(self.own_address):  # nobody has named an address for clients
+            hosts = [machine_address() if is_wildcard(each) else each for each in own if not is_loopback(each)] or own
+        return tuple(
+            dict.fromkeys(
+                f"[{each}]:{self.ports.https}" if ":" in each else f"{each}:{self.ports.https}" for each in hosts
+            )
+        )
 
     @property
     def exposed(self) -> tuple[str, ...]:

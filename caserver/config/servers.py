@@ -95,6 +95,11 @@ def read_own_address(reader: ConfigReader, top: Fields, own: Peer | None, *, bin
         top.fault("advertise_addr", f'"{advertised}" means every address', "give the one that clients can connect to")
     if advertised or not is_wildcard(bind_addr):
         return advertised or bind_addr
+    return machine_address()
+
+
+def machine_address() -> str:
+    """Return the address at which other machines most likely reach this one."""
     found = sorted(
         local_interfaces(), key=lambda each: (not each.private, each.address.is_loopback, each.address.version)
     )

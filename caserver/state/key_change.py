@@ -15,6 +15,8 @@ from caserver.raft.ports import KeyReport, Leadership
 from caserver.state.model import CAState
 from caserver.state.sealing import sealed_values
 
+_SILENT_AFTER = 3600  # seconds; a running host logs in twice as often
+
 
 class KeyVerdict(Struct, frozen=True):
     """One key and its uses."""
@@ -62,6 +64,20 @@ def keyring_status(state: CAState, leadership: Leadership) -> KeyringStatus:
         nodes=nodes,
         keys=tuple(KeyVerdict(key, tuple(sealed.get(key, ())), _needed(key, sealed, nodes)) for key in keys),
     )
+
+
+def steps_for_clients(state: CAState, now: int) -> tuple[str, ...]:
+    """Return the steps that keep clients connected while the CA of HTTPS changes with the secret."""
+    silent = sum(each.expires_at is None and each.proved_at < now - _SILENT_AFTER for each in state.acl.hosts.values())
+    files = (
+        "Replace every copy of the HTTPS CA now, and again after the removal: caserver operator keyring https-ca -out=FILE. "
+        "Copies are in admin.env (CONSUL_CACERT), in ca_file of workload agents and Python programs, and in Prometheus, "
+        "proxies and browsers."
+    )
+    hosts = "Running workload agents learn the new CA by themselves. A host that is off until the removal needs a new join string."
+    if silent:
+        hosts += f" Hosts without a login in the last hour: {silent}; see caserver acl host list."
+    return files, hosts
 
 
 def _needed(key: str, sealed: Mapping[str, list[str]], nodes: Mapping[str, KeyReport | None]) -> tuple[str, ...]:

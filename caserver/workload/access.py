@@ -8,10 +8,13 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
 from caserver.environment import SystemEntropy
 from caserver.errors import InvalidConfig
+
+KEY_FILE = "host.key"  # in the state directory
 
 
 class PlatformLogin(Struct, frozen=True):
@@ -28,12 +31,20 @@ class HostKey(Struct, frozen=True):
     key_file: Path
 
 
+class JoinedHost(Struct, frozen=True):
+    """Log in with the key in the state directory, which also names the servers; see ``joining``."""
+
+    state_dir: Path
+    join_file: Path | None
+
+
 class Access(Struct, frozen=True):
     """The settings of the calls."""
 
-    servers: tuple[str, ...]
+    servers: tuple[str, ...]  # for a joined host, empty until its state directory is read
     client: ClientSettings  # TLS, and the token if there are no other credentials
-    credentials: Path | PlatformLogin | HostKey | None = None  # a path is that of a file with the token
+    credentials: Path | PlatformLogin | HostKey | JoinedHost | None = None  # a path is that of a file with the token
+    authorities: tuple[str, ...] = ()  # of a joined host
 
 
 def check_tls(access: Access) -> None:
@@ -45,10 +56,14 @@ def check_tls(access: Access) -> None:
         raise InvalidConfig(f"ca_file {access.client.ca_file}: {exc}; {exc.remedy}") from exc
 
 
-def servers_of(access: Access, credentials: Credentials | None = None) -> Servers:
+def servers_of(
+    access: Access, credentials: Credentials | None = None, authorities: Authorities | None = None
+) -> Servers:
     """Return the servers. Each host begins at another one."""
     start = int(SystemEntropy().uniform(0, len(access.servers)))
-    return Servers(access.servers, settings=access.client, credentials=credentials, start=start)
+    return Servers(
+        access.servers, settings=access.client, credentials=credentials, start=start, authorities=authorities
+    )
 
 
 def credentials_of(access: Access, call: Callable[..., Answer]) -> Credentials:
@@ -61,6 +76,8 @@ def credentials_of(access: Access, call: Callable[..., Answer]) -> Credentials:
     # Imported here because most agents need no login.
     from caserver.client.login import AuthMethodLogin, HostLogin, Login  # noqa: PLC0415
 
+    if isinstance(given, JoinedHost):
+        return Login(call, HostLogin(None, given.state_dir / KEY_FILE))
     if isinstance(given, HostKey):
         return Login(call, HostLogin(given.join_token_file, given.key_file))
     return Login(call, AuthMethodLogin(given.auth_method, given.bearer_token_file))

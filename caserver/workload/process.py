@@ -14,21 +14,24 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 import structlog
+from msgspec.structs import replace
 
-from caserver.client.client import Answer
+from caserver.client.authorities import Authorities
+from caserver.client.client import Answer, ClientError
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
-from caserver.client.servers import Credentials, Servers
+from caserver.client.servers import Credentials, Servers, is_outage
 from caserver.environment import DetachedWorkers, SystemClock, first, wait_at_most
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify, release_reloads
 from caserver.net.unix_socket import UnixSocket
 from caserver.telemetry import logs
 from caserver.telemetry.metrics import WORKLOAD_COMMANDS, WORKLOAD_EXPIRY, WORKLOAD_PROBLEM, Reading, prometheus
-from caserver.workload.access import Access, check_tls, credentials_of, servers_of
+from caserver.workload.access import Access, JoinedHost, check_tls, credentials_of, servers_of
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
+from caserver.workload.joining import has_joined, join, joined_access, save_authorities
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings
 
@@ -39,6 +42,8 @@ if TYPE_CHECKING:
 EXIT_FAILED = 1
 READY_WITHIN = 30.0  # seconds after which other units may start although a service has no leaf yet
 ONCE_WITHIN = 60.0  # seconds in which ``once`` must get all certificates
+JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
+_JOIN_PAUSE = 2.0
 _Key = tuple[UnixSocket, str]  # a socket and its service; no service for the shared socket
 
 _log = structlog.get_logger("caserver.workload")
@@ -56,11 +61,48 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
     for warning in settings.warnings:
         _log.warning(warning)
     try:
-        agent = _Agent(read, environ)
+        settings = asyncio.run(_first_join(settings))
+        agent = _Agent(lambda: _joined(read()), environ)
         return asyncio.run(agent.run_once(settings) if once else agent.run(settings))
-    except OSError as exc:
-        _log.error("the workload agent cannot run", error=str(exc))
+    except (ClientError, OSError) as exc:
+        _log.error("the workload agent cannot run", error=_explained(exc))
         return EXIT_FAILED
+
+
+async def _first_join(settings: Settings) -> Settings:
+    """Like ``_joined``, but wait for servers that do not answer."""
+    clock, logged = SystemClock(), ""
+    end = clock.monotonic() + JOIN_WITHIN
+    while True:
+        try:
+            return await DetachedWorkers().run(_joined, settings)
+        except ClientError as exc:
+            if not is_outage(exc) or clock.monotonic() > end:
+                raise
+            if logged != (logged := str(exc)):
+                _log.warning("cannot join yet", error=logged)
+        await clock.sleep(_JOIN_PAUSE)
+
+
+def _joined(settings: Settings) -> Settings:
+    """Apply a new join string, and add the servers of a joined host. A host that has joined goes on if the string fails."""
+    access, host = settings.access, settings.access.credentials
+    if not isinstance(host, JoinedHost):
+        return settings
+    if host.join_file is not None and (host.join_file.exists() or not has_joined(host.state_dir)):
+        try:
+            domain = settings.trust_domain
+            if join(host.join_file, host.state_dir, servers=access.servers, client=access.client, trust_domain=domain):
+                _log.info("joined", state_dir=host.state_dir)
+        except ClientError as exc:
+            if not has_joined(host.state_dir):
+                raise
+            _log.error("ignored the join file until the next reload", error=_explained(exc))
+    return replace(settings, access=joined_access(access, host.state_dir))
+
+
+def _explained(exc: Exception) -> str:
+    return f"{exc}; {exc.remedy}" if isinstance(exc, ClientError) and exc.remedy else str(exc)
 
 
 def configure_logs(settings: Settings) -> None:
@@ -112,6 +154,7 @@ class _Agent:
         self._metrics: tuple[tuple[str, int], Listening] | None = None
         self._feed: Feed | None = None
         self._access: tuple[Access, Credentials] | None = None
+        self._authorities, self._saved_authorities = Authorities(), tuple[str, ...]()
         self._saving, self._is_unsaved = asyncio.Lock(), False  # of the state file
         self._stopping, self._reloading = asyncio.Event(), asyncio.Event()
 
@@ -165,12 +208,20 @@ class _Agent:
         async with self._saving:
             try:
                 await self._workers.run(remember, self._settings, self._newest.identities)
+                await self._save_authorities()
             except OSError as exc:
                 if not self._is_unsaved:
                     _log.error("cannot write the state file", state_file=self._settings.state_path, error=exc.strerror)
                 self._is_unsaved = True
             else:
                 self._is_unsaved = False
+
+    async def _save_authorities(self) -> None:
+        host, pems = self._settings.access.credentials, self._authorities.pems
+        if isinstance(host, JoinedHost) and pems != self._saved_authorities:
+            await self._workers.run(save_authorities, host.state_dir, pems)
+            self._saved_authorities = pems
+            _log.info("the CAs of the servers have changed", count=len(pems))
 
     async def _notify_ready(self) -> None:
         """Tell the service manager when services can start."""
@@ -190,6 +241,8 @@ class _Agent:
                 await self._apply(settings)
             except InvalidConfig as exc:
                 _log.error("reload failed, the settings stay as they are", faults=exc.detail.splitlines())
+            except ClientError as exc:
+                _log.error("reload failed, the settings stay as they are", faults=[_explained(exc)])
             except OSError as exc:
                 _log.error("reload incomplete", error=str(exc))
             else:
@@ -216,9 +269,12 @@ class _Agent:
         """Follow the identities of all services; ``start_with`` are those of an earlier time."""
         if self._access is None or self._access[0] != settings.access:
             self._access = settings.access, credentials_of(settings.access, self._send_login)
+        if settings.access.authorities != self._saved_authorities:  # otherwise the learned ones outlast a reload
+            self._saved_authorities = settings.access.authorities
+            self._authorities = Authorities(settings.access.authorities)
         self._access[1].renew()  # there may be a new join token
         loop, services = asyncio.get_running_loop(), [each.service for each in settings.workloads]
-        self._settings, self._ca = settings, servers_of(settings.access, self._access[1])
+        self._settings, self._ca = settings, servers_of(settings.access, self._access[1], self._authorities)
         self._feed = Feed(self._ca, services, start_with=start_with, renew=renew, trust_domain=settings.trust_domain)
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)

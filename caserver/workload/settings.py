@@ -21,7 +21,7 @@ from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.fields import Fault, Fields
 from caserver.net.unix_socket import PATH_MAX, UnixSocket
 from caserver.pki.spiffe import check_service_name
-from caserver.workload.access import Access, HostKey, PlatformLogin
+from caserver.workload.access import Access, HostKey, JoinedHost, PlatformLogin
 
 _KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
@@ -96,11 +96,17 @@ def read_settings(
     merged = sources.gather(paths, flags=flags or {}, environ={}, keys=_KEYS)
     merged.merge((), {"workload": workloads} if workloads else {}, lambda _: "flag")
     top = Fields(merged.values, exact=True)
+    credentials = _credentials(top) or (Path(token_file) if token_file else None)
+    own_state = None
+    if isinstance(credentials, JoinedHost):
+        own_state, client = credentials.state_dir / "state", replace(client, https=True, verify=True)
+        if any(each.lower().startswith("http://") for each in top.texts("servers")):
+            top.fault("servers", "a host with state_dir needs HTTPS", "write https://, or remove servers")
     settings = Settings(
         access=Access(
-            servers=_servers(top, client),
+            servers=_servers(top, client, () if own_state else (client.address,)),
             client=replace(client, ca_file=_path(top, "ca_file") or client.ca_file),
-            credentials=_credentials(top) or (Path(token_file) if token_file else None),
+            credentials=credentials,
         ),
         socket=_socket(top),
         metrics=_metrics(top),
@@ -108,7 +114,7 @@ def read_settings(
         log_json=top.flag("log_json"),
         workloads=_workloads(top),
         trust_domain=_trust_domain(top),
-        state_file=_path(top, "state_file"),
+        state_file=_path(top, "state_file") or own_state,
         warnings=tuple(merged.warnings),
     )
     top.finish()
@@ -121,8 +127,8 @@ def read_settings(
     return settings
 
 
-def _servers(top: Fields, client: ClientSettings) -> tuple[str, ...]:
-    found = top.texts("servers") or (client.address,)
+def _servers(top: Fields, client: ClientSettings, default: tuple[str, ...]) -> tuple[str, ...]:
+    found = top.texts("servers") or default
     for each in found:
         try:
             Client(replace(client, address=each))
@@ -131,12 +137,16 @@ def _servers(top: Fields, client: ClientSettings) -> tuple[str, ...]:
     return found
 
 
-def _credentials(top: Fields) -> Path | PlatformLogin | HostKey | None:
-    """Return the only one of ``token_file``, ``login`` and ``join``, or None."""
-    given = [key for key in ("token_file", "login", "join") if top.has(key)]
+def _credentials(top: Fields) -> Path | PlatformLogin | HostKey | JoinedHost | None:
+    """Return the only one of ``token_file``, ``login``, ``join`` and ``state_dir``, or None."""
+    given = [key for key in ("token_file", "login", "join", "state_dir") if top.has(key)]
     if len(given) > 1:
         top.fault(given[1], f"cannot be used together with {given[0]}", "keep one of them")
-    token_file = _path(top, "token_file")
+    token_file, state_dir, join_file = (_path(top, key) for key in ("token_file", "state_dir", "join_file"))
+    if state_dir is not None:
+        return JoinedHost(state_dir, join_file)
+    if join_file is not None:
+        top.fault("join_file", "needs state_dir", "add -state-dir=/var/lib/caserver-workload")
     if top.has("login"):
         login = _block(top, "login", "auth_method", "bearer_token_file")
         auth_method, bearer_token_file = login.text("auth_method"), _path(login, "bearer_token_file")

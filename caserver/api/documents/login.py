@@ -133,6 +133,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
 
     id: UUID
     join_token: Annotated[str, Meta(description="Shown once, when it is created.")] = ""
+    join: Annotated[str, Meta(description="The same with the servers and their CAs, if they serve HTTPS.")] = ""
     description: str
     services: tuple[str, ...]
     joined: bool
@@ -143,11 +144,12 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     modify_index: Count
 
     @classmethod
-    def of(cls, host: Host, *, join_token: str = "") -> HostAnswer:
+    def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:
         """Build the document."""
         return cls(
             id=host.id,
             join_token=join_token,
+            join=join,
             description=host.description,
             services=host.services,
             joined=host.expires_at is None,

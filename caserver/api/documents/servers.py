@@ -218,9 +218,10 @@ class Keyring(Document, frozen=True):
 
     nodes: tuple[KeyringNode, ...]
     keys: tuple[KeyringKey, ...]
+    before_removal: Annotated[tuple[str, ...], Meta(description="Steps for the clients of tls.auto.")] = ()
 
     @classmethod
-    def of(cls, status: KeyringStatus) -> Keyring:
+    def of(cls, status: KeyringStatus, before_removal: tuple[str, ...] = ()) -> Keyring:
         """Build the document; it never contains a key."""
         nodes = (
             KeyringNode(name, announced=False, keys=(), stored=())
@@ -232,7 +233,7 @@ class Keyring(Document, frozen=True):
             KeyringKey(each.key_id, tuple(each.seals), removable=not each.needed, needed_because=tuple(each.needed))
             for each in status.keys
         )
-        return cls(nodes=tuple(nodes), keys=tuple(keys))
+        return cls(nodes=tuple(nodes), keys=tuple(keys), before_removal=before_removal)
 
 
 class Member(Document, frozen=True):

@@ -40,6 +40,7 @@ from caserver.operations.ca import Removed
 from caserver.operations.request import Request
 from caserver.raft.ports import Leadership
 from caserver.state.acl import ACLState, Policy, new_id
+from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 
 _CLONE = "/clone"
@@ -244,7 +245,8 @@ async def written_token(node: NodeView, call: Call, request: Request[TokenWritte
     document = TokenAnswer.of(
         answer.token, node.log.state.acl, secret=shown, bootstrap=isinstance(request, BootstrapACL)
     )
-    return json_reply(node, call, document)
+    is_host = answer.token.auth_method == HOST_METHOD
+    return json_reply(node, call, document, {"X-Caserver-Host": answer.token.subject} if is_host else None)
 
 
 async def _written_policy(node: NodeView, call: Call, request: Request[PolicyWritten]) -> Reply:

@@ -22,6 +22,7 @@ from caserver.api.documents.login import (
 )
 from caserver.api.freshness import reached
 from caserver.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
+from caserver.client.join_string import JoinString
 from caserver.errors import InvalidRequest
 from caserver.fields import Secret
 from caserver.operations.login import (
@@ -36,7 +37,9 @@ from caserver.operations.login import (
     RemoveHost,
     UpdateBindingRule,
 )
+from caserver.pki.ca_list import fingerprint
 from caserver.state.acl import new_id
+from caserver.state.login import Host
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _DECODING = "Bad request: Failed to decode request body: "
@@ -165,7 +168,17 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     request = CreateJoinToken(host_id, secret, given.services, given.description, seconds(given.ttl, heading))
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.host.modify_index)
-    return json_reply(node, call, HostAnswer.of(answer.host, join_token=secret.reveal()))
+    return json_reply(
+        node, call, HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
+    )
+
+
+def _join(node: NodeView, host: Host, secret: Secret) -> str:
+    config = node.settings()
+    if not (servers := config.https_servers):
+        return ""
+    known = tuple(map(fingerprint, node.https_cas("").certificates)) if config.auto_tls else ()
+    return JoinString(servers, known, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
 
 
 async def list_hosts(node: NodeView, call: Call) -> Reply:

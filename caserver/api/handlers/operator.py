@@ -22,9 +22,10 @@ from caserver.api.documents.servers import (
 )
 from caserver.api.freshness import fresh_state
 from caserver.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
+from caserver.environment import epoch_seconds
 from caserver.errors import CaserverError, InvalidRequest, NoLeader
 from caserver.operations.cluster import ReadAudit, ReadBackups, ReadServers, ServersRead, TransferLeadership
-from caserver.state.key_change import keyring_status
+from caserver.state.key_change import keyring_status, steps_for_clients
 
 AUDIT_ENTRIES = 20  # in an answer, by default
 
@@ -135,4 +136,7 @@ async def get_keyring(node: NodeView, call: Call) -> Reply:
     """Return which keys of the cluster secret each server has, and which can be removed."""
     call.check_datacenter(node)
     state = await fresh_state(node, call)
-    return json_reply(node, call, Keyring.of(keyring_status(state, node.log.leadership)))
+    status = keyring_status(state, node.log.leadership)
+    is_ca_changing = node.settings().auto_tls and len(status.keys) > 1
+    steps = steps_for_clients(state, epoch_seconds(node.clock)) if is_ca_changing else ()
+    return json_reply(node, call, Keyring.of(status, steps))

@@ -15,7 +15,6 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.client import UnexpectedResponse
-from caserver.client.servers import is_unknown_token
 from caserver.fields import Secret
 
 if TYPE_CHECKING:
@@ -78,6 +77,7 @@ def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
 
 def _check_cluster(api: API) -> list[Check]:
     from caserver.client import ca_health  # noqa: PLC0415 - as above
+    from caserver.client.servers import is_unknown_token  # noqa: PLC0415
     from caserver.pki.diagnosis import Check, check_service_names  # noqa: PLC0415
 
     problems = _document(api, "/v1/status/ready")["Degraded"]

@@ -1,0 +1,70 @@
+"""The join string: everything that a host needs to join a cluster, in one word that a shell leaves alone.
+
+``caserver-join-1/SERVER,.../FINGERPRINT,.../HOST/EXPIRY/SECRET/CHECKSUM``
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from pathlib import Path
+
+from msgspec import Struct
+
+from caserver.client.client import ClientError
+from caserver.fields import Secret
+from caserver.text_files import Unreadable, read_text
+
+SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}")
+NEW_ONE = "create another one with `caserver acl join-token create`"
+_PREFIX = "caserver-join-"
+_WORD = re.compile(rf"{_PREFIX}[0-9]+/[\w.:,/\[\]-]*", re.ASCII)
+_FIELDS = re.compile(rf"{_PREFIX}1/([^/]+)/([0-9a-f,]*)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
+
+
+class JoinString(Struct, frozen=True):
+    """A join token, with the way to its cluster."""
+
+    servers: tuple[str, ...]  # host:port of HTTPS
+    fingerprints: tuple[str, ...]  # of their CAs; none if the servers have certificates of the operator
+    host: str  # beginning of the ID that the host gets
+    expires_at: int  # epoch seconds
+    secret: Secret
+
+    def reveal(self) -> str:
+        """Return the string, which contains the secret."""
+        lists = ",".join(self.servers), ",".join(self.fingerprints)
+        body = "/".join((f"{_PREFIX}1", *lists, self.host, str(self.expires_at), self.secret.reveal()))
+        return f"{body}/{_checksum(body)}"
+
+
+def parse_join(text: str) -> JoinString:
+    """Return the join string in a text, which may be the whole output of the command; ValueError without its secret."""
+    words = set(_WORD.findall(text))
+    if len(words) != 1:
+        raise ValueError(f'has {"several join strings" if words else "no join string"} ("{_PREFIX}1/...")')
+    word = words.pop()
+    if not word.startswith(f"{_PREFIX}1/"):
+        raise ValueError("has the join string of a later release of caserver")
+    body, _, checksum = word.rpartition("/")
+    found = _FIELDS.fullmatch(body)
+    if found is None or checksum != _checksum(body):
+        raise ValueError("has a join string that was cut or changed")
+    servers, fingerprints, host, expires_at, secret = found.groups()
+    known = tuple(filter(None, fingerprints.split(",")))
+    return JoinString(tuple(servers.split(",")), known, host, int(expires_at), Secret(secret))
+
+
+def read_join(path: Path) -> JoinString:
+    """Return the join string in a file; ClientError if there is none."""
+    try:
+        return parse_join(read_text(path))
+    except Unreadable as exc:
+        raise ClientError(exc.problem, exc.remedy) from exc
+    except ValueError as exc:
+        remedy = 'save the whole line "Join:" of `caserver acl join-token create` there, without a line break'
+        raise ClientError(f"{path} {exc}", remedy) from None
+
+
+def _checksum(body: str) -> str:
+    return f"{zlib.crc32(body.encode()):08x}"
