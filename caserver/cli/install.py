@@ -167,13 +167,12 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
         machine.file(f"{_UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
     machine.file(_WORKLOAD, text)
+    joined = join_file is not None and not machine.dry_run and join(join_file, state)
     if join_file and machine.dry_run:
         say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
-    elif join_file and join(join_file, state):
+    elif joined:
         say(f"Joined. This host now has exactly the services of this join token. You can delete {join_file}.")
-        if not machine.steps and not machine.execute(["systemctl", "is-active", machine.unit])[0]:
-            machine.run("systemctl", "reload", machine.unit)
-    machine.apply(restart=True)
+    machine.apply(restart=True, reload=joined)
     if "directory" in block and not machine.dry_run and not machine.at(f"{block['directory']}/cert.pem").exists():
         remedy = f"check that the join token names {service}, and read `journalctl -u {machine.unit}`"
         raise CommandFailed(f"{block['directory']} has no certificate yet, and the agent keeps trying; {remedy}")

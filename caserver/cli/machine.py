@@ -130,7 +130,7 @@ class Machine:
                 self.steps.append((f"check the program as {user}", partial(self.run, *probe, "version", remedy=remedy)))
             self.file(path, _STAMP.format(crc32(text.encode())) + text)
 
-    def apply(self, *, restart: bool) -> None:
+    def apply(self, *, restart: bool, reload: bool = False) -> None:
         """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed."""
         pending = self.at(f"/run/{self.unit}.installing")  # an interrupted run wrote files that systemd has not read
         changed = bool(self.steps) or pending.exists()
@@ -144,6 +144,8 @@ class Machine:
             self.command("systemctl", "enable", self.unit)
         if not active or (changed and restart):
             self.command("systemctl", "restart" if active else "start", self.unit)
+        elif reload:
+            self.command("systemctl", "reload", self.unit)
         if self.dry_run:
             say("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
             return

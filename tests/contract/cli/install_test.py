@@ -32,7 +32,8 @@ class System:
         self.root, self.failing, self.program = root, None, "/opt/ca/bin/caserver"
         self.names, self.owners, self.events = {"group": set(), "passwd": {"root"}}, {}, []
         self.is_enabled, self.loaded, self.running = False, None, None
-        (root / "run/systemd/system").mkdir(parents=True)
+        for each in ("run/systemd/system", "var/lib"):
+            (root / each).mkdir(parents=True)
 
     def __call__(self, command):
         if self.failing in command:
