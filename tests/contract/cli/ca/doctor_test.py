@@ -7,6 +7,7 @@ import json
 import pytest
 
 from caserver.cli import main
+from caserver.client.ca_health import check_production
 from tests.testkit.scripted import scripted_server
 
 NO_ROOTS = json.dumps({"ActiveRootID": "", "TrustDomain": "", "Roots": []})
@@ -90,3 +91,9 @@ def test_unknown_is_neither_fine_nor_lacking(capsys, own, line):
         main(["connect", "ca", "doctor", f"-http-addr={server.address}"], {})
 
     assert [each for each in capsys.readouterr().out.splitlines() if each[6:].startswith("production")] == [line]
+
+
+def test_a_production_cluster_gets_no_warning():
+    (check,) = check_production({"Servers": [{}] * 3}, {**FIT, "Backups": "on"})
+
+    assert (check.result, check.remedy) == ("ACLs deny by default; ca2 has HTTPS and automatic backups", "")
