@@ -1,4 +1,4 @@
-# Server 1 of three. Only node_name differs between the three files.
+# Server 1 of three. Only node_name differs between the three files. `caserver init` writes such files, with secrets.
 datacenter = "dc1"
 node_name  = "ca1"
 data_dir   = "/var/lib/caserver"
@@ -17,11 +17,12 @@ peer "ca3" {
   address = "10.0.0.3"
 }
 
-# Address for connections from the other servers. The API stays on loopback unless you set client_addr.
+# Address for connections from the other servers.
 bind_addr = "0.0.0.0"
+
+# The server issues and renews its HTTPS certificate. The API stays on loopback unless you set client_addr.
+tls { auto = true }
 # client_addr = "0.0.0.0"
-# cert_file   = "/etc/caserver/tls/server.crt"
-# key_file    = "/etc/caserver/tls/server.key"
 # HTTPS beyond this machine also needs ACLs (acl.hcl) or client certificates (verify_incoming, ca_file).
 
 # Automatic backups. Copy them to another machine, and keep the cluster secret in a third place.

@@ -1,15 +1,11 @@
 # The workload agent of one host: caserver workload -config-file=/etc/caserver/workload.hcl
-servers = ["http://10.0.0.1:8500", "http://10.0.0.2:8500", "http://10.0.0.3:8500"]
-# With HTTPS:
-# ca_file = "/etc/caserver/https-ca.pem"
-# With ACLs, after `caserver acl join-token create -service=web -service=payments`:
-# join {
-#   token_file = "/etc/caserver/join-token"
-#   key_file   = "/var/lib/caserver-workload/host.key"
-# }
 
-# Lets the agent continue with its CA and its certificates after a reboot. It holds private keys.
-state_file = "/var/lib/caserver-workload/state"
+# The join string names the servers and the CA of their HTTPS certificates. Only the first start needs it:
+#   caserver acl join-token create -service=web -service=payments -out=join
+join_file = "/etc/caserver/join"
+
+# Lets the agent continue with its servers and its certificates after a reboot. It holds private keys.
+state_dir = "/var/lib/caserver-workload"
 
 # SPIFFE Workload API and Envoy's SDS: each user gets the services that name it.
 socket       = "/run/caserver/workload.sock"

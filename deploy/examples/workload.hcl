@@ -1,6 +1,8 @@
 # Blocks for /etc/caserver/workload.hcl. Copy those of the examples that you use.
-servers = ["http://ca1:8500", "http://ca2:8500", "http://ca3:8500"]
-socket  = "/run/caserver/workload.sock"
+# The first start needs the join string: caserver acl join-token create -service=web -out=join
+join_file = "/etc/caserver/join"
+state_dir = "/var/lib/caserver-workload"
+socket    = "/run/caserver/workload.sock"
 
 workload "web" { # nginx/server.conf
   directory = "/run/caserver/web"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -24,6 +25,7 @@ from tests.testkit.scripted_tcp import serving
 from tests.testkit.workload_agent import WorkloadAgent
 
 EXAMPLES = ROOT / "deploy" / "examples"
+JOINS = 'join_file = "/etc/caserver/join"\nstate_dir = "/var/lib/caserver-workload"'
 PORTS = (5432, 8443, 8444, 8445, 8446, 9000, 9001)  # in the examples
 ENVOY = Path(sys.executable).with_name("envoy")
 POSTGRESQL = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path("/usr/lib/postgresql/bin"))
@@ -59,6 +61,7 @@ class Machine:
             "nginx -s": f"nginx -c {self.directory}/nginx.conf -s",
             "caserver workload": f"{sys.executable} -m caserver workload",
             **{f"ca{number}:8500": servers[number % len(servers)] for number in (1, 2, 3)},
+            JOINS: f"servers = {json.dumps(list(servers))}",  # these servers have no ACLs
             **{str(old): str(new) for old, new in self._ports.items()},
             **{f'= "{user}"': '= "root"' for user in STRANGERS},
             **(texts or {}),
