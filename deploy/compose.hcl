@@ -1,12 +1,7 @@
 # Configuration of the workload agent in compose.yaml
-servers = ["https://caserver:8501"]
-ca_file = "/etc/caserver/https/ca.crt"
-
-# The join token is valid once. Afterwards the agent logs in with its own key.
-join {
-  token_file = "/var/lib/caserver/join.token"
-  key_file   = "/var/lib/caserver/host.key"
-}
+# The join string names the servers and their CA, and is valid once. Afterwards the agent logs in with its own key.
+join_file = "/var/lib/caserver/join"
+state_dir = "/var/lib/caserver/agent"
 
 metrics_addr = "127.0.0.1:8510"
 

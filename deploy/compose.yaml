@@ -11,23 +11,24 @@ x-container: &container
 x-server: &server
   <<: *container
   restart: unless-stopped
-  command: [agent, -config-dir=/etc/caserver/conf.d]
+  entrypoint: [sh, -ec]
+  command:
+    - |
+      export CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT="$$(cat /run/secrets/management.token)"
+      exec caserver agent -config-dir=/etc/caserver/conf.d
   configs:
     - source: servers
       target: /etc/caserver/conf.d/servers.hcl
   secrets:
     - source: cluster_secret
       target: /etc/caserver/cluster/cluster_secret
-    - source: tls.crt
-      target: /etc/caserver/https/tls.crt
-    - source: tls.key
-      target: /etc/caserver/https/tls.key
+    - management.token
 
 x-admin: &admin
   <<: *container
   environment:
     CONSUL_HTTP_ADDR: https://caserver:8501
-    CONSUL_CACERT: /secrets/https/ca.crt
+    CONSUL_CACERT: /secrets/https-ca.pem
     CONSUL_HTTP_TOKEN_FILE: /secrets/management.token
   volumes:
     - ./secrets:/secrets
@@ -41,7 +42,7 @@ x-service: &service
     disable: true
 
 services:
-  # docker compose run --build --rm secrets: builds the image, and creates the secrets that are missing.
+  # docker compose run --build --rm secrets: builds the image, and creates the secrets unless they exist.
   secrets:
     image: caserver
     build:
@@ -49,10 +50,18 @@ services:
       dockerfile: deploy/Dockerfile
     profiles: [tools]
     user: "0"
-    entrypoint: [sh, -c, /secrets.sh /secrets caserver && chown -R 10001 /secrets]
+    working_dir: /secrets
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        if [ ! -e cluster_secret ]; then
+          caserver init -out=. ca=ca > /dev/null
+          mv ca/cluster_secret .
+          rm -r ca admin.env # kubernetes/servers.hcl configures the servers
+        fi
+        chown -R 10001 .
     volumes:
       - ./secrets:/secrets
-      - ./secrets.sh:/secrets.sh:ro
 
   # docker compose run --rm admin connect ca status: any command, with the management token.
   admin:
@@ -84,28 +93,21 @@ services:
     volumes:
       - data-2:/var/lib/caserver
 
-  # Once: creates the management token, and a join token for the workload agent.
+  # Keeps the CA for `admin` current, and creates a join string unless the workload agent has joined.
   join-token:
     <<: *admin
     depends_on:
       caserver-0:
         condition: service_healthy
-    entrypoint: [bash, -euo, pipefail, -c]
+    network_mode: service:caserver-0
+    working_dir: /var/lib/caserver
+    entrypoint: [sh, -ec]
     command:
       - |
-        umask 077
-        until [ -e /caserver-0/data/acl-bootstrap-secret ]; do sleep 1; done
-        [ -e bootstrapped ] || {
-          caserver acl bootstrap -token-file=/caserver-0/data/acl-bootstrap-secret |
-            awk '/^SecretID/ { print $$2 }' > /secrets/management.token
-          touch bootstrapped
-        }
-        [ -s join.token ] || caserver acl join-token create -service=web -service=shop |
-          awk '/^JoinToken/ { print $$2 }' > join.token
-    working_dir: /var/lib/caserver
+        caserver operator keyring https-ca -http-addr=127.0.0.1:8500 -out=/secrets/https-ca.pem
+        [ -e agent/joined.json ] || caserver acl join-token create -service=web -service=shop -server=caserver:8501 -out=join
     volumes:
       - ./secrets:/secrets
-      - data-0:/caserver-0:ro
       - workload:/var/lib/caserver
 
   workload:
@@ -118,9 +120,6 @@ services:
     configs:
       - source: workload
         target: /etc/caserver/workload.hcl
-    secrets:
-      - source: ca.crt
-        target: /etc/caserver/https/ca.crt
     volumes:
       - workload:/var/lib/caserver
       - web:/run/caserver/web
@@ -193,9 +192,5 @@ configs:
 secrets:
   cluster_secret:
     file: secrets/cluster_secret
-  ca.crt:
-    file: secrets/https/ca.crt
-  tls.crt:
-    file: secrets/https/tls.crt
-  tls.key:
-    file: secrets/https/tls.key
+  management.token:
+    file: secrets/management.token

@@ -19,9 +19,12 @@ addresses {
   http  = "127.0.0.1"
   https = "0.0.0.0"
 }
-cert_file = "/etc/caserver/https/tls.crt"
-key_file  = "/etc/caserver/https/tls.key"
+tls {
+  auto  = true
+  names = ["caserver", "caserver.caserver.svc"]
+}
 
+# The first token comes from CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT.
 acl {
   enabled        = true
   default_policy = "deny"
@@ -29,6 +32,10 @@ acl {
 
 audit {
   file = "stdout"
+}
+
+snapshot {
+  dir = "/var/lib/caserver/backups"
 }
 
 log_json = true

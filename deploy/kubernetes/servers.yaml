@@ -40,6 +40,10 @@ spec:
         - name: server
           image: caserver
           args: [agent, -config-dir=/etc/caserver/conf.d]
+          env:
+            - name: CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
+              valueFrom:
+                secretKeyRef: {name: caserver-management, key: management.token}
           ports:
             - name: https
               containerPort: 8501
@@ -85,8 +89,6 @@ spec:
               mountPath: /etc/caserver/conf.d
             - name: cluster
               mountPath: /etc/caserver/cluster
-            - name: https
-              mountPath: /etc/caserver/https
       volumes:
         - name: config
           configMap:
@@ -94,10 +96,6 @@ spec:
         - name: cluster
           secret:
             secretName: caserver-cluster
-            defaultMode: 0440
-        - name: https
-          secret:
-            secretName: caserver-https
             defaultMode: 0440
   volumeClaimTemplates:
     - metadata:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
 import shlex
 import subprocess
@@ -28,6 +30,7 @@ DEPLOY = ROOT / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
 HADOLINT = Path(sys.executable).with_name("hadolint")
 MANUAL = (ROOT / "caserver" / "docs" / "containers.md").read_text()
+UPGRADE = section("upgrading.md#containers-of-41916ca")
 OLDEST = re.findall(r"Kubernetes (1\.\d+) or later", MANUAL)[0]
 COMPOSE: Any = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
 KUSTOMIZATION: Any = yaml.safe_load((KUBERNETES / "kustomization.yaml").read_text())
@@ -47,6 +50,7 @@ class Container(NamedTuple):
     words: list[str]  # of the command of caserver; none if it runs something else
     files: Mapping[str, Path]  # by their paths in the container
     directories: tuple[str, ...]
+    environ: Mapping[str, str]  # variables from files
 
     def unpacked(self, root: Path) -> list[str]:
         """Write the files below ``root``, and return the words; paths in both lead there."""
@@ -60,21 +64,31 @@ class Container(NamedTuple):
         return [word.replace("=/", f"={root}/") for word in self.words]
 
 
+def create_secrets_of_compose(directory):
+    service = COMPOSE["services"]["secrets"]
+    script = service["command"][0].replace("10001", str(os.getuid()))
+    directory.mkdir(exist_ok=True)
+    path = f"{Path(sys.executable).parent}:{os.defpath}"
+    subprocess.run([*service["entrypoint"], script], cwd=directory, env={"PATH": path}, check=True)
+
+
 @pytest.fixture(scope="module")
 def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Create the secrets with the command of the manual."""
-    hosts = re.findall(r"^\$ deploy/secrets\.sh secrets (.+)$", MANUAL, re.MULTILINE)[0].split()
-    directory = tmp_path_factory.mktemp("deploy") / "secrets"
-    subprocess.run([DEPLOY / "secrets.sh", directory, *hosts], check=True, capture_output=True)
-    return directory
+    """Create the secrets for Kubernetes with the command of the manual, and those of Compose beside them."""
+    directory = tmp_path_factory.mktemp("deploy")
+    (words,) = re.findall(r"^\$ docker run .+ (init .+) >", MANUAL, re.MULTILINE)
+    assert main(words.replace("/here", str(directory)).split(), {}) == 0
+    (directory / "compose").mkdir()
+    create_secrets_of_compose(directory / "compose" / "secrets")
+    return directory / "secrets"
 
 
 def volumes(secrets: Path) -> dict[str, dict[str, Path]]:
     """Return the files of each Secret and ConfigMap that the manual, kustomize or a manifest creates."""
     found = {}
-    for name, path in re.findall(r"create (?:secret generic|configmap) (\S+) --from-file=secrets/(\S+)", MANUAL):
-        source = secrets / path
-        found[name] = {each.name: each for each in (source.iterdir() if source.is_dir() else [source])}
+    created = r"create (?:secret generic|configmap) (\S+) --from-file=(?:(\S+)=)?secrets/(\S+)"
+    for name, key, path in re.findall(created, MANUAL):
+        found[name] = {key or Path(path).name: secrets / path}
     for each in KUSTOMIZATION["configMapGenerator"]:
         found[each["name"]] = {name: KUBERNETES / name for name in each["files"]}
     for each in MANIFESTS.values():
@@ -103,18 +117,26 @@ def in_pods(secrets: Path) -> Iterator[Container]:
                 names = [item["key"] for item in given.get("items", ())] or content
                 files |= {f"{path}/{name}": content[name] for name in names}
             words = [] if "command" in each else each["args"]
-            yield Container(each["name"], words, files, tuple(directories))
+            keys = {
+                variable["name"]: variable.get("valueFrom", {}).get("secretKeyRef") for variable in each.get("env", ())
+            }
+            environ = {name: known[key["name"]][key["key"]].read_text() for name, key in keys.items() if key}
+            yield Container(each["name"], words, files, tuple(directories), environ)
 
 
 def in_compose(secrets: Path) -> Iterator[Container]:
     given = {name: DEPLOY / each["file"] for name, each in COMPOSE["configs"].items()}
-    given |= {name: secrets.parent / each["file"] for name, each in COMPOSE["secrets"].items()}
+    given |= {name: secrets.parent / "compose" / each["file"] for name, each in COMPOSE["secrets"].items()}
     for name, each in COMPOSE["services"].items():
         mounts = [*each.get("configs", ()), *each.get("secrets", ())]
         directories = tuple(volume.split(":")[1] for volume in each.get("volumes", ()))
+        mounts = [{"source": one, "target": f"/run/secrets/{one}"} if isinstance(one, str) else one for one in mounts]
         files = {mount["target"]: given[mount["source"]] for mount in mounts}
-        words = [] if "entrypoint" in each else each.get("command", [])
-        yield Container(name, words, files, directories)
+        words, environ = each.get("command", []), {}
+        if "entrypoint" in each:
+            environ = {key: files[path].read_text() for key, path in re.findall(r'(\w+)="\$\$\(cat (\S+)\)"', words[0])}
+            words = "".join(re.findall(r"exec caserver (.+)", words[0])).split()
+        yield Container(name, words, files, directories, environ)
 
 
 def test_the_image_has_no_known_mistake() -> None:
@@ -136,7 +158,8 @@ def test_every_container_starts_with_its_configuration(
     for number, container in enumerate([*in_pods(secrets), *in_compose(secrets)]):
         verb, *words = container.unpacked(tmp_path / str(number)) or [""]
         if verb == "agent":
-            assert main(["validate", "-node=caserver-0", *words], {}) == 0
+            assert main(["validate", "-node=caserver-0", *words], container.environ) == 0
+            assert list(container.environ) == ["CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT"]
         elif verb == "workload":
             read_settings([words[0].partition("=")[2]], client=ClientSettings())
         else:
@@ -162,12 +185,21 @@ def test_the_servers_know_each_other_by_names_that_stay() -> None:
         assert peers[name] in COMPOSE["services"][name]["networks"]["default"]["aliases"]
 
 
-def test_the_certificate_has_every_name_that_clients_use(secrets: Path) -> None:
+def test_the_certificate_has_every_name_that_clients_use() -> None:
     files = [*DEPLOY.glob("compose.*"), *KUBERNETES.iterdir()]
-    used = {host for file in files for host in re.findall(r"https://([a-z.-]+):8501", file.read_text())}
+    used = {host for file in files for host in re.findall(r"(?:https://|=)([a-z.-]+):8501", file.read_text())}
 
-    extensions = load_certificate((secrets / "https" / "tls.crt").read_text()).extensions
-    assert used == set(extensions.get_extension_for_class(SubjectAlternativeName).value.get_values_for_type(DNSName))
+    assert used == set(json.loads(re.findall(r"names = (.+)", (KUBERNETES / "servers.hcl").read_text())[0]))
+
+
+def test_compose_keeps_the_secrets_that_exist(secrets, tmp_path):
+    former = tmp_path / "secrets"
+    subprocess.run([DEPLOY / "secrets.sh", former, "caserver"], check=True, capture_output=True)
+
+    for directory in (former, secrets.parent / "compose" / "secrets"):
+        before = {each: each.read_bytes() for each in directory.rglob("*") if each.is_file()}
+        create_secrets_of_compose(directory)
+        assert {each: each.read_bytes() for each in directory.rglob("*") if each.is_file()} == before
 
 
 def test_services_and_probes_reach_a_port() -> None:
@@ -188,7 +220,7 @@ def test_services_and_probes_reach_a_port() -> None:
 
 
 def test_every_command_exists(secrets: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    text = (MANUAL + (DEPLOY / "compose.yaml").read_text()).replace("\\\n", "")
+    text = (MANUAL + UPGRADE + (DEPLOY / "compose.yaml").read_text()).replace("\\\n", "")
     found = re.findall(r"(?:\$ |-- |\|\| |`|  )caserver ([^|`\n]+)|--rm admin ([^:\n]+)", text)
     commands = [shlex.split(each or other) for each, other in found]
     commands += [each.words for each in [*in_pods(secrets), *in_compose(secrets)] if each.words]
@@ -198,20 +230,22 @@ def test_every_command_exists(secrets: Path, capsys: pytest.CaptureFixture[str])
 
 
 def test_images_have_the_version_of_the_package() -> None:
-    text = MANUAL + "".join(file.read_text() for file in KUBERNETES.glob("*.yaml"))
+    text = MANUAL + UPGRADE + "".join(file.read_text() for file in KUBERNETES.glob("*.yaml"))
 
     assert set(re.findall(r"(?:caserver:|newTag: )(\d+\.\S+)", text)) == {release()}
 
 
 @pytest.mark.parametrize("down", ["none", "caserver-0", "caserver-1", "caserver-2"])
 def test_a_rollout_begins_only_while_every_server_is_ready(down: str) -> None:
-    text = section("containers.md#upgrade-back-up-repair")
+    text = (
+        section("containers.md#upgrade-back-up-repair") + UPGRADE.partition("$ kubectl -n caserver rollout")[0] + "```"
+    )
     typed = re.sub(r"^\$ ", "", "".join(re.findall(r"```console\n(.+?)```", text, re.DOTALL)), flags=re.MULTILINE)
-    kubectl = f'kubectl() {{ echo "$*"; [[ "$*" != *" wait "*"pod/{down}"* ]]; }}\n'
+    kubectl = f'kubectl() {{ echo "$*"; [[ "$*" != *" wait "*"pod/{down}"* ]]; }}\ndocker() {{ :; }}\n'
 
     ran = subprocess.run(["bash", "-c", kubectl + typed], capture_output=True, text=True, check=False).stdout
 
-    rollouts = re.compile(r"apply -k|rollout\s+restart")
+    rollouts = re.compile(r"apply -k|set image")
     assert rollouts.findall(ran) == (rollouts.findall(text) if down == "none" else [])
 
 
