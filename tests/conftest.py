@@ -28,6 +28,7 @@ LONGEST = (
     "cluster/upgrade",
     "fault/vault_kill",
     "cluster/workload",
+    "cluster/join",
     "fault/soak",
     "contract/api/fuzz",
     "cluster/vault_load",

@@ -223,6 +223,7 @@ def assemble(
         problems=lambda: (*problems(), *upkeep.problems),
         expiries=expiries,
         misunderstanding=lambda: leader.misunderstanding,
+        needs_https=lambda: bool(settings().public_https) and not settings().http.allow_insecure_http,
     )
     servers = _servers(config)
     backups = Backups(
@@ -277,6 +278,7 @@ def assemble(
         raft=raft,
         backups=backups,
         telemetry=telemetry,
+        https_fingerprints=https_ca.fingerprints(keyring) if config.tls else (),
         blocked=blocked,
         requests=requests,
     )

@@ -45,11 +45,13 @@ class Health:
         problems: Callable[[], Sequence[Problem]],
         expiries: Callable[[], Sequence[Expiry]],
         misunderstanding: Callable[[], str] = str,
+        needs_https: Callable[[], bool] = bool,
     ) -> None:
         """``key_ids`` name the cluster secrets of this server, ``certificate`` is that of its HTTPS listeners.
 
         ``problems`` returns what the other parts of the server report, ``expiries`` what expires.
-        ``misunderstanding`` returns why requests to the leader are unreadable, if they are.
+        ``misunderstanding`` returns why requests to the leader are unreadable, if they are. ``needs_https`` returns whether
+        other machines get leaves only over HTTPS.
         """
         self._log = log
         self._raft = raft
@@ -59,6 +61,7 @@ class Health:
         self._problems = problems
         self._expiries = expiries
         self._misunderstanding = misunderstanding
+        self._needs_https = needs_https
         self._leaderless_since: float | None = float("-inf")  # monotonic; None while a leader is known
 
     async def watch_leader(self) -> None:
@@ -115,6 +118,7 @@ class Health:
         found += self._problems()
         if (validity := self._certificate()) is not None:
             found += certificate_problems(validity, self._clock.now())
+            ready = ready and (validity[0] <= self._clock.now() < validity[1] or not self._needs_https())
         now = epoch_seconds(self._clock)
         expiring = tuple(documents.Expiry.of(each, now) for each in self.expiring())
         return Readiness(ready, tuple(Degradation(code, reason) for code, reason in found), expiring)
@@ -147,7 +151,7 @@ def trust_problems(state: CAState) -> list[Problem]:
 def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:
     """Report an HTTPS certificate that is not valid now, or is in the last tenth of its lifetime."""
     begin, end = validity
-    remedy = "replace cert_file, then `caserver reload`"
+    remedy = "replace cert_file and key_file"
     if begin <= now < end - (end - begin) / 10:
         return []
     if begin <= now < end:

@@ -150,6 +150,7 @@ class NodeView(Struct, frozen=True):
     raft: Raft
     backups: Backups
     telemetry: Telemetry
+    https_fingerprints: tuple[str, ...] = ()  # of ``https_cas``; none without HTTPS
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, links))

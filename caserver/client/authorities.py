@@ -61,6 +61,11 @@ class Authorities:
             "if its cluster secret was changed, give this host a new join string"
         )
 
+    def is_outdated(self, roots: Answer) -> bool:
+        """Whether the server of this answer has other CAs than those that were learned."""
+        named = roots.headers.get("X-Caserver-Https-Ca")
+        return bool(named and self.pems) and named != ",".join(map(fingerprint, self.pems))
+
     @property
     def _is_joining(self) -> bool:
         return bool(self._fingerprints) and not self.pems

@@ -39,9 +39,6 @@ _LATE = 10.0  # by which its answer may be late
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
-_WAITS_MAX = (
-    50  # blocking queries between two questions for the CAs: behind a load balancer, a restart may go unnoticed
-)
 
 _Shown = tuple[Answer, tuple[str, ...]]  # the roots of a server, and the CAs of its HTTPS
 
@@ -121,7 +118,6 @@ class Servers:
         self._addresses = tuple(addresses)
         self._credentials = credentials or FixedToken(None)
         self.authorities = authorities or Authorities()
-        self._waits = 0
         self._current = start % len(self._addresses)
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
         self._checked: int | None = None  # the server that has passed the check, and not failed since
@@ -145,7 +141,7 @@ class Servers:
     def roots(self) -> Answer:
         """Return the first acceptable roots that any server shows, and use that server from now on."""
         count, first = len(self._addresses), self._current
-        clients, self._waits = list[Client](), 0
+        clients: list[Client] = []
         idle, failures = deque((first + step) % count for step in range(count)), dict[int, ClientError]()
         results = queue.SimpleQueue[tuple[int, _Shown | ClientError]]()
         is_due = True
@@ -173,12 +169,14 @@ class Servers:
 
     def newer_roots(self, index: int) -> Answer:
         """Return the roots after a change or a while. If the server fails, return those of any other."""
-        at, self._waits = self._checked, self._waits + 1
-        if at is not None and not (self.authorities.pems and self._waits > _WAITS_MAX):
+        at = self._checked
+        if at is not None:
             try:
                 # Roots need no token, but servers prefer clients with one.
                 client = self._client(self._addresses[at], self._token, self._wait + _LATE)
-                return self._roots_of(client, at, {"index": str(index), "wait": f"{self._wait}s"})
+                answer = self._roots_of(client, at, {"index": str(index), "wait": f"{self._wait}s"})
+                if not self.authorities.is_outdated(answer):
+                    return answer
             except ClientError as exc:
                 if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT:
                     self._wait = max(self._wait // 2, _WAIT_MIN)

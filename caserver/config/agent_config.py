@@ -176,7 +176,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
             return ()
         hosts = [each.address for each in self.peers.values()] or [self.own_address]
         if not self.peers and is_loopback(self.own_address):  # nobody has named an address for clients
-            hosts = [machine_address() if is_wildcard(each) else each for each in own if not is_loopback(each)] or own
+            hosts = [machine_address() if is_wildcard(each) else each for each in self.public_https] or own
         return tuple(
             dict.fromkeys(
                 f"[{each}]:{self.ports.https}" if ":" in each else f"{each}:{self.ports.https}" for each in hosts
@@ -193,7 +193,14 @@ class AgentConfig(msgspec.Struct, frozen=True):
         """Public HTTPS addresses where clients need neither a token nor a certificate, unless the operator accepted that."""
         asks_for_token = self.acl.enabled and not self.acl.default_allow
         asks_for_certificate = self.tls is None or self.tls.verify_incoming
-        if asks_for_token or asks_for_certificate or self.ports.https is None or self.http.allow_unauthenticated_https:
+        return (
+            () if asks_for_token or asks_for_certificate or self.http.allow_unauthenticated_https else self.public_https
+        )
+
+    @property
+    def public_https(self) -> tuple[str, ...]:
+        """Addresses where other machines can reach HTTPS."""
+        if self.ports.https is None:
             return ()
         return tuple(each for each in self.listen.https if isinstance(each, str) and not is_loopback(each))
 

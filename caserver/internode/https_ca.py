@@ -19,7 +19,7 @@ from caserver.environment import Entropy
 from caserver.fields import Secret
 from caserver.internode.identity import authority
 from caserver.internode.keyring import Keyring
-from caserver.pki.ca_list import SUBJECT, CAList, signed_list
+from caserver.pki.ca_list import SUBJECT, CAList, fingerprint, signed_list
 from caserver.pki.certificates import SERIAL_BYTES, serial_from, to_pem
 from caserver.pki.keys import pkcs8_pem
 
@@ -34,8 +34,13 @@ def authorities_pem(keyring: Keyring) -> str:
     return "".join(map(to_pem, _authorities(keyring)))
 
 
+def fingerprints(keyring: Keyring) -> tuple[str, ...]:
+    """Return the SHA-256 of each of these certificates in hex."""
+    return tuple(fingerprint(to_pem(each)) for each in _authorities(keyring))
+
+
 def listed(keyring: Keyring, nonce: str) -> CAList:
-    """Return these certificates, with a signature of each CA for the client that chose ``nonce``."""
+    """Return the certificates, with a signature of each CA for the client that chose ``nonce``."""
     return signed_list(tuple(map(to_pem, _authorities(keyring))), keyring.https_ca_keys, nonce)
 
 

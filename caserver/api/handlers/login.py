@@ -37,7 +37,6 @@ from caserver.operations.login import (
     RemoveHost,
     UpdateBindingRule,
 )
-from caserver.pki.ca_list import fingerprint
 from caserver.state.acl import new_id
 from caserver.state.login import Host
 
@@ -177,7 +176,7 @@ def _join(node: NodeView, host: Host, secret: Secret) -> str:
     config = node.settings()
     if not (servers := config.https_servers):
         return ""
-    known = tuple(map(fingerprint, node.https_cas("").certificates)) if config.auto_tls else ()
+    known = node.https_fingerprints if config.auto_tls else ()
     return JoinString(servers, known, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
 
 

@@ -23,7 +23,7 @@ class Rig:
     """The health of a server whose log and clock the test controls."""
 
     def __init__(
-        self, *, now: datetime = datetime(2026, 3, 1, tzinfo=UTC), certificate: Validity | None = None
+        self, *, now: datetime = datetime(2026, 3, 1, tzinfo=UTC), certificate: Validity | None = None, **options
     ) -> None:
         self.log, self.clock = FakeLog(), ManualClock(now)
         self.raft = FakeRaft(self.log)
@@ -36,6 +36,7 @@ class Rig:
             certificate=lambda: certificate,
             problems=lambda: [("ClockSkew", "the clock is wrong")],
             expiries=lambda: self.expiries,
+            **options,
         )
 
     @property
@@ -84,6 +85,17 @@ def test_an_https_certificate_is_a_problem_outside_its_validity(year: int, text:
 
     assert ("CertificateInvalid" in problems) == (text is not None)
     assert text is None or text in problems["CertificateInvalid"]
+
+
+@pytest.mark.parametrize(("year", "needed", "ready"), [(2101, True, False), (2101, False, True), (2095, True, True)])
+async def test_a_server_whose_clients_cannot_connect_is_not_ready(year, needed, ready):
+    rig = Rig(now=datetime(year, 6, 1, tzinfo=UTC), certificate=VALIDITY, needs_https=lambda: needed)
+    rig.log.become_leader()
+    watching = asyncio.ensure_future(rig.health.watch_leader())
+    await settle()
+    watching.cancel()
+
+    assert rig.seen[0] == ready
 
 
 @pytest.mark.parametrize(("year", "listed"), [(2019, True), (2091, False), (2092, True), (2101, True)])

@@ -1,0 +1,214 @@
+"""Hosts join real servers with one string, and stay connected through everything that changes a CA."""
+
+import json
+import shutil
+from contextlib import contextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.cli import main
+from caserver.client import ClientError, ClientSettings
+from caserver.client.authorities import Authorities
+from caserver.client.join_string import read_join
+from caserver.pki.ca_list import fingerprint
+from caserver.workload.access import Access, servers_of
+from caserver.workload.joining import join, joined_access
+from tests.cluster.keyring_test import Load, roll
+from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
+from tests.testkit.invariants import verifies
+from tests.testkit.web_certs import WebCA
+from tests.testkit.workload_agent import WorkloadAgent
+
+THREE = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
+
+
+def servers(directory, secret, port, addresses=THREE, **settings):
+    names = [f"n{number}" for number in range(len(addresses))]
+    settings = {"acl": ACL_SETTINGS, "cluster_secret": secret, **(settings or {"tls": {"auto": True}})}
+    cluster = Cluster(directory, names, secret=secret, addresses=addresses, settings=settings)
+    for node in cluster:
+        node.extra = [f"-https-port={port}"]
+    return cluster
+
+
+def admin(cluster, *words):
+    assert main(words, {"CONSUL_HTTP_ADDR": cluster.answering[0].url, "CONSUL_HTTP_TOKEN": MANAGEMENT}) == 0
+
+
+def started(cluster):
+    cluster.start_ready()
+    for node in cluster:
+        wait_for("the first token", lambda: node.get("/v1/acl/token/self", token=MANAGEMENT).status == 200 or None)  # noqa: B023
+    return cluster
+
+
+def invited(cluster, file, *flags):
+    admin(cluster, "acl", "join-token", "create", "-service=web", f"-out={file}", *flags)
+    return file
+
+
+def host(directory, *flags):
+    directory.mkdir(exist_ok=True)
+    (directory / "notify").unlink(missing_ok=True)
+    flags = flags or (f"-join-file={directory}.join", f"-state-dir={directory}/state")
+    return WorkloadAgent(directory, *flags, "-service=web", f"-out={directory}/web")
+
+
+def follows(cluster, *directories):
+    """Replace the root as after a theft, and wait until each host has a leaf of the new one."""
+    node = cluster.answering[0]
+    stolen = node.get("/v1/connect/ca/roots").json()["ActiveRootID"]
+    admin(cluster, "connect", "ca", "distrust", stolen)
+    admin(cluster, "connect", "ca", "withdraw", stolen)
+    (root,) = (each["RootCert"] for each in node.get("/v1/connect/ca/roots").json()["Roots"])
+    for each in directories:
+        wait_for(f"a new leaf in {each}", lambda: verifies((each / "web/cert.pem").read_text(), {root}) or None)  # noqa: B023
+
+
+def known_cas(directory):
+    return (directory / "state/https-ca.pem").read_text().count("BEGIN")
+
+
+def files(directory):
+    return {each.name: each.read_bytes() for each in directory.iterdir()}
+
+
+@pytest.fixture(scope="module")
+def single(tmp_path_factory):
+    with servers(tmp_path_factory.mktemp("single"), keygen(), *free_ports(1), THREE[:1]) as cluster:
+        yield started(cluster)
+
+
+def test_hosts_follow_a_change_of_the_secret_and_a_restore_into_a_new_cluster(tmp_path, capsys):
+    old, new, (port,) = keygen(), keygen(), free_ports(1)
+    running, late, absent, with_file = (tmp_path / each for each in ("running", "late", "absent", "with-file"))
+    ca_file, token, https = tmp_path / "ca.pem", tmp_path / "token", f"-http-addr=https://{THREE[1]}:{port}"
+    token.write_text(MANAGEMENT)
+    by_file = https, f"-ca-file={ca_file}", f"-token-file={token}"
+    with servers(tmp_path / "first", old, port) as cluster:
+        admin(started(cluster), "operator", "keyring", "https-ca", f"-out={ca_file}")
+        for each in (running, late, absent):
+            assert join(invited(cluster, each.with_suffix(".join")), each / "state")
+        with host(running), host(with_file, *by_file):
+            roll(cluster, Load(cluster), old, new)
+            roll(cluster, Load(cluster), new, old)
+            with host(late):
+                assert known_cas(late) == 2
+            assert main(["operator", "keyring", "status", *by_file], {}) == 0  # with the CA of the old secret
+            assert "Replace every copy of the HTTPS CA" in capsys.readouterr().out
+            wait_for("the old key to be free", lambda: is_removable(cluster) or None)
+            follows(cluster, running, with_file)
+            roll(cluster, Load(cluster), new)
+
+            follows(cluster, running, with_file)
+            wait_for("the old CA to be dropped", lambda: known_cas(running) == 1 or None)
+            with pytest.raises(ClientError, match="has another CA than this host knows"):
+                ask_for_roots(absent)
+            assert join(invited(cluster, absent.with_suffix(".join")), absent / "state")
+            admin(cluster, "snapshot", "save", str(tmp_path / "backup.snap"))
+            cluster.close()
+
+            with servers(tmp_path / "second", new, port) as restored:
+                for node in restored:
+                    node.extra.append(f"-restore={tmp_path}/backup.snap")
+                started(restored)
+                with host(late), host(absent):  # the join file of the late host still names the old CA
+                    follows(restored, running, late, absent, with_file)
+                    assert known_cas(late) == 1
+
+
+def is_removable(cluster):
+    keys = cluster.leader().get("/v1/operator/keyring", token=MANAGEMENT).json()["Keys"]
+    return any(each["Removable"] for each in keys)
+
+
+def ask_for_roots(directory):
+    access = joined_access(Access((), ClientSettings()), directory / "state")
+    servers_of(access, authorities=Authorities(access.authorities)).roots()
+
+
+def test_one_line_joins_a_host_which_restarts_without_the_file(single, tmp_path, capsys):
+    admin(single, "acl", "join-token", "create", "-service=web")
+    (tmp_path / "host.join").write_text(capsys.readouterr().out)
+    admin(single, "operator", "keyring", "https-ca")
+    assert read_join(tmp_path / "host.join").fingerprints == (fingerprint(capsys.readouterr().out),)
+
+    with host(tmp_path / "host") as agent:
+        (tmp_path / "host.join").unlink()
+        agent.stop()
+        assert "WARN" not in agent.log.upper()
+        shutil.rmtree(tmp_path / "host/web")
+        agent.start()
+        follows(single, tmp_path / "host")
+
+    state = tmp_path / "host/state"
+    assert {each.stat().st_mode & 0o77 for each in (state, *state.iterdir())} == {0}
+    assert sorted(files(state)) == ["host.key", "https-ca.pem", "joined.json", "state"]
+
+
+@contextmanager
+def unchanged(state):
+    before = files(state) if state.exists() else None
+    yield
+    assert (files(state) if state.exists() else None) == before
+
+
+@pytest.mark.parametrize("has_joined", [False, True])
+def test_a_bad_string_changes_nothing_and_a_foreign_server_gets_no_secret(single, tmp_path, has_joined):
+    state, file = tmp_path / "state", tmp_path / "join"
+    if has_joined:
+        join(invited(single, file), state)
+    join(invited(single, file), tmp_path / "other")
+    used, good = read_join(file), read_join(invited(single, file))
+
+    for text, fault in (
+        (used.reveal(), "was used by another host, or deleted"),
+        (good.reveal()[:-9], "was cut or changed"),
+        (replace(good, expires_at=1700000000).reveal(), "expired at 2023-11-14T22:13:20Z"),
+        (replace(good, fingerprints=("00" * 32,)).reveal(), "has another CA than the join string names"),
+    ):
+        file.write_text(text)
+        with unchanged(state), pytest.raises(ClientError, match=fault):
+            join(file, state)
+
+    file.write_text(good.reveal())
+    assert join(file, tmp_path / "third")  # so no attempt above has sent it
+
+
+def test_a_bad_string_ends_a_new_agent_but_not_one_that_has_joined(single, tmp_path):
+    file, directory = tmp_path / "host.join", tmp_path / "host"
+    join(invited(single, file), tmp_path / "other")
+    used = file.read_text()
+
+    done = run_cli(
+        "workload", f"-join-file={file}", f"-state-dir={tmp_path}/new", "-service=web", f"-out={tmp_path}/web"
+    )
+    assert (done.returncode, "was used by another host" in done.stdout + done.stderr) == (1, True)
+    assert not (tmp_path / "new").exists()
+
+    invited(single, file)
+    with host(directory) as agent:
+        file.write_text(used)
+        agent.reload()
+        wait_for("the refusal", lambda: "ignored the join file" in agent.log or None)
+        follows(single, directory)
+
+
+def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(single, tmp_path):
+    ca, state, file = WebCA(tmp_path), tmp_path / "state", tmp_path / "join"
+    pair, (port,) = ca.issue("server"), free_ports(1)
+    client, own = ClientSettings(ca_file=ca.file), {"cert_file": str(pair.cert), "key_file": str(pair.key)}
+    join(invited(single, file), state)
+    with servers(tmp_path / "own", keygen(), port, THREE[:1], **own) as other:
+        invited(started(other), file, f"-server=localhost:{port}")
+        domain = other.nodes[0].get("/v1/connect/ca/roots").json()["TrustDomain"]
+
+        with unchanged(state), pytest.raises(ClientError, match="x509: unable to get local issuer"):
+            join(file, state)
+        with unchanged(state), pytest.raises(ClientError, match=f"is for the trust domain {domain}"):
+            join(file, state, client=client)
+        assert join(file, state, client=client, trust_domain=domain)
+
+    assert json.loads((state / "joined.json").read_text())["servers"] == [f"https://localhost:{port}"]
+    assert not (state / "https-ca.pem").exists()

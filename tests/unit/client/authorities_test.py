@@ -1,0 +1,111 @@
+"""A client takes CAs only from a server that has the key of one that it knows."""
+
+from dataclasses import replace
+from email.message import Message
+
+import msgspec
+import pytest
+
+from caserver.client import Answer, ClientError, ClientSettings, Secret, UnexpectedResponse
+from caserver.client.authorities import Authorities
+from caserver.internode.https_ca import fingerprints, listed
+from caserver.internode.keyring import Keyring
+from caserver.pki.ca_list import fingerprint, signed_list
+from tests.testkit.web_certs import WebCA
+
+OLD, NEW, FOREIGN = (bytes([each]) * 32 for each in range(3))
+SETTINGS = ClientSettings("https://ca1:8501")
+
+
+def cas(*secrets):
+    return listed(Keyring(secrets), "").certificates
+
+
+def server(answer):
+    """Return a call that is answered with the result of ``answer`` for the nonce."""
+    return lambda *_, query: Answer(Message(), msgspec.json.encode(answer(query["nonce"])))
+
+
+def honest(*secrets):
+    return server(lambda nonce: listed(Keyring(secrets), nonce))
+
+
+def failing(status):
+    def call(*arguments, **options):
+        raise UnexpectedResponse(status, "no")
+
+    return call
+
+
+@pytest.mark.parametrize(("known", "secrets"), [([OLD], [OLD, NEW]), ([OLD], [NEW, OLD]), ([NEW, OLD], [NEW])])
+def test_one_known_ca_is_enough_to_learn_the_present_ones(known, secrets):
+    joining = Authorities(fingerprints=[*map(fingerprint, cas(*known))])
+
+    assert Authorities(cas(*known)).of_server(SETTINGS, honest(*secrets)) == cas(*secrets)
+    assert joining.of_server(SETTINGS, honest(*secrets)) == cas(*secrets)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        honest(OLD),
+        server(lambda _: listed(Keyring([OLD, NEW]), "recorded while both secrets were listed")),
+        server(lambda nonce: signed_list(cas(OLD, NEW), Keyring([OLD, OLD]).https_ca_keys, nonce)),
+        server(
+            lambda nonce: {"Certificates": cas(NEW, OLD), "Signatures": listed(Keyring([NEW]), nonce).signatures * 2}
+        ),
+        server(lambda _: {"Certificates": cas(NEW), "Signatures": []}),
+        server(lambda _: {"Certificates": ["text"], "Signatures": [""]}),
+        server(lambda _: []),
+    ],
+    ids=["alone", "replayed", "borrowed certificate", "extended list", "unsigned", "no certificate", "no list"],
+)
+def test_a_replaced_secret_never_brings_its_ca_back(call):
+    with pytest.raises(ClientError, match="has another CA than this host knows"):
+        Authorities(cas(NEW)).of_server(SETTINGS, call)
+
+
+def test_the_question_carries_no_secret():
+    settings = ClientSettings("https://me:word@ca1:8501", token=Secret("token"), http_auth=Secret("me:word"))
+    sent = []
+
+    def call(client, *arguments, **options):
+        sent.append(client._settings)
+        return honest(OLD)(client, *arguments, **options)
+
+    Authorities(cas(OLD)).of_server(settings, call)
+
+    assert sent == [ClientSettings("ca1:8501", https=True, verify=False)]
+
+
+def test_a_ca_file_of_the_cluster_is_followed_but_does_not_replace_a_fingerprint(tmp_path):
+    settings = replace(SETTINGS, ca_file=tmp_path / "ca.pem")
+    settings.ca_file.write_text(cas(OLD)[0])
+
+    assert Authorities().of_server(settings, honest(NEW, OLD)) == cas(NEW, OLD)
+    assert Authorities().of_server(settings, honest(FOREIGN)) == ()  # TLS decides by the file
+    with pytest.raises(ClientError, match="another CA than the join string names"):
+        Authorities(fingerprints=[fingerprint(cas(NEW)[0])]).of_server(settings, honest(OLD))
+
+
+def test_other_clients_ask_nothing(tmp_path):
+    assert Authorities().of_server(replace(SETTINGS, ca_file=WebCA(tmp_path).file), call=None) == ()
+    assert Authorities().of_server(SETTINGS, call=None) == ()
+    assert Authorities(cas(OLD)).of_server(ClientSettings("http://ca1"), call=None) == cas(OLD)
+
+
+@pytest.mark.parametrize(("status", "text"), [(404, "another CA"), (503, "503")])
+def test_a_server_without_an_answer_changes_nothing(status, text):
+    assert Authorities(cas(OLD)).of_server(SETTINGS, failing(status)) == cas(OLD)
+    with pytest.raises(ClientError, match=text):
+        Authorities(fingerprints=["00"]).of_server(SETTINGS, failing(status))
+
+
+@pytest.mark.parametrize(("secrets", "outdated"), [([NEW], True), ([NEW, OLD], False), ([], False)])
+def test_the_roots_show_a_restart_with_other_secrets(secrets, outdated):
+    headers = Message()
+    if secrets:
+        headers["X-Caserver-Https-Ca"] = ",".join(fingerprints(Keyring(secrets)))
+
+    assert Authorities(cas(NEW, OLD)).is_outdated(Answer(headers, b"")) == outdated
+    assert not Authorities().is_outdated(Answer(headers, b""))

@@ -1,0 +1,48 @@
+import json
+
+import pytest
+
+from caserver.client import ClientError, Secret
+from caserver.client.join_string import JoinString, parse_join, read_join
+
+SECRET = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"
+JOIN = JoinString(("ca1:8501", "[2001:db8::1]:8501"), ("a1" * 32, "b2" * 32), "3f0a1b2c", 1800000000, Secret(SECRET))
+WORD = JOIN.reveal()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    "text", [WORD, f" '{WORD}'\r\n", f"JoinToken: {SECRET}\nJoin:  {WORD}\nServices: web\n", json.dumps({"Join": WORD})]
+)
+def test_the_string_is_found_as_people_save_it(tmp_path, text, encoding):
+    (tmp_path / "join").write_text(text, encoding)
+
+    assert read_join(tmp_path / "join") == JOIN
+
+
+def test_every_cut_and_every_changed_character_is_noticed():
+    cut = [WORD[:at] for at in range(len(WORD))] + [f"{WORD[:at]}\n{WORD[at:]}" for at in range(1, len(WORD))]
+    changed = [WORD[:at] + ("7" if each != "7" else "8") + WORD[at + 1 :] for at, each in enumerate(WORD)]
+
+    for text in cut + changed:
+        with pytest.raises(ValueError, match="join string") as caught:
+            parse_join(text)
+        assert SECRET[:8] not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "fault"),
+    [
+        (SECRET, "has no join string"),
+        ("", "it is empty"),
+        (WORD[:-20], "was cut or changed"),
+        (f"{WORD}\n{WORD[:-1]}", "has several join strings"),
+        (WORD.replace("join-1", "join-2"), "of a later release"),
+    ],
+)
+def test_a_wrong_file_is_named_with_its_fault(tmp_path, text, fault):
+    (tmp_path / "join").write_text(text)
+
+    with pytest.raises(ClientError, match=f"{tmp_path}/join.*{fault}") as caught:
+        read_join(tmp_path / "join")
+    assert caught.value.remedy
