@@ -106,7 +106,7 @@ def install_server(machine: Machine, folder: Path) -> None:
     machine.file(_AGENT, text, 0o640, "root:caserver")
     machine.shipped("caserver.logrotate", "/etc/logrotate.d/caserver")
     machine.apply(restart=False)
-    if not machine.dry_run:
+    if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
         say(f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}")
 
 

@@ -134,7 +134,6 @@ def test_a_server_is_installed_once(system, folder, capsys):
     assert 'ExecStart="/opt/my ca%%/caserver" agent' in system.running
     assert system.is_enabled
     assert "rotate" in system.text("etc/logrotate.d/caserver")
-    assert "holds secrets" in capsys.readouterr().out
 
     system.write("etc/caserver/conf.d/mine.hcl", "log_json = true")
     system.write("var/lib/caserver/node.json", marker("ca1", system.text(SECRET)))
@@ -322,3 +321,11 @@ def test_a_used_join_string_leaves_nothing(system, join_flag, tmp_path):
         system.workload(flag, *WEB)
 
     assert system.files() == before
+
+
+def test_install_advises_to_delete_a_copied_folder_but_not_the_original(system, folder, tmp_path, capsys):
+    system.server(folder)
+    assert "rm -r" not in capsys.readouterr().out
+
+    system.server(folder.rename(tmp_path / "ca1"))
+    assert f"rm -r {tmp_path}/ca1" in capsys.readouterr().out
