@@ -108,7 +108,7 @@ def test_the_query_of_the_audit_trail_finds_the_leaves_of_a_workload_agent(tmp_p
 
 
 def test_getting_started_leads_from_one_server_to_a_rotation(tmp_path: Path) -> None:
-    walk = (DOCS / "getting-started.md").read_text().partition("\n## Install on a server\n")[0]
+    walk = (DOCS / "getting-started.md").read_text()
     printed = follow(walk, CONSOLE.findall(walk), tmp_path)
 
     assert "connected to spiffe://" in printed

@@ -123,7 +123,8 @@ def test_three_commands_of_the_manual_make_nginx_serve_mutual_tls(server: Node) 
     commands = [each.strip() for each in re.split("^# ", block, flags=re.MULTILINE)[1:]]
     assert 1 < len(commands) <= 3
 
-    with Machine([f"{server.address}:{server.http_port}"]) as machine:
+    address = f"{server.address}:{server.http_port}"
+    with Machine([address], {"localhost:8500": address}) as machine:
         run_nginx(machine)
         for command in commands:
             machine.enter(command)

@@ -1,4 +1,4 @@
-"""Servers as getting-started.md installs them, with HTTPS and ACLs, and terminals for the commands of the manual.
+"""Servers as production.md installs them, with HTTPS and ACLs, and terminals for the commands of the manual.
 
 Each machine is a directory that stands for ``/``. No systemd runs here, so the terminal does what ``systemctl`` would do
 with ``deploy/caserver.service``.
@@ -59,7 +59,7 @@ class Terminal:
         for template in commands:
             command = re.sub(r"\b[A-Z_]+\b", lambda word: values.get(word[0], word[0]), template)
             self._tell(f"  {self.root.name}# {command}")
-            if "systemctl" in command:
+            if "systemctl" in command or command.startswith("caserver install"):
                 self._systemctl(command)
             else:
                 printed += self.run(command, fails=fails)
@@ -155,7 +155,7 @@ class Installed(Cluster):
 
     def _systemctl(self, node: Node, command: str) -> None:
         match command.split():
-            case ["systemctl", "start", "caserver"]:
+            case ["systemctl", "start", "caserver"] | ["caserver", "install", _]:
                 if not node.running:
                     self.start(node)
             case ["systemctl", "stop", "caserver"]:
