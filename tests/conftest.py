@@ -24,6 +24,7 @@ LONGEST = (
     "sim/simulator",
     "fault/vault_errors",
     "contract/authority/vault_rotation",
+    "e2e/production",
     "e2e/page",
     "cluster/upgrade",
     "fault/vault_kill",

@@ -79,6 +79,7 @@ mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 pivot_root . run/machine
 umount --lazy /run/machine
+mount --make-rshared /  # for LoadCredential=; the machine has no part in these mounts any more
 exec {" ".join(_CONFINED)} container=caserver-test {SYSTEMD} --unit=multi-user.target
 """
 
@@ -215,7 +216,7 @@ def _keep(directory: Path, names: Sequence[str]) -> None:
         try:
             for line in sys.stdin:
                 hosts[line.strip()].stop()
-                print(hosts[line.strip()].start(), flush=True)
+                print(hosts[line.strip()].start(), flush=True)  # noqa: T201 - the answer
         finally:
             for host in hosts.values():
                 host.stop()
