@@ -16,19 +16,22 @@ from caserver.cli.output import complain, say
 from caserver.client import ClientSettings
 from caserver.errors import Corrupt
 from caserver.quoting import last_argument
-from caserver.text_files import read_text
+from caserver.text_files import read_certificates, read_text
 
 if TYPE_CHECKING:
     from caserver.cli.machine import Machine
     from caserver.config.agent_config import AgentConfig
+    from caserver.workload.settings import Settings
 
 _AGENT, _SECRET = "/etc/caserver/conf.d/agent.hcl", "/etc/caserver/cluster_secret"
 _DATA, _BACKUPS, _LOGS = "/var/lib/caserver", "/var/lib/caserver-backups", "/var/log/caserver"
 _LAYOUT = {"data": _DATA, "cluster_secret": _SECRET, "audit.log": f"{_LOGS}/audit.log", "backups": _BACKUPS}
 _WORKLOAD, _STATE, _UNITS = "/etc/caserver/workload.hcl", "/var/lib/caserver-workload", "/etc/systemd/system"
+_CA_FILE = "/etc/caserver/servers-ca.pem"
 _PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
 _HOST = (
     Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path"),
+    Flag("ca-file", "CA of the servers, if they have your own HTTPS certificates. It is copied.", placeholder="path"),
     Flag("service", "Name of a service that runs on this host."),
     Flag("out", "Directory for its files, such as /run/caserver/web.", placeholder="path", key="directory"),
     Flag("socket", "Socket for the SPIFFE Workload API and Envoy's SDS, for root.", placeholder="path", key="socket"),
@@ -114,29 +117,34 @@ def _quoted(text: str) -> str:
     return re.sub(r"([$%])\{", r"\1\1{", json.dumps(text, ensure_ascii=False))
 
 
-def _workload_text(machine: Machine, service: str, block: Mapping[str, str], join_file: Path | None) -> str:
-    """Return workload.hcl with the block of this service; InvalidConfig or CommandFailed."""
+def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_file: str) -> tuple[str, Settings]:
+    """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
     from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
     from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
     found = machine.read(_WORKLOAD)
     text = found or f'# `caserver help workload` explains all settings.\nstate_dir = "{_STATE}"\n'
-    flags = {"state_dir": str(machine.at(_STATE))} | ({"join_file": str(join_file)} if join_file else {})
+    flags = {"state_dir": str(machine.at(_STATE))} | ({"ca_file": str(Path(ca_file).absolute())} if ca_file else {})
     values = parse_hcl(_WORKLOAD, text).values
     if values and values.get("state_dir") != _STATE:
         raise CommandFailed(f'{_WORKLOAD} lacks state_dir = "{_STATE}"; edit that file, or move it away')
     paths = [str(machine.at(_WORKLOAD))] if found else []
-    read_settings(paths, client=ClientSettings(), flags=flags, workloads={service: block})
+    settings = read_settings(paths, client=ClientSettings(), flags=flags, workloads={service: block})
+    if ca_file:
+        if values.get("ca_file", _CA_FILE) != _CA_FILE:
+            raise CommandFailed(f"{_WORKLOAD} names another ca_file; put the CA there, and leave out -ca-file")
+        machine.file(_CA_FILE, read_certificates(Path(ca_file)))
+        text = text if "ca_file" in values else f'{text.rstrip()}\nca_file   = "{_CA_FILE}"\n'
     known = values.get("workload")
     if not isinstance(known, dict) or service not in known:
         lines = "".join(f"  {key:9} = {_quoted(value)}\n" for key, value in block.items())
-        return f"{text.rstrip()}\n\nworkload {_quoted(service)} {{\n{lines}}}\n"
+        return f"{text.rstrip()}\n\nworkload {_quoted(service)} {{\n{lines}}}\n", settings
     if differing := [key for key, value in block.items() if known[service].get(key) != value]:
         remedy = (
             "edit its block and run `systemctl reload caserver-workload`, or delete the block and run install again"
         )
         raise CommandFailed(f'{_WORKLOAD} has "{service}" with another {" and ".join(differing)}; {remedy}')
-    return text
+    return text, settings
 
 
 def install_workload(machine: Machine, parsed: Parsed) -> None:
@@ -155,7 +163,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     servers = read_join(join_file).servers if join_file else ()
     if not (join_file or machine.dry_run or has_joined(state)):
         raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
-    text = _workload_text(machine, service, block, join_file)
+    text, settings = _workload_file(machine, service, block, parsed.text("ca-file"))
     machine.shipped("caserver-workload.service", f"{_UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() - {"exec"}):
         place = Path(os.path.realpath(block[key] if key == "directory" else Path(block[key]).parent))
@@ -167,7 +175,9 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
         machine.file(f"{_UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
     machine.file(_WORKLOAD, text)
-    joined = join_file is not None and not machine.dry_run and join(join_file, state)
+    joined = (
+        join_file is not None and not machine.dry_run and join(join_file, state, settings.access, settings.trust_domain)
+    )
     if join_file and machine.dry_run:
         say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
     elif joined:

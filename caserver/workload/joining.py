@@ -7,7 +7,6 @@ addresses. Each join string is applied once, so a file that stays on the host ne
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
@@ -44,25 +43,21 @@ def has_joined(state_dir: Path) -> bool:
     return _read(state_dir) is not None
 
 
-def join(
-    join_file: Path,
-    state_dir: Path,
-    *,
-    servers: Sequence[str] = (),
-    client: ClientSettings | None = None,
-    trust_domain: str = "",
-) -> bool:
+def join(join_file: Path, state_dir: Path, access: Access | None = None, trust_domain: str = "") -> bool:
     """Join with the string in a file; return False if it was applied before. After a ClientError, the host is as before.
 
-    ``servers`` replace the addresses in the string. ``client`` may name CA files. A host that has joined before stays with
-    its trust domain, unless ``trust_domain`` names the new one.
+    ``access`` may name CA files, and servers that replace those in the string. A host that has joined before stays with its
+    trust domain, unless ``trust_domain`` names the new one.
     """
+    access = access or Access((), ClientSettings())
     given, before = read_join(join_file), _read(state_dir, repair=True)
     if before is not None and given.host in before.hosts:
         return False
     addresses = tuple(f"https://{each}" for each in given.servers)
-    settings = replace(client or ClientSettings(), token=None, https=True, verify=True)
-    ca = Servers(servers or addresses, settings=settings, authorities=Authorities(fingerprints=given.fingerprints))
+    settings = replace(access.client, token=None, https=True, verify=True)
+    ca = Servers(
+        access.servers or addresses, settings=settings, authorities=Authorities(fingerprints=given.fingerprints)
+    )
     ca.check = _trust_domain  # no request goes to a server that has not shown its CA
     try:
         with closing(ca):

@@ -198,7 +198,8 @@ def test_a_bad_string_ends_a_new_agent_but_not_one_that_has_joined(single, tmp_p
 def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(single, tmp_path):
     ca, state, file = WebCA(tmp_path), tmp_path / "state", tmp_path / "join"
     pair, (port,) = ca.issue("server"), free_ports(1)
-    client, own = ClientSettings(ca_file=ca.file), {"cert_file": str(pair.cert), "key_file": str(pair.key)}
+    access = Access((), ClientSettings(ca_file=ca.file))
+    own = {"cert_file": str(pair.cert), "key_file": str(pair.key)}
     join(invited(single, file), state)
     with servers(tmp_path / "own", keygen(), port, THREE[:1], **own) as other:
         invited(started(other), file, f"-server=localhost:{port}")
@@ -207,8 +208,8 @@ def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(s
         with unchanged(state), pytest.raises(ClientError, match="x509: unable to get local issuer"):
             join(file, state)
         with unchanged(state), pytest.raises(ClientError, match=f"is for the trust domain {domain}"):
-            join(file, state, client=client)
-        assert join(file, state, client=client, trust_domain=domain)
+            join(file, state, access)
+        assert join(file, state, access, domain)
 
     assert json.loads((state / "joined.json").read_text())["servers"] == [f"https://localhost:{port}"]
     assert not (state / "https-ca.pem").exists()

@@ -1,17 +1,20 @@
 """``caserver install`` on a directory that stands for a machine, with a model of its users and its systemd."""
 
 import re
+import shutil
 import stat
 import subprocess
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.cli import VERBS, main
 from caserver.cli.flags import CommandFailed, UsageError
 from caserver.cli.install import install_server, install_workload
 from caserver.cli.machine import Machine
 from caserver.client import ClientError
+from caserver.client.join_string import read_join
 from caserver.config.agent_config import AgentConfig
 from caserver.config.document import read
 from caserver.errors import InvalidConfig
@@ -270,6 +273,20 @@ def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
 
     system.workload(join_flag(), *words)
     assert system.events == ["start", "reload"]
+
+
+def test_the_ca_of_own_certificates_is_copied_for_the_join_and_the_unit(system, admin, join_flag, tmp_path):
+    flag, ca_file = join_flag(), shutil.copy(admin["CONSUL_CACERT"], tmp_path)
+    file = Path(flag.partition("=")[2])
+    file.write_text(replace(read_join(file), fingerprints=()).reveal())  # as such servers write it
+    with pytest.raises(ClientError, match="x509"):
+        system.workload(flag, *WEB)
+
+    for _ in range(2):
+        system.workload(flag, f"-ca-file={ca_file}", *WEB)
+
+    copied = read(system.root / WORKLOAD).values["ca_file"]
+    assert (system.text(copied[1:]), system.events) == (Path(ca_file).read_text(), ["start"])
 
 
 def test_further_services_are_added_and_none_is_replaced(system, join_flag):
