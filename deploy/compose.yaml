@@ -14,7 +14,8 @@ x-server: &server
   entrypoint: [sh, -ec]
   command:
     - |
-      export CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT="$$(cat /run/secrets/management.token)"
+      CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT="$$(cat /run/secrets/management.token)"
+      export CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
       exec caserver agent -config-dir=/etc/caserver/conf.d
   configs:
     - source: servers
@@ -55,7 +56,7 @@ services:
     command:
       - |
         if [ ! -e cluster_secret ]; then
-          caserver init -out=. ca=ca > /dev/null
+          [ -e ca/cluster_secret ] || caserver init -out=. ca=ca > /dev/null
           mv ca/cluster_secret .
           rm -r ca admin.env # kubernetes/servers.hcl configures the servers
         fi

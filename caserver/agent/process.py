@@ -27,7 +27,7 @@ _REMEDIES = {
     errno.EDQUOT: "raise the quota of the disk of data_dir and start again: nothing that was acknowledged is lost",
     errno.EIO: _DISK_FAILED,
     errno.EROFS: _DISK_FAILED,
-    errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600), or use that port",
+    errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600), or use a port above 1023",
     errno.EADDRINUSE: "stop the process that has the port, or choose another one: -http-port or ports.http for the API, "
     "server_port and forward_port in the peer blocks for the other servers",
     errno.EADDRNOTAVAIL: "set bind_addr or client_addr to an address of this machine",

@@ -71,15 +71,18 @@ def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
     for each in arguments:
         name, _, given = each.partition("=")
         address = given.removeprefix("[").removesuffix("]").removesuffix(".").lower()
+        is_usable = is_host(address) and "%" not in address
         with suppress(ValueError):
-            address = str(ipaddress.ip_address("127.0.0.1" if address == "localhost" else address))
+            ip = ipaddress.ip_address("127.0.0.1" if address == "localhost" else address)
+            ip = getattr(ip, "ipv4_mapped", None) or ip
+            address, is_usable = str(ip), is_usable and not (ip.is_multicast or str(ip).startswith("fe80:"))
         if name.lower() in (_ENV, _CA, _TOKEN):
             faults.append(f"{each}: init writes a file with this name; choose another one")
         if name.lower() in map(str.lower, servers):
             faults.append(f"{each}: the name is repeated; give each server its own, not only in another case")
         if not given:
             faults.append(f"{each}: no address; write NAME=ADDRESS, such as ca1=10.0.0.1")
-        elif "%" in address or not is_host(address):
+        elif not is_usable:
             faults.append(f"{each}: not an address; give an IP address or DNS name, and set ports with the flags")
         elif address in servers.values():
             faults.append(f"{each}: the address is repeated; on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3")
@@ -111,7 +114,9 @@ def _checked(parsed: Parsed, secret: str) -> AgentConfig:
         lines = (line.removeprefix("flag: ") for line in exc.detail.splitlines())
         faults += [line for line in lines if not line.startswith("node_name")]  # follows from the fault of a peer
     if faults:
-        text = re.sub(r"(?m)^peer\.", "", "\n".join(map(printable, faults)))
+        text = re.sub(r"(?m)^peer\.", "", "\n".join(map(printable, faults))).replace(
+            ", or -1 to turn the listener off", ""
+        )
         for each in _SETTINGS:
             text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
         raise CommandFailed(listed("Nothing was written:", InvalidConfig(text)))
@@ -178,7 +183,9 @@ def _init(parsed: Parsed, _: Mapping[str, str]) -> None:
     except OSError as exc:
         raise CommandFailed(f"-out: cannot write {out} ({exc.strerror}); correct that, or give another path") from exc
     if len(config.peers) % 2 == 0:
-        complain(f"Warning: {len(config.peers)} servers tolerate no more failures than one fewer; use 3 or 5")
+        complain(
+            f"Warning: {len(config.peers)} servers tolerate no more failures than {len(config.peers) - 1}; use 3 or 5"
+        )
     say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n")
     if is_loopback(config.own_address):
         say("Start the servers:")

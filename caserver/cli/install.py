@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import load
-from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, UsageError, options
+from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say
 from caserver.client import ClientSettings
 from caserver.errors import Corrupt
@@ -28,7 +28,9 @@ _DATA, _BACKUPS, _LOGS = "/var/lib/caserver", "/var/lib/caserver-backups", "/var
 _LAYOUT = {"data": _DATA, "cluster_secret": _SECRET, "audit.log": f"{_LOGS}/audit.log", "backups": _BACKUPS}
 _WORKLOAD, _STATE, _UNITS = "/etc/caserver/workload.hcl", "/var/lib/caserver-workload", "/etc/systemd/system"
 _CA_FILE = "/etc/caserver/servers-ca.pem"
+_ARGS, _PORT_MIN = "/etc/default/caserver", 1024
 _PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
+_NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
 _HOST = (
     Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path"),
     Flag("ca-file", "CA of the servers, if they have your own HTTPS certificates. It is copied.", placeholder="path"),
@@ -50,15 +52,20 @@ def _installed_text(folder: Path, config: AgentConfig) -> str:
     if further := sorted({each.name for each in folder.iterdir()} - {"agent.hcl", "cluster_secret"}):
         remedy = "move them away, such as to /etc/caserver, and name them in agent.hcl by their absolute paths"
         raise CommandFailed(f"{folder} has files that install does not copy: {', '.join(further)}; {remedy}")
-    if '"${dir}/cluster_secret"' not in text:
-        raise CommandFailed(f'{folder}/agent.hcl: the unit needs cluster_secret_file = "${{dir}}/cluster_secret"')
     for name, path in _LAYOUT.items():
         text = text.replace(f'"${{dir}}/{name}"', f'"{path}"')
+    if f'"{_SECRET}"' not in text:
+        raise CommandFailed(f'{folder}/agent.hcl: the unit needs cluster_secret_file = "${{dir}}/cluster_secret"')
     if left := re.search(r'(?m)^(?:[^"#/\n]|"[^"\n]*")*?("\$\{dir\}[^"]*")', text):
-        raise CommandFailed(f"{folder}/agent.hcl: {left[1]} has no place after the install; write an absolute path")
+        raise CommandFailed(
+            f"{folder}/agent.hcl: {left[1]} is in the folder, which install does not keep; write an absolute path"
+        )
     for each in (config.data_dir, config.snapshot.dir, config.audit.file):
         if str(each).startswith("/") and not str(each).startswith((str(folder.resolve()), _DATA, _LOGS)):
             complain(f"Warning: the unit cannot write to {each}; add ReadWritePaths= with `systemctl edit caserver`")
+    for port in (config.ports.http, config.ports.https, config.ports.server, config.ports.forward):
+        if port and port < _PORT_MIN:
+            complain(f"Warning: the unit cannot open port {port}; use {_PORT_MIN} or more in agent.hcl")
     return text
 
 
@@ -67,11 +74,11 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
     from caserver.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
 
     if machine.read(_SECRET) not in (None, secret):
-        remedy = f"use the folder of that cluster, or stop caserver and move /etc/caserver and {_DATA} away"
+        remedy = "use the folder of that cluster; if its secret was changed, copy that file into the folder"
         raise CommandFailed(f"{_SECRET} holds another secret, which the data and backups here need; {remedy}")
     found = machine.read(_AGENT)
     if found not in (None, text):
-        remedy = "edit that file and run `systemctl restart caserver`, or move it away and run install again"
+        remedy = "make your change in that file and restart caserver, or repeat the change in the folder"
         raise CommandFailed(f"{_AGENT} differs from the file in the folder; {remedy}")
     others = [each.name for each in machine.at(_AGENT).parent.glob("*") if each.suffix in (".hcl", ".json")]
     if found is None and (others := sorted(set(others) - {"agent.hcl"})):
@@ -88,7 +95,17 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
             raise CommandFailed(f"{_DATA} has the data of server {node}, not of {config.node_name}; {remedy}")
 
 
-def install_server(machine: Machine, folder: Path) -> None:
+def _refuse_second_ca(machine: Machine) -> None:
+    """Refuse to start an empty server beside the backups of a CA, unless it restores or rejoins."""
+    has_backups, has_data = (
+        any(machine.at(at).glob(name)) for at, name in ((_BACKUPS, "*.snap"), (_DATA, "node.json"))
+    )
+    if has_backups and not has_data and not re.search("-restore|-rejoin", machine.read(_ARGS) or ""):
+        remedy = "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
+        raise CommandFailed(f"{_DATA} is empty, but {_BACKUPS} has backups of a CA; {remedy}")
+
+
+def install_server(machine: Machine, folder: Path, *, start: bool = True) -> None:
     """Install and start the server whose folder ``init`` wrote."""
     if not (folder / "agent.hcl").exists():
         raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
@@ -96,6 +113,8 @@ def install_server(machine: Machine, folder: Path) -> None:
     text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
     machine.require("/root", "/home", "/run/user", *_PRIVATE)
     _refuse_another_server(machine, config, text, secret)
+    if start:
+        _refuse_second_ca(machine)
     if machine.execute(["getent", "group", "caserver"])[0]:
         machine.command("groupadd", "--system", "caserver")
     if machine.execute(["getent", "passwd", "caserver"])[0]:
@@ -105,10 +124,11 @@ def install_server(machine: Machine, folder: Path) -> None:
     machine.shipped("caserver.service", f"{_UNITS}/caserver.service", user="caserver")
     for each in (_DATA, _BACKUPS, _LOGS):
         machine.directory(each, 0o700, "caserver:caserver")
-    machine.file(_SECRET, secret, 0o600)
-    machine.file(_AGENT, text, 0o640, "root:caserver")
+    machine.file(_SECRET, secret, 0o600, shown="(secret)")
+    paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
+    machine.file(_AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
     machine.shipped("caserver.logrotate", "/etc/logrotate.d/caserver")
-    machine.apply(restart=False)
+    machine.apply(restart=False, start=start)
     if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
         say(f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}")
 
@@ -175,13 +195,11 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
         machine.file(f"{_UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
     machine.file(_WORKLOAD, text)
-    joined = (
-        join_file is not None and not machine.dry_run and join(join_file, state, settings.access, settings.trust_domain)
-    )
+    joined = join_file is not None and not machine.dry_run and join(join_file, state, settings)
     if join_file and machine.dry_run:
         say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
     elif joined:
-        say(f"Joined. This host now has exactly the services of this join token. You can delete {join_file}.")
+        say(f"Joined. You can delete {join_file}.")
     machine.apply(restart=True, reload=joined)
     if "directory" in block and not machine.dry_run and not machine.at(f"{block['directory']}/cert.pem").exists():
         remedy = f"check that the join token names {service}, and read `journalctl -u {machine.unit}`"
@@ -192,9 +210,10 @@ def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
     from caserver.cli.machine import Machine  # noqa: PLC0415 - as above
 
     is_host = any(each.name in parsed.given for each in _HOST)
-    if len(parsed.arguments) != (0 if is_host else 1) or (is_host and not parsed.text("service")):
+    is_whole = parsed.text("service") and not parsed.switch("no-start")
+    if len(parsed.arguments) != (0 if is_host else 1) or (is_host and not is_whole):
         raise UsageError("give either the folder of one server, or -service with -out or -socket")
-    script = Path(sys.argv[0]).absolute()
+    script = Path(sys.argv[0]).resolve()
     program = [str(script)] if script.name == "caserver" else [sys.executable, "-m", "caserver"]
     machine = Machine("caserver-workload" if is_host else "caserver", program, parsed.switch("dry-run"))
     umask = os.umask(0o022)  # the service must reach its files
@@ -202,7 +221,7 @@ def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
         if is_host:
             install_workload(machine, parsed)
         else:
-            install_server(machine, Path(parsed.arguments[0]))
+            install_server(machine, Path(parsed.arguments[0]), start=not parsed.switch("no-start"))
     except OSError as exc:
         raise CommandFailed(f"Cannot install: {exc}. Correct that, and run install again.") from exc
     finally:
@@ -212,7 +231,7 @@ def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
 COMMANDS = (
     Command(
         words="install",
-        usage="[-dry-run] FOLDER | [-dry-run] -join-file=FILE -service=NAME [options]",
+        usage="[-dry-run] [-no-start] FOLDER | [-dry-run] -join-file=FILE -service=NAME [options]",
         description="Install and start a server or workload agent with systemd. Run it as root. You can repeat it: it takes "
         "only the missing steps, and never replaces another secret or configuration.\n\n"
         f"With a FOLDER of `caserver init`, it creates the user and the unit caserver, {_AGENT}, {_SECRET}, {_DATA}, "
@@ -223,7 +242,7 @@ COMMANDS = (
         "It never restarts a running server.",
         example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "
         "-exec='systemctl try-reload-or-restart nginx'",
-        flags=(*options(DRY_RUN), ("For the workload agent", _HOST)),
+        flags=(*options(DRY_RUN, _NO_START), ("For the workload agent", _HOST)),
         run=_install,
     ),
 )

@@ -21,8 +21,6 @@ from caserver.client.files import replacing
 from caserver.text_files import Unreadable, read_text
 
 _STAMP = "# Written by `caserver install`, which replaces this file only while it is unchanged ({:08x}).\n"
-_HIDDEN_KEY = r"""(?i)((?:management|master|agent|encrypt|token|secret_?id|private_?key|password|jwt)"?\s*[=:]\s*)"""
-_HIDDEN = re.compile(_HIDDEN_KEY + r"""(?:"(?:[^"\\]|\\.)*"|<<-?(\S+)(?s:.*?)\n\s*\2)""")
 
 
 def execute(command: Sequence[str]) -> tuple[int, str]:
@@ -99,8 +97,8 @@ class Machine:
             if owner:
                 self.command("chown", owner, str(self.at(path)))
 
-    def file(self, path: str, text: str, mode: int = 0o644, owner: str = "") -> None:
-        """Plan to write a file, unless it has this text. It appears with its content and owner, or not at all."""
+    def file(self, path: str, text: str, mode: int = 0o644, owner: str = "", *, shown: str = "") -> None:
+        """Plan to write a file whole, unless it has this text. A dry run prints ``shown`` instead of a secret text."""
 
         def write() -> None:
             self.at(path).parent.mkdir(parents=True, exist_ok=True)
@@ -110,8 +108,7 @@ class Machine:
                     self.run("chown", owner, f"{self.at(path)}.new")
 
         if self.read(path) != text:
-            shown = "(secret)" if mode == 0o600 else _HIDDEN.sub(r'\1"(secret)"', text).rstrip()  # noqa: PLR2004
-            content = f"\n{indent(shown, '    ')}" if self.dry_run else ""
+            content = f"\n{indent(shown or text.rstrip(), '    ')}" if self.dry_run else ""
             self.steps.append((f"write {path} ({mode:04o} {owner or 'root'}){content}", write))
 
     def shipped(self, name: str, path: str, *, user: str = "") -> None:
@@ -130,7 +127,7 @@ class Machine:
                 self.steps.append((f"check the program as {user}", partial(self.run, *probe, "version", remedy=remedy)))
             self.file(path, _STAMP.format(crc32(text.encode())) + text)
 
-    def apply(self, *, restart: bool, reload: bool = False) -> None:
+    def apply(self, *, restart: bool, reload: bool = False, start: bool = True) -> None:
         """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed."""
         pending = self.at(f"/run/{self.unit}.installing")  # an interrupted run wrote files that systemd has not read
         changed = bool(self.steps) or pending.exists()
@@ -140,9 +137,9 @@ class Machine:
         )
         if changed:
             self.command("systemctl", "daemon-reload")
-        if not enabled:
+        if start and not enabled:
             self.command("systemctl", "enable", self.unit)
-        if not active or (changed and restart):
+        if start and (not active or (changed and restart)):
             self.command("systemctl", "restart" if active else "start", self.unit)
         elif reload:
             self.command("systemctl", "reload", self.unit)
@@ -156,6 +153,9 @@ class Machine:
             sys.stdout.flush()
             step()
         pending.unlink(missing_ok=True)
-        say(f"{self.unit} is running." if self.steps else f"{self.unit} is installed and running; no file changed.")
+        if start or active:
+            say(f"{self.unit} is running." if self.steps else f"{self.unit} is installed and running; no file changed.")
+        else:
+            say(f"{self.unit} is installed. To start it: systemctl enable --now {self.unit}")
         if changed and active and not restart:
             say(f"It was not restarted. Run `systemctl restart {self.unit}`, on one server at a time.")

@@ -108,7 +108,7 @@ def check_expiry(forecast: Any) -> list[Check]:
 
 def check_production(health: Any, settings: Any) -> list[Check]:
     """Warn of everything that a production cluster lacks; ``settings`` are those of one server, or empty."""
-    name, count = settings.get("NodeName", "this server"), len(health["Servers"])
+    name = settings.get("NodeName", "this server")
     found = []
     if settings.get("ACLsEnabled") is False:
         found.append(("ACLs are off, so every client may do everything", "turn them on, with the default policy deny"))
@@ -119,8 +119,8 @@ def check_production(health: Any, settings: Any) -> list[Check]:
         found.append((f"{name} does not serve HTTPS", "set tls { auto = true } on every server"))
     if settings.get("Backups") == "off":
         found.append((f"{name} writes no automatic backups", 'set snapshot { dir = "..." } on every server'))
-    if count < _SERVERS_MIN:
-        found.append((f"the cluster has {count} of at least 3 servers, so one failure stops the CA", "add servers"))
+    if len(health["Servers"]) < _SERVERS_MIN:
+        found.append((f"the cluster has fewer than {_SERVERS_MIN} servers, so one failure stops the CA", "add servers"))
     topics = {"ACLsEnabled": "ACLs", "HTTPSAddrs": "HTTPS", "Backups": "backups"}
     if unknown := ", ".join(topic for key, topic in topics.items() if settings.get(key) is None):
         remedy = "upgrade it, or read its configuration" if settings else "use a token that has agent:read"

@@ -1,6 +1,6 @@
 """The join string: everything that a host needs to join a cluster, in one word that a shell leaves alone.
 
-``caserver-join-1/SERVER,.../FINGERPRINT,.../HOST/EXPIRY/SECRET/CHECKSUM``
+``caserver-join-1/SERVER,.../FINGERPRINT,.../SERVICE,.../HOST/EXPIRY/SECRET/CHECKSUM``
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}")
 NEW_ONE = "create another one with `caserver acl join-token create`"
 _PREFIX = "caserver-join-"
 _WORD = re.compile(rf"{_PREFIX}[0-9]+/[\w.:,/\[\]-]*", re.ASCII)
-_FIELDS = re.compile(rf"{_PREFIX}1/([^/]+)/([0-9a-f,]*)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
+_FIELDS = re.compile(rf"{_PREFIX}1/([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
 
 
 class JoinString(Struct, frozen=True):
@@ -27,13 +27,14 @@ class JoinString(Struct, frozen=True):
 
     servers: tuple[str, ...]  # host:port of HTTPS
     fingerprints: tuple[str, ...]  # of their CAs; none if the servers have certificates of the operator
+    services: tuple[str, ...]
     host: str  # beginning of the ID that the host gets
     expires_at: int  # epoch seconds
     secret: Secret
 
     def reveal(self) -> str:
         """Return the string, which contains the secret."""
-        lists = ",".join(self.servers), ",".join(self.fingerprints)
+        lists = map(",".join, (self.servers, self.fingerprints, self.services))
         body = "/".join((f"{_PREFIX}1", *lists, self.host, str(self.expires_at), self.secret.reveal()))
         return f"{body}/{_checksum(body)}"
 
@@ -50,9 +51,9 @@ def parse_join(text: str) -> JoinString:
     found = _FIELDS.fullmatch(body)
     if found is None or checksum != _checksum(body):
         raise ValueError("has a join string that was cut or changed")
-    servers, fingerprints, host, expires_at, secret = found.groups()
-    known = tuple(filter(None, fingerprints.split(",")))
-    return JoinString(tuple(servers.split(",")), known, host, int(expires_at), Secret(secret))
+    *lists, host, expires_at, secret = found.groups()
+    servers, fingerprints, services = (tuple(filter(None, each.split(","))) for each in lists)
+    return JoinString(servers, fingerprints, services, host, int(expires_at), Secret(secret))
 
 
 def read_join(path: Path) -> JoinString:

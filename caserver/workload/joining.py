@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from caserver.client.authorities import Authorities
-from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
+from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import read_regular, replacing
 from caserver.client.join_string import NEW_ONE, JoinString, read_join
 from caserver.client.login import HostLogin, host_key
@@ -28,6 +28,7 @@ from caserver.pki.certificates import format_time
 from caserver.pki.host_proof import SKEW_MAX, make_proof
 from caserver.text_files import Unreadable, read_certificates
 from caserver.workload.access import KEY_FILE, Access
+from caserver.workload.settings import Settings
 
 _JOINED, _CA_FILE = "joined.json", "https-ca.pem"
 
@@ -43,16 +44,24 @@ def has_joined(state_dir: Path) -> bool:
     return _read(state_dir) is not None
 
 
-def join(join_file: Path, state_dir: Path, access: Access | None = None, trust_domain: str = "") -> bool:
+def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
     """Join with the string in a file; return False if it was applied before. After a ClientError, the host is as before.
 
-    ``access`` may name CA files, and servers that replace those in the string. A host that has joined before stays with its
-    trust domain, unless ``trust_domain`` names the new one.
+    The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
+    stays with its trust domain, unless ``wanted`` names the new one.
     """
-    access = access or Access((), ClientSettings())
+    access = wanted.access
     given, before = read_join(join_file), _read(state_dir, repair=True)
     if before is not None and given.host in before.hosts:
         return False
+    services = [each.service for each in wanted.workloads]
+    if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
+        remedy = (
+            f"name all services of this host: caserver acl join-token create -service={' -service='.join(services)}"
+        )
+        raise ClientError(
+            f"{join_file} does not allow {', '.join(missing)}, and it would replace any former one", remedy
+        )
     addresses = tuple(f"https://{each}" for each in given.servers)
     settings = replace(access.client, token=None, https=True, verify=True)
     ca = Servers(
@@ -63,9 +72,9 @@ def join(join_file: Path, state_dir: Path, access: Access | None = None, trust_d
         with closing(ca):
             roots = ca.roots()
             found = _trust_domain(roots)
-            if found != (wanted := trust_domain or (before.trust_domain if before else found)):
+            if found != (expected := wanted.trust_domain or (before.trust_domain if before else found)):
                 remedy = f'check the file; to move this host, set trust_domain = "{found}"'
-                raise ClientError(f"{join_file} is for the trust domain {found}, not for {wanted}", remedy)
+                raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
             _send(ca, given, join_file, state_dir, _checked_time(roots, given, join_file))
         save_authorities(state_dir, ca.authorities.pems)
         with replacing(state_dir / _JOINED) as file:

@@ -91,7 +91,7 @@ def _joined(settings: Settings) -> Settings:
         return settings
     if host.join_file is not None and (host.join_file.exists() or not has_joined(host.state_dir)):
         try:
-            if join(host.join_file, host.state_dir, access, settings.trust_domain):
+            if join(host.join_file, host.state_dir, settings):
                 _log.info("joined", state_dir=host.state_dir)
         except ClientError as exc:
             if not has_joined(host.state_dir):

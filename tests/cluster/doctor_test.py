@@ -164,7 +164,7 @@ LACKS = {
     "allow": "the default policy of ACLs is allow, so a client without a token gets every identity",
     "https": "n1 does not serve HTTPS",
     "backups": "n1 writes no automatic backups",
-    "servers": "the cluster has 1 of at least 3 servers, so one failure stops the CA",
+    "servers": "the cluster has fewer than 3 servers, so one failure stops the CA",
 }
 
 

@@ -12,8 +12,9 @@ from caserver.client import ClientError, ClientSettings
 from caserver.client.authorities import Authorities
 from caserver.client.join_string import read_join
 from caserver.pki.ca_list import fingerprint
+from caserver.workload import joining
 from caserver.workload.access import Access, servers_of
-from caserver.workload.joining import join, joined_access
+from caserver.workload.settings import read_settings
 from tests.cluster.keyring_test import Load, roll
 from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
 from tests.testkit.invariants import verifies
@@ -46,6 +47,12 @@ def started(cluster):
 def invited(cluster, file, *flags):
     admin(cluster, "acl", "join-token", "create", "-service=web", f"-out={file}", *flags)
     return file
+
+
+def join(file, state, services=("web",), **flags):
+    flags = {key: str(value) for key, value in {"state_dir": state, **flags}.items()}
+    workloads = {each: {"directory": f"{state}-{each}"} for each in services}
+    return joining.join(file, state, read_settings([], client=ClientSettings(), flags=flags, workloads=workloads))
 
 
 def host(directory, *flags):
@@ -124,7 +131,7 @@ def is_removable(cluster):
 
 
 def ask_for_roots(directory):
-    access = joined_access(Access((), ClientSettings()), directory / "state")
+    access = joining.joined_access(Access((), ClientSettings()), directory / "state")
     servers_of(access, authorities=Authorities(access.authorities)).roots()
 
 
@@ -173,7 +180,9 @@ def test_a_bad_string_changes_nothing_and_a_foreign_server_gets_no_secret(single
             join(file, state)
 
     file.write_text(good.reveal())
-    assert join(file, tmp_path / "third")  # so no attempt above has sent it
+    with unchanged(state), pytest.raises(ClientError, match="does not allow db,"):
+        join(file, state, ("web", "db"))
+    assert join(file, tmp_path / "third", ("web", "web-sidecar-proxy"))  # so no attempt above has sent it
 
 
 def test_a_bad_string_ends_a_new_agent_but_not_one_that_has_joined(single, tmp_path):
@@ -198,7 +207,6 @@ def test_a_bad_string_ends_a_new_agent_but_not_one_that_has_joined(single, tmp_p
 def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(single, tmp_path):
     ca, state, file = WebCA(tmp_path), tmp_path / "state", tmp_path / "join"
     pair, (port,) = ca.issue("server"), free_ports(1)
-    access = Access((), ClientSettings(ca_file=ca.file))
     own = {"cert_file": str(pair.cert), "key_file": str(pair.key)}
     join(invited(single, file), state)
     with servers(tmp_path / "own", keygen(), port, THREE[:1], **own) as other:
@@ -208,8 +216,8 @@ def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(s
         with unchanged(state), pytest.raises(ClientError, match="x509: unable to get local issuer"):
             join(file, state)
         with unchanged(state), pytest.raises(ClientError, match=f"is for the trust domain {domain}"):
-            join(file, state, access)
-        assert join(file, state, access, domain)
+            join(file, state, ca_file=ca.file)
+        assert join(file, state, ca_file=ca.file, trust_domain=domain)
 
     assert json.loads((state / "joined.json").read_text())["servers"] == [f"https://localhost:{port}"]
     assert not (state / "https-ca.pem").exists()

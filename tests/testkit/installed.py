@@ -155,7 +155,13 @@ class Installed(Cluster):
 
     def _systemctl(self, node: Node, command: str) -> None:
         match command.split():
-            case ["systemctl", "start", "caserver"] | ["caserver", "install", _]:
+            case ["caserver", "install", "-no-start", _]:
+                pass  # ``lose`` has installed it
+            case (
+                ["systemctl", "start", "caserver"]
+                | ["systemctl", "enable", "--now", "caserver"]
+                | ["caserver", "install", _]
+            ):
                 if not node.running:
                     self.start(node)
             case ["systemctl", "stop", "caserver"]:

@@ -177,7 +177,7 @@ def _join(node: NodeView, host: Host, secret: Secret) -> str:
     if not (servers := config.https_servers):
         return ""
     known = node.https_fingerprints if config.auto_tls else ()
-    return JoinString(servers, known, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
+    return JoinString(servers, known, host.services, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
 
 
 async def list_hosts(node: NodeView, call: Call) -> Reply:

@@ -92,6 +92,8 @@ def test_the_empty_working_directory_can_be_used(tmp_path, monkeypatch):
         ("a=localhost b=127.0.0.1", ["the address is repeated"]),
         ("../a=192.0.2.1 Admin.env=192.0.2.2", ["init writes a file", "../a: not a valid name"]),
         ('a=192.0.2.1:8300 b=10.0.0.256 c=fe80::1%" d={{GetPrivateIP}}', ["not an address"] * 4),
+        ("a=224.0.0.1 b=fe80::1", ["not an address"] * 2),
+        ("a=192.0.2.1 b=::ffff:192.0.2.1", ["the address is repeated"]),
         ("192.0.2.1", ["no address"]),
         ("a=0.0.0.0 b=::", ["means every address"] * 2),
         ("a=127.0.0.1 b=192.0.2.2", ["127.0.0.1: other machines cannot reach loopback"]),

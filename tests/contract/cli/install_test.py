@@ -78,8 +78,8 @@ class System:
                     (self.root / block["directory"][1:] / "cert.pem").touch()
         return True
 
-    def server(self, folder, dry_run=False):
-        install_server(Machine("caserver", [self.program], dry_run, self.root, self), folder)
+    def server(self, folder, dry_run=False, **options):
+        install_server(Machine("caserver", [self.program], dry_run, self.root, self), folder, **options)
 
     def workload(self, *words):
         parsed = VERBS["install"].parse(words)
@@ -148,14 +148,16 @@ def test_a_server_is_installed_once(system, folder, capsys):
 
 
 def test_a_dry_run_shows_all_but_secrets(system, folder, capsys):
-    edit(folder / "agent.hcl", "connect {", 'acl { tokens { agent = "mellon" } }\nconnect {')
+    edit(folder / "agent.hcl", "connect {", 'acl { tokens { replication = "mellon" } }\nconnect {')
     before = system.files()
 
     system.server(folder, dry_run=True)
 
     shown = capsys.readouterr().out
     assert (system.files(), system.names["group"], system.events) == (before, set(), [])
-    assert all(each in shown for each in ("useradd", SECRET, "node_name  ", "ExecStart=", "systemctl start"))
+    assert all(
+        each in shown for each in ("useradd", SECRET, "/data -> /var/lib/caserver", "ExecStart=", "systemctl start")
+    )
     for secret in ((folder / "cluster_secret").read_text(), (folder.parent / "management.token").read_text(), "mellon"):
         assert secret.strip() not in shown
 
@@ -182,9 +184,10 @@ REFUSED = {
     "data of server ca2": lambda system, folder: system.write(
         "var/lib/caserver/node.json", marker("ca2", (folder / "cluster_secret").read_text())
     ),
+    "has backups of a CA": lambda system, _: system.write("var/lib/caserver-backups/1.snap", ""),
     "has run in place": lambda system, folder: system.write(folder / "data/node.json", "{}"),
     "does not copy: vault.pem": lambda _, folder: (folder / "vault.pem").touch(),
-    "has no place": lambda _, folder: edit(folder / "agent.hcl", "/backups", "/other"),
+    "does not keep": lambda _, folder: edit(folder / "agent.hcl", "/backups", "/other"),
     "has no agent.hcl": lambda _, folder: (folder / "agent.hcl").unlink(),
     "cluster_secret_file: .* cannot be read": lambda _, folder: (folder / "cluster_secret").unlink(),
     "systemd does not run": lambda system, _: (system.root / "run/systemd/system").rmdir(),
@@ -201,6 +204,37 @@ def test_a_refusal_changes_nothing(message, system, folder):
         system.server(folder)
 
     assert (system.files(), system.names["group"]) == (before, set())
+
+
+def test_a_recovery_installs_first_and_starts_later(system, folder):
+    system.write("var/lib/caserver-backups/1.snap", "")
+
+    system.server(folder, start=False)
+    assert (system.is_enabled, system.events, system.loaded) == (False, [], system.text(UNIT))
+
+    system.write("etc/default/caserver", "ARGS=-restore=/etc/caserver/backup.snap")
+    system.server(folder)
+    assert (system.is_enabled, system.events) == (True, ["start"])
+
+
+def test_a_port_that_the_unit_cannot_open_is_named_before_the_first_step(system, folder, capsys):
+    edit(folder / "agent.hcl", "https = 8501", "https = 443")
+
+    system.server(folder, dry_run=True)
+
+    assert "cannot open port 443" in capsys.readouterr().err
+
+
+def test_a_join_string_for_one_service_does_not_cut_off_another(system, join_flag):
+    system.workload(join_flag(), *WEB)
+    system.workload("-service=db", "-out=/run/caserver/db")
+    before = system.files()
+
+    with pytest.raises(ClientError, match="does not allow db") as caught:
+        system.workload(join_flag(), *WEB)
+
+    assert "-service=web -service=db" in caught.value.remedy
+    assert system.files() == before
 
 
 def test_the_unit_is_refreshed_unless_it_was_edited(system, folder, capsys):

@@ -6,7 +6,9 @@ from caserver.client import ClientError, Secret
 from caserver.client.join_string import JoinString, parse_join, read_join
 
 SECRET = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"
-JOIN = JoinString(("ca1:8501", "[2001:db8::1]:8501"), ("a1" * 32, "b2" * 32), "3f0a1b2c", 1800000000, Secret(SECRET))
+JOIN = JoinString(
+    ("ca1:8501", "[2001:db8::1]:8501"), ("a1" * 32, "b2" * 32), ("web", "db_2"), "3f0a1b2c", 1800000000, Secret(SECRET)
+)
 WORD = JOIN.reveal()
 
 
