@@ -151,7 +151,7 @@ def trust_problems(state: CAState) -> list[Problem]:
 def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:
     """Report an HTTPS certificate that is not valid now, or is in the last tenth of its lifetime."""
     begin, end = validity
-    remedy = "replace cert_file and key_file"
+    remedy = "replace cert_file and key_file; with tls.auto, the log has the reason"
     if begin <= now < end - (end - begin) / 10:
         return []
     if begin <= now < end:

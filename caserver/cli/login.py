@@ -223,7 +223,7 @@ def _create_join_token(acl: ACL) -> None:
     # Imported here because they load slowly.
     from msgspec.structs import replace  # noqa: PLC0415
 
-    from caserver.client.join_string import SERVER, parse_join  # noqa: PLC0415
+    from caserver.client.join_string import is_server, parse_join  # noqa: PLC0415
 
     services = acl.parsed.texts("service")
     if not services:
@@ -232,7 +232,7 @@ def _create_join_token(acl: ACL) -> None:
     if lifetime := acl.parsed.text("ttl"):
         document["TTL"] = lifetime
     servers = tuple(acl.parsed.texts("server"))
-    if wrong := [each for each in servers if not SERVER.fullmatch(each)]:
+    if wrong := [each for each in servers if not is_server(each)]:
         raise CommandFailed(
             f'Invalid -server "{wrong[0]}": give the host and port of HTTPS, such as ca.example.com:8501'
         )

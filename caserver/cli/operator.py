@@ -11,6 +11,8 @@ from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed
 from caserver.cli.output import format_flag, say, show, table
 from caserver.client.files import replacing
+from caserver.pem import certificates
+from caserver.text_files import read_text
 
 _FORMAT = format_flag("table", "json")
 # The fields that Consul shows, in its order.
@@ -79,19 +81,22 @@ def _keyring_status(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _https_ca(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    found = _following(parsed, environ).get("Error reading the CA", "/v1/status/https-ca")
-    text, out = "".join(found["Certificates"]), parsed.text("out")
+    from caserver.pki.ca_list import is_of_a_cluster  # noqa: PLC0415 - loads the certificate library
+
+    found = _following(parsed, environ).get("Error reading the CA", "/v1/status/https-ca")["Certificates"]
     if "out" not in parsed.given:
-        return say(text)
-    path = Path(out).resolve()
+        return say("".join(found))
+    out, path = parsed.text("out"), Path(parsed.text("out")).resolve()
     try:
-        if path.exists() and not path.is_file():
-            raise CommandFailed(f'Cannot write -out="{out}": not a regular file')
+        text = read_text(path, may_be_empty=True) if path.is_file() else ""
+        if "PRIVATE KEY" in text or (path.exists() and not path.is_file()):
+            raise CommandFailed(f'Cannot write -out="{out}": it is not a file with certificates alone')
+        others = [each for each in certificates(text) if not is_of_a_cluster(each)] if text.strip() else []
         with replacing(path, mode=0o644) as file:
-            file.write(text.encode())
-    except OSError as exc:
-        raise CommandFailed(f'Cannot write -out="{out}": {exc.strerror}') from exc
-    return say(f"Saved to {out}. Number of CAs: {len(found['Certificates'])}")
+            file.write("".join((*others, *found)).encode())
+    except (OSError, ValueError) as exc:
+        raise CommandFailed(f'Cannot write -out="{out}": {getattr(exc, "strerror", exc)}') from exc
+    return say(f"Saved to {out}. CAs of this cluster: {len(found)}, others: {len(others)}")
 
 
 def _following(parsed: Parsed, environ: Mapping[str, str]) -> API:
@@ -133,7 +138,13 @@ COMMANDS = (
         description="Print the CA of the HTTPS certificates that servers issue with tls.auto. There is one for each listed "
         "cluster secret. It needs no token.",
         example="caserver operator keyring https-ca -out=https-ca.pem",
-        flags=api_flags(Flag("out", "Replace this file, which may be that of -ca-file.", placeholder="path")),
+        flags=api_flags(
+            Flag(
+                "out",
+                "Replace the CAs of tls.auto in this file, which may be that of -ca-file. Others stay.",
+                placeholder="path",
+            )
+        ),
         run=_https_ca,
     ),
     Command(

@@ -1,17 +1,18 @@
 """The CAs of servers that issue their own HTTPS certificates, as a client knows them.
 
 Another cluster secret means another CA. A client that knows one CA of the cluster learns the present ones from any server, and
-forgets the others. Certificates in the operator's CA files always stay trusted.
+forgets the others. Certificates in the operator's CA files stay trusted for TLS, but sign no list after the first one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
 
 import msgspec
 
-from caserver.client.client import Answer, Client, ClientError, ClientSettings, UnexpectedResponse
+from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
 from caserver.environment import SystemEntropy
 from caserver.pem import certificates
 from caserver.pki.ca_list import CAList, fingerprint, is_of_a_cluster
@@ -28,34 +29,40 @@ class Authorities:
         """``fingerprints`` name the CAs of a client that has no certificate of them yet."""
         self.pems = pems  # replace them only after a server has worked with the new ones
         self._fingerprints = fingerprints
+        self._follows_files = not (pems or fingerprints)
+        self._in_files: Collection[str] = ()  # fingerprints
 
     def of_server(self, settings: ClientSettings, call: Callable[..., Answer] = Client.call) -> tuple[str, ...]:
         """Return the CAs with which to verify a server; ClientError if it does not answer or is of another cluster.
 
         The question goes over a connection that is not verified, so it carries no secret. The answer has its own signature.
         """
-        if not (settings.verify and Client(settings).is_https and (known := self._known(settings))):
+        if self._follows_files:
+            self._read_files(settings)
+        known = [*map(fingerprint, self.pems)] or self._fingerprints or self._in_files
+        if not (known and settings.verify and Client(settings).is_https):
             return self.pems
         address, nonce = without_password(settings.address), SystemEntropy().bytes(16).hex()
         anonymous = replace(settings, address=address, https=True, verify=False, token=None, http_auth=None)
-        has_files = bool(settings.ca_file or settings.ca_path) and not self._is_joining
+        is_joining = bool(self._fingerprints) and not self.pems
         try:
             answer = call(Client(anonymous), "GET", PATH, query={"nonce": nonce})
+        except ConnectionFailed as exc:  # without the nonce, so that a log can leave out repetitions
+            raise ConnectionFailed(str(exc).replace(f"?nonce={nonce}", ""), exc.remedy) from exc.__cause__
+        except UnexpectedResponse as exc:  # a proxy, an older release, or a busy server
+            if not is_joining:
+                return self.pems
+            exc.remedy = f"to join, this host must be able to read {PATH} at {address} without a token or password"
+            raise
+        with suppress(ValueError, RecursionError):
             found = msgspec.json.decode(answer.body, type=CAList)
             if found.is_signed_by(known, nonce):
                 return found.certificates
-        except UnexpectedResponse as exc:  # a proxy, an older release, or a busy server
-            if self.pems or has_files:
-                return self.pems
-            if exc.status >= 429:  # noqa: PLR2004 - too many requests, and failures of the server
-                raise
-        except (ValueError, RecursionError):
-            pass
-        if has_files:
-            return self.pems
-        if self._is_joining:
+        if is_joining:
             remedy = "check the address; after a change of the cluster secret, create another join string"
             raise ClientError(f"the server {address} has another CA than the join string names", remedy)
+        if settings.ca_file or settings.ca_path:
+            return self.pems  # TLS decides
         raise ClientError(
             f"the server {address} has another CA than this host knows; "
             "if its cluster secret was changed, give this host a new join string"
@@ -66,16 +73,10 @@ class Authorities:
         named = roots.headers.get("X-Caserver-Https-Ca")
         return bool(named and self.pems) and named != ",".join(map(fingerprint, self.pems))
 
-    @property
-    def _is_joining(self) -> bool:
-        return bool(self._fingerprints) and not self.pems
-
-    def _known(self, settings: ClientSettings) -> set[str]:
-        if self._is_joining:
-            return set(self._fingerprints)
-        try:
+    def _read_files(self, settings: ClientSettings) -> None:
+        """Begin anew if the operator has put other CAs of a cluster into the files."""
+        with suppress(Unreadable):  # the next call reports it
             texts = read_authorities(settings.ca_file, settings.ca_path)
-        except Unreadable:  # the next call reports it
-            texts = []
-        in_files = (each for text in texts for each in certificates(text) if is_of_a_cluster(each))
-        return set(map(fingerprint, (*self.pems, *in_files)))
+            found = {fingerprint(each) for text in texts for each in certificates(text) if is_of_a_cluster(each)}
+            if found != set(self._in_files):
+                self.pems, self._in_files = (), found

@@ -15,9 +15,9 @@ from caserver.client.client import ClientError
 from caserver.fields import Secret
 from caserver.text_files import Unreadable, read_text
 
-SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}")
 NEW_ONE = "create another one with `caserver acl join-token create`"
 _PREFIX = "caserver-join-"
+_SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):([0-9]{1,5})")
 _WORD = re.compile(rf"{_PREFIX}[0-9]+/[\w.:,/\[\]-]*", re.ASCII)
 _FIELDS = re.compile(rf"{_PREFIX}1/([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
 
@@ -37,6 +37,12 @@ class JoinString(Struct, frozen=True):
         lists = map(",".join, (self.servers, self.fingerprints, self.services))
         body = "/".join((f"{_PREFIX}1", *lists, self.host, str(self.expires_at), self.secret.reveal()))
         return f"{body}/{_checksum(body)}"
+
+
+def is_server(text: str) -> bool:
+    """Whether a text is a host with a port."""
+    found = _SERVER.fullmatch(text)
+    return found is not None and 0 < int(found[1]) < 1 << 16
 
 
 def parse_join(text: str) -> JoinString:

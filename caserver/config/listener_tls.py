@@ -52,7 +52,8 @@ def read_certificate(files: TLSFiles, issued: tuple[str, Secret] | None = None) 
         _read("cert_file", files.cert_file, read_certificates, faults),
         Secret(_read("key_file", files.key_file, lambda path: read_key(path).reveal(), faults)),
     )
-    authorities = _authorities(files, faults)
+    # A file without effect must not stop a renewal.
+    authorities = _authorities(files, faults) if files.verify_incoming or not issued else []
     if not faults:
         faults += _pair_faults(files, chain, key.reveal())
     if faults:

@@ -56,7 +56,10 @@ def is_of_a_cluster(pem: str) -> bool:
 
 
 def _load(pem: str) -> x509.Certificate:
-    return x509.load_pem_x509_certificate(pem.encode())
+    try:
+        return x509.load_pem_x509_certificate(pem.encode())
+    except x509.InvalidVersion as exc:
+        raise ValueError(str(exc)) from exc
 
 
 def _message(certificates: Sequence[str], nonce: str) -> bytes:

@@ -1,16 +1,14 @@
 """Joins this host to a cluster with a join string, and keeps the result in the state directory.
 
-``host.key`` identifies the host. ``https-ca.pem`` has the CAs of the servers. ``joined.json`` is written last, and has their
-addresses. Each join string is applied once, so a file that stays on the host never brings a replaced CA back.
+``host.key`` identifies the host. ``joined.json`` has the addresses and CAs of the servers.
+Each join string is applied once, so a file that stays on the host never brings a replaced CA back.
 """
 
 from __future__ import annotations
 
-import errno
 from contextlib import closing, suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
-from http import HTTPStatus
 from pathlib import Path
 
 import msgspec
@@ -21,22 +19,26 @@ from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import read_regular, replacing
 from caserver.client.join_string import NEW_ONE, JoinString, read_join
 from caserver.client.login import HostLogin, host_key
-from caserver.client.servers import Servers, is_outage
+from caserver.client.servers import Servers
 from caserver.environment import SystemClock, SystemEntropy, epoch_seconds
-from caserver.pem import certificates
+from caserver.pki.ca_list import fingerprint
 from caserver.pki.certificates import format_time
 from caserver.pki.host_proof import SKEW_MAX, make_proof
-from caserver.text_files import Unreadable, read_certificates
 from caserver.workload.access import KEY_FILE, Access
 from caserver.workload.settings import Settings
 
-_JOINED, _CA_FILE = "joined.json", "https-ca.pem"
+_JOINED = "joined.json"
 
 
 class _Joined(Struct, frozen=True):
     servers: tuple[str, ...]
+    authorities: tuple[str, ...]  # PEM; none if the servers have certificates of the operator
     trust_domain: str
     hosts: tuple[str, ...]  # of all join strings that were applied
+
+    def __post_init__(self) -> None:
+        for each in self.authorities:
+            fingerprint(each)  # ValueError if it is damaged
 
 
 def has_joined(state_dir: Path) -> bool:
@@ -45,7 +47,7 @@ def has_joined(state_dir: Path) -> bool:
 
 
 def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
-    """Join with the string in a file; return False if it was applied before. After a ClientError, the host is as before.
+    """Join with the string in a file; return False if it was applied before. ClientError if it fails; it can be repeated.
 
     The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
     stays with its trust domain, unless ``wanted`` names the new one.
@@ -75,10 +77,10 @@ def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
             if found != (expected := wanted.trust_domain or (before.trust_domain if before else found)):
                 remedy = f'check the file; to move this host, set trust_domain = "{found}"'
                 raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
-            _send(ca, given, join_file, state_dir, _checked_time(roots, given, join_file))
-        save_authorities(state_dir, ca.authorities.pems)
-        with replacing(state_dir / _JOINED) as file:
-            file.write(msgspec.json.encode(_Joined(addresses, found, (*(before.hosts if before else ()), given.host))))
+            _check_time(roots, given, join_file)
+            _send(ca, given, join_file, state_dir)
+        pems = ca.authorities.pems if given.fingerprints else ()
+        _write(state_dir, _Joined(addresses, pems, found, (*(before.hosts if before else ()), given.host)))
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
     return True
@@ -89,22 +91,19 @@ def joined_access(access: Access, state_dir: Path) -> Access:
     joined = _read(state_dir)
     if joined is None:
         raise ClientError(f"this host has not joined: there is no {state_dir / _JOINED}", "give it -join-file")
-    try:
-        pems = tuple(certificates(read_certificates(state_dir / _CA_FILE)))
-    except Unreadable as exc:
-        if exc.errno != errno.ENOENT:
-            raise ClientError(exc.problem, "copy https-ca.pem of the cluster there") from exc
-        pems = ()  # the servers have certificates of the operator
-    return msgspec.structs.replace(access, servers=access.servers or joined.servers, authorities=pems)
+    return msgspec.structs.replace(access, servers=access.servers or joined.servers, authorities=joined.authorities)
 
 
 def save_authorities(state_dir: Path, pems: tuple[str, ...]) -> None:
-    """Store the CAs of the servers; OSError if that fails."""
-    if not pems:
-        (state_dir / _CA_FILE).unlink(missing_ok=True)
-        return
-    with replacing(state_dir / _CA_FILE) as file:
-        file.write("".join(pems).encode())
+    """Store other CAs of the servers; OSError or ClientError if that fails."""
+    joined = _read(state_dir, repair=True)
+    if joined is not None and joined.authorities:
+        _write(state_dir, msgspec.structs.replace(joined, authorities=pems))
+
+
+def _write(state_dir: Path, joined: _Joined) -> None:
+    with replacing(state_dir / _JOINED) as file:
+        file.write(msgspec.json.format(msgspec.json.encode(joined)) + b"\n")
 
 
 def _read(state_dir: Path, *, repair: bool = False) -> _Joined | None:
@@ -128,8 +127,8 @@ def _trust_domain(roots: Answer) -> str:
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc
 
 
-def _checked_time(roots: Answer, given: JoinString, join_file: Path) -> int:
-    """Return the time of this host; ClientError if it is wrong, or if the join string has expired."""
+def _check_time(roots: Answer, given: JoinString, join_file: Path) -> None:
+    """Raise ClientError if the clock of this host is wrong, or if the join string has expired."""
     now = theirs = epoch_seconds(SystemClock())
     with suppress(ValueError):
         theirs = int(parsedate_to_datetime(roots.headers["Date"]).timestamp())
@@ -138,23 +137,25 @@ def _checked_time(roots: Answer, given: JoinString, join_file: Path) -> int:
         raise ClientError(problem, "set the clock right, and try again")
     if theirs >= given.expires_at:
         raise ClientError(f"the join string in {join_file} expired at {format_time(given.expires_at)}", NEW_ONE)
-    return now
 
 
-def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path, now: int) -> None:
+def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path) -> None:
     """Send the secret with a proof of the key. The key is stored first, and stays unless the servers have refused it."""
-    used = ClientError(f"the join string in {join_file} was used by another host, or deleted", NEW_ONE)
     new = [each for each in (state_dir / KEY_FILE, state_dir) if not each.exists()]
-    proof = make_proof(host_key(state_dir / KEY_FILE, SystemEntropy()), now - 1)  # the first login needs a later one
-    body = msgspec.json.encode({"Proof": proof, "JoinToken": given.secret.reveal()})
-    try:
-        answer = ca.call("POST", HostLogin.path, body=body, anonymous=True)
-    except UnexpectedResponse as exc:
-        if not is_outage(exc):
-            for each in new:
-                each.rmdir() if each.is_dir() else each.unlink()
-        if exc.status == HTTPStatus.FORBIDDEN and "login was refused" in exc.text:
-            raise used from exc
-        raise
-    if not answer.headers.get("X-Caserver-Host", given.host).startswith(given.host):  # it logged in as before
-        raise used
+    key = host_key(state_dir / KEY_FILE, SystemEntropy())
+    # The first login needs a later proof. So does the second attempt: after a lost answer, the next server sees a replay.
+    for age in (1, 0):
+        proof = make_proof(key, epoch_seconds(SystemClock()) - age)
+        body = msgspec.json.encode({"Proof": proof, "JoinToken": given.secret.reveal()})
+        try:
+            answer = ca.call("POST", HostLogin.path, body=body, anonymous=True)
+        except UnexpectedResponse as exc:
+            if "login was refused" not in exc.text:
+                raise
+        else:
+            if answer.headers.get("X-Caserver-Host", given.host).startswith(given.host):
+                return
+            break  # the host has logged in as before
+    for each in new:
+        each.rmdir() if each.is_dir() else each.unlink()
+    raise ClientError(f"the join string in {join_file} was used by another host, or deleted", NEW_ONE)

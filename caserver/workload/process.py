@@ -11,13 +11,14 @@ import os
 import signal
 import socket
 from collections.abc import Callable, Iterator, Mapping
+from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 import structlog
 from msgspec.structs import replace
 
 from caserver.client.authorities import Authorities
-from caserver.client.client import Answer, ClientError
+from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
 from caserver.client.servers import Credentials, Servers, is_outage
@@ -77,7 +78,8 @@ async def _first_join(settings: Settings) -> Settings:
         try:
             return await DetachedWorkers().run(_joined, settings)
         except ClientError as exc:
-            if not is_outage(exc) or clock.monotonic() > end:
+            is_busy = isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.TOO_MANY_REQUESTS
+            if not (is_busy or is_outage(exc)) or clock.monotonic() > end:
                 raise
             if logged != (logged := str(exc)):
                 _log.warning("cannot join yet", error=logged)
@@ -89,7 +91,7 @@ def _joined(settings: Settings) -> Settings:
     access, host = settings.access, settings.access.credentials
     if not isinstance(host, JoinedHost):
         return settings
-    if host.join_file is not None and (host.join_file.exists() or not has_joined(host.state_dir)):
+    if host.join_file is not None and (os.path.exists(host.join_file) or not has_joined(host.state_dir)):  # noqa: PTH110 - never raises
         try:
             if join(host.join_file, host.state_dir, settings):
                 _log.info("joined", state_dir=host.state_dir)
@@ -208,16 +210,17 @@ class _Agent:
             try:
                 await self._workers.run(remember, self._settings, self._newest.identities)
                 await self._save_authorities()
-            except OSError as exc:
+            except (ClientError, OSError) as exc:
                 if not self._is_unsaved:
-                    _log.error("cannot write the state file", state_file=self._settings.state_path, error=exc.strerror)
+                    error = exc.strerror if isinstance(exc, OSError) else str(exc)
+                    _log.error("cannot write the state file", state_file=self._settings.state_path, error=error)
                 self._is_unsaved = True
             else:
                 self._is_unsaved = False
 
     async def _save_authorities(self) -> None:
         host, pems = self._settings.access.credentials, self._authorities.pems
-        if isinstance(host, JoinedHost) and pems != self._saved_authorities:
+        if isinstance(host, JoinedHost) and self._saved_authorities not in ((), pems):
             await self._workers.run(save_authorities, host.state_dir, pems)
             self._saved_authorities = pems
             _log.info("the CAs of the servers have changed", count=len(pems))

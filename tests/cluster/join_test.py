@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -11,7 +13,10 @@ from caserver.cli import main
 from caserver.client import ClientError, ClientSettings
 from caserver.client.authorities import Authorities
 from caserver.client.join_string import read_join
+from caserver.client.login import host_key
+from caserver.environment import SystemEntropy
 from caserver.pki.ca_list import fingerprint
+from caserver.pki.host_proof import make_proof
 from caserver.workload import joining
 from caserver.workload.access import Access, servers_of
 from caserver.workload.settings import read_settings
@@ -74,7 +79,7 @@ def follows(cluster, *directories):
 
 
 def known_cas(directory):
-    return (directory / "state/https-ca.pem").read_text().count("BEGIN")
+    return (directory / "state/joined.json").read_text().count("BEGIN")
 
 
 def files(directory):
@@ -97,7 +102,7 @@ def test_hosts_follow_a_change_of_the_secret_and_a_restore_into_a_new_cluster(tm
         admin(started(cluster), "operator", "keyring", "https-ca", f"-out={ca_file}")
         for each in (running, late, absent):
             assert join(invited(cluster, each.with_suffix(".join")), each / "state")
-        with host(running), host(with_file, *by_file):
+        with host(running), host(with_file, *by_file) as following:
             roll(cluster, Load(cluster), old, new)
             roll(cluster, Load(cluster), new, old)
             with host(late):
@@ -109,6 +114,8 @@ def test_hosts_follow_a_change_of_the_secret_and_a_restore_into_a_new_cluster(tm
             roll(cluster, Load(cluster), new)
 
             follows(cluster, running, with_file)
+            following.reload()  # its file has only the old CA
+            wait_for("the reload", lambda: "reloaded" in following.log or None)
             wait_for("the old CA to be dropped", lambda: known_cas(running) == 1 or None)
             with pytest.raises(ClientError, match="has another CA than this host knows"):
                 ask_for_roots(absent)
@@ -151,7 +158,7 @@ def test_one_line_joins_a_host_which_restarts_without_the_file(single, tmp_path,
 
     state = tmp_path / "host/state"
     assert {each.stat().st_mode & 0o77 for each in (state, *state.iterdir())} == {0}
-    assert sorted(files(state)) == ["host.key", "https-ca.pem", "joined.json", "state"]
+    assert sorted(files(state)) == ["host.key", "joined.json", "state"]
 
 
 @contextmanager
@@ -185,6 +192,43 @@ def test_a_bad_string_changes_nothing_and_a_foreign_server_gets_no_secret(single
     assert join(file, tmp_path / "third", ("web", "web-sidecar-proxy"))  # so no attempt above has sent it
 
 
+def test_a_join_whose_answer_was_lost_succeeds(single, tmp_path):
+    file, state = invited(single, tmp_path / "join"), tmp_path / "state"
+    proof = make_proof(host_key(state / "host.key", SystemEntropy()), int(time.time()))
+    body = {"Proof": proof, "JoinToken": read_join(file).secret.reveal()}
+    assert single.nodes[0].request("POST", "/v1/acl/join", body).status == 200
+    proved = int(time.time())
+    wait_for("the next second", lambda: int(time.time()) > proved or None)  # the first proof of ``join`` is a replay
+
+    assert join(file, state)
+
+
+def test_a_damaged_state_is_refused_and_a_join_string_repairs_it(single, tmp_path):
+    join(invited(single, tmp_path / "join"), tmp_path / "state")
+    joined = tmp_path / "state/joined.json"
+    joined.write_text(joined.read_text().replace("MII", "", 1))
+    with pytest.raises(ClientError, match=r"joined\.json is damaged"):
+        ask_for_roots(tmp_path)
+
+    assert join(invited(single, tmp_path / "join"), tmp_path / "state")
+    ask_for_roots(tmp_path)
+
+
+def test_a_new_host_waits_for_its_servers(tmp_path):
+    with ThreadPoolExecutor() as pool, servers(tmp_path / "ca", keygen(), *free_ports(1), THREE[:1]) as cluster:
+        invited(started(cluster), tmp_path / "host.join")
+        cluster.kill(*cluster)
+        agent = host(tmp_path / "host")
+        agent.log_file.touch()
+        refused = pool.submit(wait_for, "a failed attempt", lambda: "cannot join yet" in agent.log or None)
+        back = pool.submit(lambda: refused.result() and cluster.start())
+
+        with agent:
+            back.result()
+            assert (tmp_path / "host/web/cert.pem").exists()
+            assert "nonce" not in agent.log
+
+
 def test_a_bad_string_ends_a_new_agent_but_not_one_that_has_joined(single, tmp_path):
     file, directory = tmp_path / "host.join", tmp_path / "host"
     join(invited(single, file), tmp_path / "other")
@@ -213,6 +257,11 @@ def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(s
         invited(started(other), file, f"-server=localhost:{port}")
         domain = other.nodes[0].get("/v1/connect/ca/roots").json()["TrustDomain"]
 
+        own_ca = ca.file.read_text()
+        for _ in range(2):
+            admin(other, "operator", "keyring", "https-ca", f"-out={ca.file}")
+        assert (ca.file.read_text().startswith(own_ca), ca.file.read_text().count("BEGIN")) == (True, 2)
+
         with unchanged(state), pytest.raises(ClientError, match="x509: unable to get local issuer"):
             join(file, state)
         with unchanged(state), pytest.raises(ClientError, match=f"is for the trust domain {domain}"):
@@ -220,4 +269,4 @@ def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(s
         assert join(file, state, ca_file=ca.file, trust_domain=domain)
 
     assert json.loads((state / "joined.json").read_text())["servers"] == [f"https://localhost:{port}"]
-    assert not (state / "https-ca.pem").exists()
+    assert known_cas(tmp_path) == 0

@@ -267,6 +267,7 @@ ROUTES: tuple[Route, ...] = (
         operator.get_https_ca,
         answer=CAList,
         parameters=(Parameter("nonce", "Random text that the signatures cover."),),
+        protected=True,
     ),
     _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
     Route(

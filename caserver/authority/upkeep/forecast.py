@@ -48,7 +48,7 @@ def https_certificate(node: str, not_before: int, not_after: int) -> Expiry:
     """Return the expiry of the certificate of a server's HTTPS listeners."""
     return Expiry(
         subject=f"HTTPS certificate of {node}",
-        action="Replace cert_file, then run: caserver reload",
+        action="Replace cert_file and key_file",
         act_at=not_after - min(7 * _DAY, (not_after - not_before) // 6),  # time to reach every server
         expires_at=not_after,
         automatic=False,

@@ -183,3 +183,13 @@ def test_a_single_server_names_an_address_that_hosts_can_reach(flags, servers):
     settings = config(tls__auto=True, http_config__allow_unauthenticated_https=True, **flags)
 
     assert settings.https_servers == servers
+
+
+async def test_a_lost_ca_file_without_effect_stops_no_renewal(tmp_path):
+    clock, file = ManualClock(), WebCA(tmp_path).file
+    async with serving(clock, tls__auto=True, ca_file=str(file)) as agent:
+        file.unlink()
+        clock.set_wall(100 * DAY)
+        await clock.advance(TLS_CHECK)
+
+        verify(served(agent), x509.DNSName("n1"), clock.now())

@@ -88,16 +88,28 @@ def test_a_ca_file_of_the_cluster_is_followed_but_does_not_replace_a_fingerprint
         Authorities(fingerprints=[fingerprint(cas(NEW)[0])]).of_server(settings, honest(OLD))
 
 
+def test_an_old_file_does_not_replace_the_learned_ca_but_a_changed_file_does(tmp_path):
+    settings, authorities = replace(SETTINGS, ca_file=tmp_path / "ca.pem"), Authorities()
+    settings.ca_file.write_text(cas(OLD)[0])
+    for secrets in ([NEW, OLD], [NEW], [OLD]):
+        authorities.pems = authorities.of_server(settings, honest(*secrets))
+    assert authorities.pems == Authorities(cas(NEW)).of_server(settings, honest(OLD)) == cas(NEW)
+
+    settings.ca_file.write_text(cas(FOREIGN)[0])
+
+    assert authorities.of_server(settings, honest(NEW)) == ()
+
+
 def test_other_clients_ask_nothing(tmp_path):
     assert Authorities().of_server(replace(SETTINGS, ca_file=WebCA(tmp_path).file), call=None) == ()
     assert Authorities().of_server(SETTINGS, call=None) == ()
     assert Authorities(cas(OLD)).of_server(ClientSettings("http://ca1"), call=None) == cas(OLD)
 
 
-@pytest.mark.parametrize(("status", "text"), [(404, "another CA"), (503, "503")])
-def test_a_server_without_an_answer_changes_nothing(status, text):
+@pytest.mark.parametrize("status", [403, 503])
+def test_a_server_without_an_answer_changes_nothing(status):
     assert Authorities(cas(OLD)).of_server(SETTINGS, failing(status)) == cas(OLD)
-    with pytest.raises(ClientError, match=text):
+    with pytest.raises(ClientError, match=str(status)):
         Authorities(fingerprints=["00"]).of_server(SETTINGS, failing(status))
 
 
