@@ -14,6 +14,7 @@ from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say
 from caserver.client import ClientSettings
+from caserver.config.interfaces import local_interfaces
 from caserver.errors import Corrupt
 from caserver.quoting import last_argument
 from caserver.text_files import read_certificates, read_text
@@ -73,6 +74,10 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
     from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
     from caserver.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
 
+    local = {str(each.address) for each in local_interfaces() if not each.address.is_loopback}
+    here = [name for name, peer in config.peers.items() if peer.address in local]
+    if here and config.node_name not in here:
+        raise CommandFailed(f"this machine has the address of {here[0]}, not of {config.node_name}; give that folder")
     if machine.read(_SECRET) not in (None, secret):
         remedy = "use the folder of that cluster; if its secret was changed, copy that file into the folder"
         raise CommandFailed(f"{_SECRET} holds another secret, which the data and backups here need; {remedy}")
@@ -86,7 +91,7 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
         raise CommandFailed(f"/etc/caserver/conf.d has files of another configuration: {', '.join(others)}; {remedy}")
     if marker := machine.read(f"{_DATA}/{MARKER_FILE}"):
         keys = Keyring([decode_secret(each) for each in secret.split()]).file_keys(MARKER_FILE)
-        remedy = "use the folder of that server, or move the data away"
+        remedy = "use the folder of that server, or stop caserver and move the data away"
         try:
             node = Marker.decode(marker.encode(), keys).node
         except (ValueError, Corrupt) as exc:
@@ -129,6 +134,8 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     machine.file(_AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
     machine.shipped("caserver.logrotate", "/etc/logrotate.d/caserver")
     machine.apply(restart=False, start=start)
+    if start and not machine.dry_run:
+        say("When all servers run, check the cluster with: caserver connect ca doctor")
     if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
         say(f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}")
 
@@ -200,7 +207,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
     elif joined:
         say(f"Joined. You can delete {join_file}.")
-    machine.apply(restart=True, reload=joined)
+    machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run and not machine.at(f"{block['directory']}/cert.pem").exists():
         remedy = f"check that the join token names {service}, and read `journalctl -u {machine.unit}`"
         raise CommandFailed(f"{block['directory']} has no certificate yet, and the agent keeps trying; {remedy}")

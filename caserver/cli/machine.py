@@ -127,8 +127,8 @@ class Machine:
                 self.steps.append((f"check the program as {user}", partial(self.run, *probe, "version", remedy=remedy)))
             self.file(path, _STAMP.format(crc32(text.encode())) + text)
 
-    def apply(self, *, restart: bool, reload: bool = False, start: bool = True) -> None:
-        """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed."""
+    def apply(self, *, restart: bool, force: bool = False, start: bool = True) -> None:
+        """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed or ``force`` is set."""
         pending = self.at(f"/run/{self.unit}.installing")  # an interrupted run wrote files that systemd has not read
         changed = bool(self.steps) or pending.exists()
         has_systemd = self.at("/run/systemd/system").is_dir()
@@ -139,10 +139,8 @@ class Machine:
             self.command("systemctl", "daemon-reload")
         if start and not enabled:
             self.command("systemctl", "enable", self.unit)
-        if start and (not active or (changed and restart)):
+        if start and (not active or ((changed or force) and restart)):
             self.command("systemctl", "restart" if active else "start", self.unit)
-        elif reload:
-            self.command("systemctl", "reload", self.unit)
         if self.dry_run:
             say("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
             return

@@ -15,8 +15,6 @@ from caserver.raft.ports import KeyReport, Leadership
 from caserver.state.model import CAState
 from caserver.state.sealing import sealed_values
 
-_SILENT_AFTER = 3600  # seconds; a running host logs in twice as often
-
 
 class KeyVerdict(Struct, frozen=True):
     """One key and its uses."""
@@ -66,17 +64,26 @@ def keyring_status(state: CAState, leadership: Leadership) -> KeyringStatus:
     )
 
 
-def steps_for_clients(state: CAState, now: int) -> tuple[str, ...]:
-    """Return the steps that keep clients connected while the CA of HTTPS changes with the secret."""
-    silent = sum(each.expires_at is None and each.proved_at < now - _SILENT_AFTER for each in state.acl.hosts.values())
+def steps_for_clients(state: CAState, since: float) -> tuple[str, ...]:
+    """Return the steps that keep clients connected while the CA of HTTPS changes with the secret.
+
+    ``since`` is the start of this server, in epoch seconds. A host learns the present CAs before it logs in.
+    """
+    joined = [each for each in state.acl.hosts.values() if each.expires_at is None]
+    silent = sum(each.proved_at <= since for each in joined)
     files = (
         "Replace every copy of the HTTPS CA now, and again after the removal: caserver operator keyring https-ca -out=FILE. "
         "Copies are in admin.env (CONSUL_CACERT), in ca_file of workload agents and Python programs, and in Prometheus, "
         "proxies and browsers."
     )
-    hosts = "Running workload agents learn the new CA by themselves. A host that is off until the removal needs a new join string."
+    hosts = (
+        f"Hosts that have not logged in since this server started, and may lack the new CA: {silent} of {len(joined)}."
+    )
     if silent:
-        hosts += f" Hosts without a login in the last hour: {silent}; see caserver acl host list."
+        hosts += (
+            " Wait with the removal: running hosts log in every half hour, see caserver acl host list. "
+            "A host that stays off until the removal needs a new join string."
+        )
     return files, hosts
 
 

@@ -1,6 +1,7 @@
 """Hosts join real servers with one string, and stay connected through everything that changes a CA."""
 
 import json
+import re
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -108,7 +109,7 @@ def test_hosts_follow_a_change_of_the_secret_and_a_restore_into_a_new_cluster(tm
             with host(late):
                 assert known_cas(late) == 2
             assert main(["operator", "keyring", "status", *by_file], {}) == 0  # with the CA of the old secret
-            assert "Replace every copy of the HTTPS CA" in capsys.readouterr().out
+            assert re.search("Replace every copy of the HTTPS CA.*\n.*the new CA: [123] of 3", capsys.readouterr().out)
             wait_for("the old key to be free", lambda: is_removable(cluster) or None)
             follows(cluster, running, with_file)
             roll(cluster, Load(cluster), new)

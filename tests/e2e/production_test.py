@@ -131,6 +131,21 @@ def test_a_second_install_changes_nothing(site: Site) -> None:
             assert site[name].run(look) == before
 
 
+def test_the_folder_of_another_server_is_refused(site: Site) -> None:
+    assert "has the address of ca1, not of ca2" in site["ca1"].attempt("caserver install cluster/ca2").stdout
+
+
+def test_a_second_service_needs_a_join_string_for_both(site: Site) -> None:
+    first, web = site["ca1"], site["web"]
+    install = "caserver install -join-file=db.join -service=db -out=/srv/db"
+    for services, code in (("-service=db", 1), ("-service=db -service=web", 0)):
+        first.run(f"caserver acl join-token create {services} -out=db.join")
+        copy(site, first, f"scp db.join {web.address}:")
+
+        assert web.attempt(install).returncode == code
+        assert web.path("/srv/db/cert.pem").is_symlink() == (code == 0)
+
+
 def test_the_agent_restarts_without_the_join_file_and_nginx_follows_a_rotation(site: Site) -> None:
     web, before = site["web"], served(site["web"])
     site["ca1"].run("caserver connect ca rotate")

@@ -137,6 +137,7 @@ async def get_keyring(node: NodeView, call: Call) -> Reply:
     call.check_datacenter(node)
     state = await fresh_state(node, call)
     status = keyring_status(state, node.log.leadership)
-    is_ca_changing = node.settings().auto_tls and len(status.keys) > 1
-    steps = steps_for_clients(state, epoch_seconds(node.clock)) if is_ca_changing else ()
+    steps: tuple[str, ...] = ()
+    if node.settings().auto_tls and len(status.keys) > 1:
+        steps = steps_for_clients(state, epoch_seconds(node.clock) - (await node.raft.status()).running_for)
     return json_reply(node, call, Keyring.of(status, steps))

@@ -15,6 +15,7 @@ from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import REF, Document
 from caserver.api.route import Parameter, Route
 from caserver.environment import release
+from caserver.pki.ca_list import CAList
 
 Schema = dict[str, Any]
 
@@ -71,7 +72,7 @@ def document(routes: Iterable[Route]) -> Schema:
         path = f"{route.path}{{{route.variable}}}" if route.variable else route.path
         paths.setdefault(path, {})[route.method.lower()] = _operation(route, path)
     shapes = [each for base in Document.__subclasses__() for each in (base, *base.__subclasses__())]
-    _, schemas = msgspec.json.schema_components(shapes, ref_template=REF)
+    _, schemas = msgspec.json.schema_components([*shapes, CAList], ref_template=REF)
     return {
         "openapi": "3.1.0",
         "info": {

@@ -306,7 +306,7 @@ def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
     assert (system.files(), system.events) == (before, ["start"])
 
     system.workload(join_flag(), *words)
-    assert system.events == ["start", "reload"]
+    assert system.events == ["start", "restart"]
 
 
 def test_the_ca_of_own_certificates_is_copied_for_the_join_and_the_unit(system, admin, join_flag, tmp_path):

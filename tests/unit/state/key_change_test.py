@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from immutables import Map
 from msgspec.structs import replace
 
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.raft.ports import KeyReport, Leadership
-from caserver.state.key_change import keyring_status, resealing_obstacle
+from caserver.state.acl import ACLState
+from caserver.state.key_change import keyring_status, resealing_obstacle, steps_for_clients
+from caserver.state.login import Host
 from caserver.state.model import CAState
 
 OLD, NEW = Keyring([b"o" * 32]), Keyring([b"n" * 32])
@@ -91,3 +94,13 @@ def test_a_key_that_no_server_holds_is_listed() -> None:
     state = replace(CAState(), sealed_hmac_key=sealed(NEW))
 
     assert B in needed(state, n1=report(A), n2=report(A), n3=report(A))
+
+
+@pytest.mark.parametrize(("since", "counted", "waits"), [(99, "0 of 2", False), (150, "1 of 2", True)])
+def test_hosts_without_a_login_since_the_restart_are_counted(since, counted, waits):
+    times = (None, 100), (None, 200), (900, 0)  # the last one has not joined
+    hosts = {bytes([at]): Host(str(at), "", ("web",), bytes([at]), 0, end, at) for end, at in times}
+
+    _, step = steps_for_clients(CAState(acl=ACLState(hosts=Map(hosts))), since)
+
+    assert (counted in step, "Wait with the removal" in step) == (True, waits)
