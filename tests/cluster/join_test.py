@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import time
+from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -11,11 +12,13 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.cli import main
-from caserver.client import ClientError, ClientSettings
+from caserver.client import Client, ClientError, ClientSettings
 from caserver.client.authorities import Authorities
 from caserver.client.join_string import read_join
 from caserver.client.login import host_key
 from caserver.environment import SystemEntropy
+from caserver.internode.https_ca import authorities_pem
+from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.host_proof import make_proof
 from caserver.workload import joining
@@ -141,6 +144,18 @@ def is_removable(cluster):
 def ask_for_roots(directory):
     access = joining.joined_access(Access((), ClientSettings()), directory / "state")
     servers_of(access, authorities=Authorities(access.authorities)).roots()
+
+
+def test_https_needs_neither_a_leader_nor_a_provider(tmp_path):
+    secret, (port,) = keygen(), free_ports(1)
+    client = Client(
+        ClientSettings(f"https://{THREE[0]}:{port}", ca_pems=(authorities_pem(Keyring([b64decode(secret)])),))
+    )
+    with servers(tmp_path, secret, port) as cluster:
+        cluster.start(cluster.nodes[0])
+        cluster.wait_for_log("agent started")
+
+        assert client.call("GET", "/v1/status/leader").json() == ""
 
 
 def test_one_line_joins_a_host_which_restarts_without_the_file(single, tmp_path, capsys):
