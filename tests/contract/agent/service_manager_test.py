@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import ENDS_WITHIN, LOOPBACK, READY_WITHIN, ROOT, dies_with_us, free_ports
+from tests.testkit.cluster import ENDS_WITHIN, LOOPBACK, READY_WITHIN, ROOT, dies_with_us, free_ports, wait_for
 from tests.testkit.installed import UNIT
 
 PROGRAMS = {"script": [str(Path(sys.executable).with_name("caserver"))], "module": [sys.executable, "-m", "caserver"]}
@@ -69,8 +69,10 @@ def test_a_workload_agent_follows_an_early_reload_and_logs_warnings(program: str
     with reloaded_early([*PROGRAMS[program], "workload", *flags]) as agent:
         for text in ("A.HCL: skipped", "workload agent started", "A.HCL: skipped", "reloaded:"):
             await_line(agent, text)
-        status = Path(f"/proc/{agent.pid}/status").read_text()
 
-    # Its commands would inherit a blocked or ignored signal.
-    inherited = [int(mask, 16) for mask in re.findall(r"Sig(?:Blk|Ign):\s+(\w+)", status)]
-    assert [mask & 1 << signal.SIGHUP - 1 for mask in inherited] == [0, 0]
+        def is_open() -> bool | None:
+            masks = re.findall(r"Sig(?:Blk|Ign):\s+(\w+)", Path(f"/proc/{agent.pid}/status").read_text())
+            return [int(mask, 16) & 1 << signal.SIGHUP - 1 for mask in masks] == [0, 0] or None
+
+        # Its commands would inherit a blocked or ignored signal. The C library blocks all while it starts a thread.
+        wait_for("SIGHUP to be neither blocked nor ignored", is_open)
