@@ -35,6 +35,7 @@ from caserver.agent.reloading import Reloading
 from caserver.agent.supervision import Supervisor
 from caserver.api.serving.server import ApiServer
 from caserver.config.agent_config import AgentConfig
+from caserver.config.listener_tls import check_files
 from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, ThreadWorkers, first
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.net.descriptors import Shares, raise_limit
@@ -115,9 +116,10 @@ class _Agent:
     async def _start(self, stack: AsyncExitStack) -> RaftLog:
         config, clock, entropy, workers = self._first_config, self._clock, self._entropy, self._workers
         stack.callback(workers.close)
+        if config.tls is not None:  # first: a server with unusable files must neither write data nor win an election
+            check_files(config.tls)
         restored = None if self._restore is None else begin_from_snapshot(config, self._restore)
         keyring = keyring_of(config, entropy)
-        # Reads certificates and keys before the log starts: a server with unusable files must not win an election.
         self._settings = Reloading(
             config, read=self._read, keyring=keyring, clock=clock, workers=workers, check_connect=_initial_configuration
         )

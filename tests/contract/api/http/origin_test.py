@@ -116,6 +116,7 @@ def test_the_routes_with_secrets_and_changes_are_known() -> None:
         "/v1/connect/ca/configuration",
         "/v1/connect/ca/sign",
         "/v1/agent/connect/ca/leaf/",
+        "/v1/status/https-ca",  # no secret, but nobody must fetch a CA over plain HTTP
     }
 
 
