@@ -37,6 +37,7 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, Workers
 from caserver.internode import https_ca
 from caserver.internode.keyring import Keyring
+from caserver.net.host_port import host_port
 from caserver.node.gate import NodeGate
 from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import LeafCache
@@ -233,9 +234,7 @@ def assemble(
         clock=clock,
         entropy=entropy,
         workers=workers,
-        servers={
-            name: f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for name, (host, port) in servers.items()
-        },
+        servers={name: host_port(*address) for name, address in servers.items()},
         piece=snapshot_piece,
     )
     requests: Counter[tuple[str, str, int]] = Counter()

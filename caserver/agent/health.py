@@ -118,7 +118,7 @@ class Health:
         found += self._problems()
         if (validity := self._certificate()) is not None:
             found += certificate_problems(validity, self._clock.now())
-            ready = ready and (validity[0] <= self._clock.now() < validity[1] or not self._needs_https())
+            ready = ready and ("CertificateInvalid" not in dict(found) or not self._needs_https())
         now = epoch_seconds(self._clock)
         expiring = tuple(documents.Expiry.of(each, now) for each in self.expiring())
         return Readiness(ready, tuple(Degradation(code, reason) for code, reason in found), expiring)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import gc
 import os
 import socket
@@ -257,9 +256,9 @@ def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
 def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
     # Imported here because they load the certificate library.
     from caserver.environment import SystemEntropy  # noqa: PLC0415
-    from caserver.internode.keyring import SECRET_BYTES  # noqa: PLC0415
+    from caserver.internode.keyring import generate_secret  # noqa: PLC0415
 
-    say(base64.b64encode(SystemEntropy().bytes(SECRET_BYTES)).decode())
+    say(generate_secret(SystemEntropy()))
 
 
 def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import ipaddress
 import json
 import os
@@ -128,7 +127,7 @@ def _files(config: AgentConfig, names: Sequence[str], out: Path, token: str) -> 
     from caserver.internode.https_ca import authorities_pem  # noqa: PLC0415 - as above
     from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415
 
-    secret, files, urls = config.cluster_secrets[0].reveal(), {}, []
+    secret, files = config.cluster_secrets[0].reveal(), {}
     ports = f"server_port = {config.ports.server}, forward_port = {config.ports.forward}"
     peers = "\n".join(f'peer "{each.name}" {{ address = "{each.address}", {ports} }}' for each in config.peers.values())
     for name, peer in config.peers.items():
@@ -140,7 +139,7 @@ def _files(config: AgentConfig, names: Sequence[str], out: Path, token: str) -> 
             name=name, config=config, peers=peers, listen=listen, local=local, names=json.dumps(names), token=token
         )
         files[f"{name}/cluster_secret"] = f"{secret}\n"
-        urls.append(f"https://{f'[{peer.address}]' if ':' in peer.address else peer.address}:{config.ports.https}")
+    urls = [f"https://{each}" for each in config.https_servers]
     variables = {"HTTP_ADDR": urls[0], "CACERT": out / _CA, "HTTP_TOKEN_FILE": out / _TOKEN}
     lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
     lines += [f"# Another server: {each}" for each in urls[1:]]
@@ -168,13 +167,13 @@ def _write(out: Path, files: Mapping[str, str]) -> None:
 
 def _init(parsed: Parsed, _: Mapping[str, str]) -> None:
     from caserver.environment import SystemEntropy  # noqa: PLC0415
-    from caserver.internode.keyring import SECRET_BYTES  # noqa: PLC0415
+    from caserver.internode.keyring import generate_secret  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
 
     if not parsed.text("out") or not parsed.arguments:
         raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
     entropy, out = SystemEntropy(), Path(parsed.text("out"))
-    config = _checked(parsed, base64.b64encode(entropy.bytes(SECRET_BYTES)).decode())
+    config = _checked(parsed, generate_secret(entropy))
     try:
         if out.exists() and {each.name for each in out.iterdir()} - {"lost+found"}:
             raise CommandFailed(f"-out: {out} is not empty, and init never overwrites; give a new or empty directory")

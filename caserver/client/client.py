@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from caserver.fields import Secret
+from caserver.net.host_port import host_port
 from caserver.net.unix_socket import PATH_MAX
 from caserver.net.unix_socket import SCHEME as _UNIX
 from caserver.quoting import without_password
@@ -166,8 +167,7 @@ class Client:
         self._port = port or (443 if self._https else 8500)
         self._port_hint = "" if port or self._https else " (an address without a port means 8500, not 80)"
         self._prefix = quote(os.fsencode(parts.path.rstrip("/")), safe="/%")
-        shown_host = f"[{self._host}]" if ":" in self._host else self._host
-        self._authority = f"{shown_host}:{self._port}"
+        self._authority = host_port(self._host, self._port)
 
     def _over_socket(self, path: str) -> None:
         # Consul's client, too, takes CONSUL_HTTP_SSL to mean TLS inside the socket.

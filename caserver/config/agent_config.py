@@ -46,6 +46,7 @@ from caserver.config.sources import Keys
 from caserver.config.tls_settings import CheckTLS, TLSFiles, read_tls
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, Fields, Secret
+from caserver.net.host_port import host_port
 
 KEYS = Keys(
     scalars=(
@@ -177,11 +178,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
         hosts = [each.address for each in self.peers.values()] or [self.own_address]
         if not self.peers and is_loopback(self.own_address):  # nobody has named an address for clients
             hosts = [machine_address() if is_wildcard(each) else each for each in self.public_https] or own
-        return tuple(
-            dict.fromkeys(
-                f"[{each}]:{self.ports.https}" if ":" in each else f"{each}:{self.ports.https}" for each in hosts
-            )
-        )
+        return tuple(dict.fromkeys(host_port(each, self.ports.https) for each in hosts))
 
     @property
     def exposed(self) -> tuple[str, ...]:

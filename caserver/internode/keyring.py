@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import Struct
 
+from caserver.environment import Entropy
 from caserver.errors import Corrupt
 from caserver.internode.file_keys import KEY_ID_BYTES, FileKey, FileKeys
 
@@ -31,6 +32,11 @@ SECRET_BYTES = 32
 _NONCE_BYTES = 12
 # Order of P-256 (FIPS 186-5).
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+
+
+def generate_secret(entropy: Entropy) -> str:
+    """Return a new cluster secret as text."""
+    return base64.b64encode(entropy.bytes(SECRET_BYTES)).decode()
 
 
 def decode_secret(text: str) -> bytes:

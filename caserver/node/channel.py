@@ -27,6 +27,7 @@ from aiohttp import hdrs, web
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, InvalidRequest, NotLeader, Unavailable
 from caserver.internode.identity import NodeIdentity, certified_name
+from caserver.net.host_port import host_port
 from caserver.net.listening import Limits
 from caserver.net.web_server import WebServer
 from caserver.node.frames import decode_request, encode_answer
@@ -214,7 +215,7 @@ class Channel:
 
     async def _connect(self, node: str) -> _Link:
         host, port = self._peers[node]
-        url = f"https://[{host}]:{port}{PATH}" if ":" in host else f"https://{host}:{port}{PATH}"
+        url = f"https://{host_port(host, port)}{PATH}"
         async with asyncio.timeout(_CONNECT_TIMEOUT):
             socket = await self._session(node).ws_connect(
                 url,

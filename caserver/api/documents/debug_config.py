@@ -8,6 +8,7 @@ from caserver.api.documents.servers import CONSUL_VERSION, contact_text, node_id
 from caserver.authority.cluster_servers import TRAILING_MAX
 from caserver.config.agent_config import AgentConfig
 from caserver.config.listeners import DISABLED, HTTPAddress
+from caserver.net.host_port import host_port
 from caserver.net.unix_socket import UnixSocket
 from caserver.state.acl import ACLMode
 
@@ -106,4 +107,4 @@ def _addresses(places: Iterable[HTTPAddress], port: int | None) -> list[str]:
 
 
 def _tcp(host: str, port: int) -> str:
-    return f"tcp://[{host}]:{port}" if ":" in host else f"tcp://{host}:{port}"
+    return f"tcp://{host_port(host, port)}"

@@ -18,6 +18,7 @@ from caserver.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.environment import release
 from caserver.fields import format_go_duration
 from caserver.internode.releases import UNKNOWN, Release
+from caserver.net.host_port import host_port
 from caserver.operations.cluster import RecentEvent, ServersRead
 from caserver.state.acl import ANONYMOUS_ID, ACLState
 from caserver.state.key_change import KeyringStatus
@@ -40,7 +41,7 @@ class Cluster(Struct, frozen=True):
         if name is None or name not in self.addresses:
             return ""
         host, port = self.addresses[name]
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return host_port(host, port)
 
 
 class Server(Struct, frozen=True):
