@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
 
 from msgspec import Struct
 
@@ -35,7 +34,7 @@ from caserver.authority.dispatch import Dispatcher
 from caserver.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, Workers
-from caserver.internode import https_ca
+from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring
 from caserver.net.host_port import host_port
 from caserver.node.gate import NodeGate
@@ -268,7 +267,7 @@ def assemble(
         entropy=entropy,
         node_name=config.node_name,
         peers=servers,
-        https_cas=partial(https_ca.listed, keyring),
+        https_ca=HttpsCA(keyring),
         settings=settings,
         reload=reload,
         ready=health.readiness,
@@ -277,7 +276,6 @@ def assemble(
         raft=raft,
         backups=backups,
         telemetry=telemetry,
-        https_fingerprints=https_ca.fingerprints(keyring) if config.tls else (),
         blocked=blocked,
         requests=requests,
     )

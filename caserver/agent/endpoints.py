@@ -18,7 +18,7 @@ from caserver.config.interfaces import local_interfaces
 from caserver.config.listener_tls import Certificate, read_certificate
 from caserver.config.tls_settings import TLSFiles
 from caserver.environment import SystemEntropy
-from caserver.internode import https_ca
+from caserver.internode.https_ca import HttpsCA, day_of
 from caserver.internode.keyring import Keyring
 from caserver.net.unix_socket import UnixSocket
 
@@ -51,7 +51,7 @@ def tls_stamp(tls: TLSFiles | None, now: datetime) -> object:
     if tls is None:
         return None
     files = (each for each in (tls.cert_file, tls.key_file, tls.ca_file, tls.ca_path) if each)
-    return None if tls.cert_file else https_ca.day_of(now), *map(_version, files)
+    return None if tls.cert_file else day_of(now), *map(_version, files)
 
 
 def _version(file: Path) -> tuple[int, int, int] | None:
@@ -66,7 +66,7 @@ def _certificate(config: AgentConfig, tls: TLSFiles, keyring: Keyring, now: date
     if tls.cert_file is not None:
         return read_certificate(tls)
     names = *filter(is_host, _own_names(config)), *tls.names
-    return read_certificate(tls, https_ca.issue(keyring, names, now, SystemEntropy()))
+    return read_certificate(tls, HttpsCA(keyring).issue(names, now, SystemEntropy()))
 
 
 def _own_names(config: AgentConfig) -> Iterator[str]:

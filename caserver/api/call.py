@@ -21,6 +21,7 @@ from caserver.api.options import Options
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy
 from caserver.errors import InvalidQuery, InvalidRequest, Unavailable
+from caserver.internode.https_ca import HttpsCA
 from caserver.node.gate import NodeGate
 from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import LeafCache
@@ -30,7 +31,6 @@ from caserver.node.receipts import Receipts
 from caserver.node.snapshots import Backups
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import Expiry
-from caserver.pki.ca_list import CAList
 from caserver.raft.ports import Leadership
 from caserver.state.holders import holder_of
 from caserver.state.lifecycle import links
@@ -141,7 +141,7 @@ class NodeView(Struct, frozen=True):
     entropy: Entropy
     node_name: str
     peers: Mapping[str, tuple[str, int]]  # name -> (Raft address, Raft port), including this server
-    https_cas: Callable[[str], CAList]  # takes the nonce of a client
+    https_ca: HttpsCA
     settings: Callable[[], AgentConfig]  # in force now
     reload: Callable[[], Awaitable[Reloaded]]  # read them again; ReloadFailed
     ready: Callable[[], Readiness]
@@ -150,7 +150,6 @@ class NodeView(Struct, frozen=True):
     raft: Raft
     backups: Backups
     telemetry: Telemetry
-    https_fingerprints: tuple[str, ...] = ()  # of ``https_cas``; none without HTTPS
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, links))

@@ -124,7 +124,7 @@ def _checked(parsed: Parsed, secret: str) -> AgentConfig:
 
 def _files(config: AgentConfig, names: Sequence[str], out: Path, token: str) -> dict[str, str]:
     """Return the texts of all files, by their paths in ``out``."""
-    from caserver.internode.https_ca import authorities_pem  # noqa: PLC0415 - as above
+    from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
     from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415
 
     secret, files = config.cluster_secrets[0].reveal(), {}
@@ -144,7 +144,7 @@ def _files(config: AgentConfig, names: Sequence[str], out: Path, token: str) -> 
     lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
     lines += [f"# Another server: {each}" for each in urls[1:]]
     lines += [f"export CONSUL_{name}={shlex.quote(str(value))}" for name, value in variables.items()]
-    authority = authorities_pem(Keyring([decode_secret(secret)]))
+    authority = "".join(HttpsCA(Keyring([decode_secret(secret)])).pems)
     return files | {_CA: authority, _TOKEN: f"{token}\n", _ENV: "\n".join(lines) + "\n"}
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -29,51 +30,58 @@ _LIFETIME = timedelta(days=90)
 _SIGNS_ONLY = x509.KeyUsage(True, False, False, False, False, False, False, False, False)
 
 
-def authorities_pem(keyring: Keyring) -> str:
-    """Return the CA certificates of all secrets, current first."""
-    return "".join(map(to_pem, _authorities(keyring)))
+class HttpsCA:
+    """The CAs of all secrets of a keyring, current first. Their certificates are made once, when they are needed."""
 
+    def __init__(self, keyring: Keyring) -> None:
+        self._keyring = keyring
 
-def fingerprints(keyring: Keyring) -> tuple[str, ...]:
-    """Return the SHA-256 of each of these certificates in hex."""
-    return tuple(fingerprint(to_pem(each)) for each in _authorities(keyring))
+    @cached_property
+    def _authorities(self) -> list[x509.Certificate]:
+        keyring = self._keyring
+        return [authority(SUBJECT, *each) for each in zip(keyring.https_ca_keys, keyring.key_ids, strict=True)]
 
+    @cached_property
+    def pems(self) -> tuple[str, ...]:
+        """The certificates."""
+        return tuple(map(to_pem, self._authorities))
 
-def listed(keyring: Keyring, nonce: str) -> CAList:
-    """Return the certificates, with a signature of each CA for the client that chose ``nonce``."""
-    return signed_list(tuple(map(to_pem, _authorities(keyring))), keyring.https_ca_keys, nonce)
+    @cached_property
+    def fingerprints(self) -> tuple[str, ...]:
+        """The SHA-256 of each certificate in hex."""
+        return tuple(map(fingerprint, self.pems))
+
+    def listed(self, nonce: str) -> CAList:
+        """Return the certificates, with a signature of each CA for the client that chose ``nonce``."""
+        return signed_list(self.pems, self._keyring.https_ca_keys, nonce)
+
+    def issue(self, names: Iterable[str], now: datetime, entropy: Entropy) -> tuple[str, Secret]:
+        """Return a new certificate for DNS names and IP addresses, and its key; both as PEM."""
+        issuer, key = self._authorities[0], entropy.private_key("ec", 256)
+        certificate = (
+            x509.CertificateBuilder()
+            .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "caserver HTTPS")]))
+            .issuer_name(issuer.subject)
+            .public_key(key.public_key())
+            .serial_number(serial_from(entropy.bytes(SERIAL_BYTES)))
+            .not_valid_before(day_of(now) - BACKDATED)
+            .not_valid_after(day_of(now) + _LIFETIME)
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(_SIGNS_ONLY, critical=True)
+            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._keyring.https_ca_keys[0].public_key()),
+                critical=False,
+            )
+            .add_extension(x509.SubjectAlternativeName(dict.fromkeys(map(_general_name, names))), critical=False)
+            .sign(self._keyring.https_ca_keys[0], hashes.SHA256())
+        )
+        return to_pem(certificate), pkcs8_pem(key)
 
 
 def day_of(now: datetime) -> datetime:
     """Return the beginning of the period in which a server uses one certificate."""
     return now - (now - datetime.fromtimestamp(0, UTC)) % RENEW_AFTER
-
-
-def issue(keyring: Keyring, names: Iterable[str], now: datetime, entropy: Entropy) -> tuple[str, Secret]:
-    """Return a new certificate for DNS names and IP addresses, and its key; both as PEM."""
-    issuer, key = _authorities(keyring)[0], entropy.private_key("ec", 256)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "caserver HTTPS")]))
-        .issuer_name(issuer.subject)
-        .public_key(key.public_key())
-        .serial_number(serial_from(entropy.bytes(SERIAL_BYTES)))
-        .not_valid_before(day_of(now) - BACKDATED)
-        .not_valid_after(day_of(now) + _LIFETIME)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_SIGNS_ONLY, critical=True)
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(keyring.https_ca_keys[0].public_key()), critical=False
-        )
-        .add_extension(x509.SubjectAlternativeName(dict.fromkeys(map(_general_name, names))), critical=False)
-        .sign(keyring.https_ca_keys[0], hashes.SHA256())
-    )
-    return to_pem(certificate), pkcs8_pem(key)
-
-
-def _authorities(keyring: Keyring) -> list[x509.Certificate]:
-    return [authority(SUBJECT, *each) for each in zip(keyring.https_ca_keys, keyring.key_ids, strict=True)]
 
 
 def _general_name(name: str) -> x509.GeneralName:

@@ -17,7 +17,7 @@ from caserver.client.authorities import Authorities
 from caserver.client.join_string import read_join
 from caserver.client.login import host_key
 from caserver.environment import SystemEntropy
-from caserver.internode.https_ca import authorities_pem
+from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.host_proof import make_proof
@@ -149,7 +149,7 @@ def ask_for_roots(directory):
 def test_https_needs_neither_a_leader_nor_a_provider(tmp_path):
     secret, (port,) = keygen(), free_ports(1)
     client = Client(
-        ClientSettings(f"https://{THREE[0]}:{port}", ca_pems=(authorities_pem(Keyring([b64decode(secret)])),))
+        ClientSettings(f"https://{THREE[0]}:{port}", ca_pems=("".join(HttpsCA(Keyring([b64decode(secret)])).pems),))
     )
     with servers(tmp_path, secret, port) as cluster:
         cluster.start(cluster.nodes[0])

@@ -121,7 +121,7 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Reissue-Window": str(math.ceil(window)),
         "X-Caserver-Leaf-Domains": ",".join(domains),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
-        **({"X-Caserver-Https-Ca": ",".join(node.https_fingerprints)} if node.https_fingerprints else {}),
+        **({"X-Caserver-Https-Ca": ",".join(node.https_ca.fingerprints)} if node.settings().tls else {}),
         **(past if state.level >= REMOVALS_LEVEL else {}),
     }
 

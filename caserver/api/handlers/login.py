@@ -176,7 +176,7 @@ def _join(node: NodeView, host: Host, secret: Secret) -> str:
     config = node.settings()
     if not (servers := config.https_servers):
         return ""
-    known = node.https_fingerprints if config.auto_tls else ()
+    known = node.https_ca.fingerprints if config.auto_tls else ()
     return JoinString(servers, known, host.services, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
 
 

@@ -56,7 +56,7 @@ async def get_ready(node: NodeView, call: Call) -> Reply:
 async def get_https_ca(node: NodeView, call: Call) -> Reply:
     """Return the CAs of the HTTPS certificates that servers issue for themselves, each with its signature of the list."""
     call.check_datacenter(node)
-    return json_reply(node, call, node.https_cas(call.options.flags.get("nonce", "")))
+    return json_reply(node, call, node.https_ca.listed(call.options.flags.get("nonce", "")))
 
 
 async def get_raft_configuration(node: NodeView, call: Call) -> Reply:

@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from caserver.agent.reloading import TLS_CHECK, Reloading
 from caserver.environment import InlineWorkers
 from caserver.errors import InvalidConfig
-from caserver.internode.https_ca import authorities_pem
+from caserver.internode.https_ca import HttpsCA
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
@@ -25,7 +25,7 @@ from tests.unit.agent.reloading_test import Agent, check_connect, config
 from tests.unit.pki.tls_test import connected
 
 KEYRING = Keyring([bytes(range(32))])
-CA = authorities_pem(KEYRING)
+CA = "".join(HttpsCA(KEYRING).pems)
 DAY = 86400
 
 

@@ -90,7 +90,7 @@ def view(log: SetLog, *, index: int = 5) -> NodeView:
         entropy=SeededEntropy(),
         node_name="n1",
         peers={},
-        https_cas=None,
+        https_ca=None,
         settings=None,  # type: ignore[arg-type]
         reload=None,  # type: ignore[arg-type]
         ready=lambda: Readiness(ready=True),

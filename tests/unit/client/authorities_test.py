@@ -8,7 +8,7 @@ import pytest
 
 from caserver.client import Answer, ClientError, ClientSettings, Secret, UnexpectedResponse
 from caserver.client.authorities import Authorities
-from caserver.internode.https_ca import fingerprints, listed
+from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint, signed_list
 from tests.testkit.web_certs import WebCA
@@ -18,7 +18,7 @@ SETTINGS = ClientSettings("https://ca1:8501")
 
 
 def cas(*secrets):
-    return listed(Keyring(secrets), "").certificates
+    return HttpsCA(Keyring(secrets)).listed("").certificates
 
 
 def server(answer):
@@ -27,7 +27,7 @@ def server(answer):
 
 
 def honest(*secrets):
-    return server(lambda nonce: listed(Keyring(secrets), nonce))
+    return server(lambda nonce: HttpsCA(Keyring(secrets)).listed(nonce))
 
 
 def failing(status):
@@ -49,10 +49,13 @@ def test_one_known_ca_is_enough_to_learn_the_present_ones(known, secrets):
     "call",
     [
         honest(OLD),
-        server(lambda _: listed(Keyring([OLD, NEW]), "recorded while both secrets were listed")),
+        server(lambda _: HttpsCA(Keyring([OLD, NEW])).listed("recorded while both secrets were listed")),
         server(lambda nonce: signed_list(cas(OLD, NEW), Keyring([OLD, OLD]).https_ca_keys, nonce)),
         server(
-            lambda nonce: {"Certificates": cas(NEW, OLD), "Signatures": listed(Keyring([NEW]), nonce).signatures * 2}
+            lambda nonce: {
+                "Certificates": cas(NEW, OLD),
+                "Signatures": HttpsCA(Keyring([NEW])).listed(nonce).signatures * 2,
+            }
         ),
         server(lambda _: {"Certificates": cas(NEW), "Signatures": []}),
         server(lambda _: {"Certificates": ["text"], "Signatures": [""]}),
@@ -117,7 +120,7 @@ def test_a_server_without_an_answer_changes_nothing(status):
 def test_the_roots_show_a_restart_with_other_secrets(secrets, outdated):
     headers = Message()
     if secrets:
-        headers["X-Caserver-Https-Ca"] = ",".join(fingerprints(Keyring(secrets)))
+        headers["X-Caserver-Https-Ca"] = ",".join(HttpsCA(Keyring(secrets)).fingerprints)
 
     assert Authorities(cas(NEW, OLD)).is_outdated(Answer(headers, b"")) == outdated
     assert not Authorities().is_outdated(Answer(headers, b""))
