@@ -152,7 +152,8 @@ class _Agent:
             await channel.start(server.execute)
             stack.push_async_callback(self._close, channel)
             stack.push_async_callback(server.node.receipts.hand_over)
-        for name, work in {**server.background, "HTTPS certificate": self._settings.keep_certificate}.items():
+        https = {} if config.tls is None else {"HTTPS certificate": self._settings.keep_certificate}
+        for name, work in {**server.background, **https}.items():
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)
         return log

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
 from caserver.client import ClientSettings
 from caserver.config.interfaces import local_interfaces
@@ -20,7 +21,6 @@ from caserver.quoting import last_argument
 from caserver.text_files import read_certificates, read_text
 
 if TYPE_CHECKING:
-    from caserver.cli.machine import Machine
     from caserver.config.agent_config import AgentConfig
     from caserver.workload.settings import Settings
 
@@ -176,8 +176,7 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
 
 def install_workload(machine: Machine, parsed: Parsed) -> None:
     """Join, add a service to the workload agent, and start it."""
-    from caserver.cli.machine import unit_word  # noqa: PLC0415 - as above
-    from caserver.client.join_string import read_join  # noqa: PLC0415
+    from caserver.client.join_string import read_join  # noqa: PLC0415 - as above
     from caserver.workload.joining import has_joined, join  # noqa: PLC0415
 
     if unprintable := [each.name for each in _HOST if not parsed.text(each.name).isprintable()]:
@@ -214,8 +213,6 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
 
 
 def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
-    from caserver.cli.machine import Machine  # noqa: PLC0415 - as above
-
     is_host = any(each.name in parsed.given for each in _HOST)
     is_whole = parsed.text("service") and not parsed.switch("no-start")
     if len(parsed.arguments) != (0 if is_host else 1) or (is_host and not is_whole):

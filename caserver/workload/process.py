@@ -32,7 +32,6 @@ from caserver.workload.access import Access, JoinedHost, check_tls, credentials_
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
-from caserver.workload.joining import has_joined, join, joined_access, save_authorities
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings
 
@@ -62,7 +61,8 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
     for warning in settings.warnings:
         _log.warning(warning)
     try:
-        settings = asyncio.run(_first_join(settings))
+        if isinstance(settings.access.credentials, JoinedHost):
+            settings = asyncio.run(_first_join(settings))
         agent = _Agent(lambda: _joined(read()), environ)
         return asyncio.run(agent.run_once(settings) if once else agent.run(settings))
     except (ClientError, OSError) as exc:
@@ -91,6 +91,9 @@ def _joined(settings: Settings) -> Settings:
     access, host = settings.access, settings.access.credentials
     if not isinstance(host, JoinedHost):
         return settings
+    # Imported here because it loads the login, which most other agents do not need.
+    from caserver.workload.joining import has_joined, join, joined_access  # noqa: PLC0415
+
     if host.join_file is not None and (os.path.exists(host.join_file) or not has_joined(host.state_dir)):  # noqa: PTH110 - never raises
         try:
             if join(host.join_file, host.state_dir, settings):
@@ -221,6 +224,8 @@ class _Agent:
     async def _save_authorities(self) -> None:
         host, pems = self._settings.access.credentials, self._authorities.pems
         if isinstance(host, JoinedHost) and self._saved_authorities not in ((), pems):
+            from caserver.workload.joining import save_authorities  # noqa: PLC0415 - as in ``_joined``
+
             await self._workers.run(save_authorities, host.state_dir, pems)
             self._saved_authorities = pems
             _log.info("the CAs of the servers have changed", count=len(pems))
