@@ -103,6 +103,8 @@ def test_the_page_needs_at_most_ten_commands_and_edits_no_file_of_caserver() -> 
     commands = [command for _, command in STEPS if not command.startswith("scp ")]
 
     assert len(commands) <= 10
+    # Only the copies of the folders are free, so that of the join file counts. nginx serves before curl asks it.
+    assert len([command for _, command in STEPS[:-1] if not command.startswith("scp -rp cluster/")]) <= 10
     assert all(re.match(r"caserver |\. |curl |cat > /etc/nginx/", command) for command in commands)
 
 
