@@ -9,6 +9,7 @@ from typing import Any
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import format_flag, show, table
+from caserver.net.host_port import host_port
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 _EXIT_NONE = 2  # Consul's exit code if no member has the wanted status
@@ -67,9 +68,8 @@ def _detailed(members: list[Any]) -> list[list[str]]:
 
 
 def _heading(member: Any) -> list[str]:
-    address = str(member.get("Addr", ""))
-    shown = f"[{address}]" if ":" in address else address
-    return [str(member.get("Name", "")), f"{shown}:{member.get('Port', 0)}", _status(member)]
+    address = host_port(str(member.get("Addr", "")), member.get("Port", 0))
+    return [str(member.get("Name", "")), address, _status(member)]
 
 
 def _info(parsed: Parsed, environ: Mapping[str, str]) -> None:
