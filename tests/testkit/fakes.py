@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -100,9 +100,10 @@ class Tripwire:
 async def timeout_by_sleep(clock: Clock, seconds: float) -> AsyncIterator[None]:
     """Return the timeout of a clock whose time is not that of the event loop."""
     loop = asyncio.get_running_loop()
+    end = clock.monotonic() + seconds  # the test may move the clock before ``expire`` starts
 
     async def expire(limit: asyncio.Timeout) -> None:
-        await clock.sleep(seconds)
+        await clock.sleep(end - clock.monotonic())
         limit.reschedule(loop.time())
 
     async with asyncio.timeout(None) as limit:
@@ -179,8 +180,8 @@ class SkewedClock:
     def monotonic(self) -> float:
         return self._clock.monotonic()
 
-    async def sleep(self, seconds: float) -> None:
-        await self._clock.sleep(seconds)
+    def sleep(self, seconds: float) -> Awaitable[None]:
+        return self._clock.sleep(seconds)
 
     def timeout(self, seconds: float) -> AbstractAsyncContextManager[object]:
         return timeout_by_sleep(self, seconds)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -60,8 +60,10 @@ class SteppedClock:
     def monotonic(self) -> float:
         return self._system.monotonic() + self._added
 
-    async def sleep(self, seconds: float) -> None:
-        end = self.monotonic() + seconds
+    def sleep(self, seconds: float) -> Awaitable[None]:
+        return self._sleep_until(self.monotonic() + seconds)  # a step may come before the task starts
+
+    async def _sleep_until(self, end: float) -> None:
         while (left := end - self.monotonic()) > 0:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left):  # ``wait_for`` would ignore a cancellation that comes with the step
