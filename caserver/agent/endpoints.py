@@ -15,12 +15,20 @@ from caserver.api.serving.server import Listener
 from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.agent_config import AgentConfig
 from caserver.config.interfaces import local_interfaces
-from caserver.config.listener_tls import Certificate, read_certificate
+from caserver.config.listener_tls import read_certificate
 from caserver.config.tls_settings import TLSFiles
 from caserver.environment import SystemEntropy
+from caserver.fields import Secret
 from caserver.internode.https_ca import HttpsCA, day_of
 from caserver.internode.keyring import Keyring
 from caserver.net.unix_socket import UnixSocket
+
+
+class Stamp(Struct, frozen=True):
+    """Changes when the server must issue a new certificate, or when a file of HTTPS changes."""
+
+    day: datetime | None = None
+    files: tuple[object, ...] = ()
 
 
 class Endpoints(Struct, frozen=True):
@@ -30,28 +38,30 @@ class Endpoints(Struct, frozen=True):
     hosts: Hosts
     restrictions: Restrictions
     certificate: Validity | None = None  # of the HTTPS listeners
-    stamp: object = None  # see ``tls_stamp``
+    stamp: Stamp = Stamp()
+    client_cas: tuple[str, ...] = ()  # PEM
 
 
-def read_endpoints(config: AgentConfig, keyring: Keyring, now: datetime) -> Endpoints:
-    """Read or issue the certificate, and read the CAs that ``config`` names; InvalidConfig names every unusable file."""
+def read_endpoints(config: AgentConfig, keyring: Keyring, now: datetime, client_cas: tuple[str, ...] = ()) -> Endpoints:
+    """Read or issue the certificate, and read the CAs unless they are given; InvalidConfig names every unusable file."""
     http = config.http
     restrictions = Restrictions(http.block_endpoints, http.write_from, http.response_headers)
     if config.tls is None:
         return Endpoints(_listeners(config, None), _hosts(config, ()), restrictions)
     stamp = tls_stamp(config.tls, now)  # first, so that a change during the read is noticed later
-    found = _certificate(config, config.tls, keyring, now)
-    return Endpoints(
-        _listeners(config, found.context), _hosts(config, found.names), restrictions, found.validity, stamp
-    )
+    if client_cas:
+        stamp = Stamp(stamp.day)  # the files remain to be read
+    found = read_certificate(config.tls, _issued(config, config.tls, keyring, now), client_cas)
+    listeners, hosts = _listeners(config, found.context), _hosts(config, found.names)
+    return Endpoints(listeners, hosts, restrictions, found.validity, stamp, found.client_cas)
 
 
-def tls_stamp(tls: TLSFiles | None, now: datetime) -> object:
-    """Return a value that changes when a file of HTTPS changes, or the server must issue a new certificate."""
+def tls_stamp(tls: TLSFiles | None, now: datetime) -> Stamp:
+    """Return the present stamp of HTTPS."""
     if tls is None:
-        return None
+        return Stamp()
     files = (each for each in (tls.cert_file, tls.key_file, tls.ca_file, tls.ca_path) if each)
-    return None if tls.cert_file else day_of(now), *map(_version, files)
+    return Stamp(None if tls.cert_file else day_of(now), tuple(map(_version, files)))
 
 
 def _version(file: Path) -> tuple[int, int, int] | None:
@@ -62,11 +72,11 @@ def _version(file: Path) -> tuple[int, int, int] | None:
     return found.st_ino, found.st_size, found.st_ctime_ns
 
 
-def _certificate(config: AgentConfig, tls: TLSFiles, keyring: Keyring, now: datetime) -> Certificate:
+def _issued(config: AgentConfig, tls: TLSFiles, keyring: Keyring, now: datetime) -> tuple[str, Secret] | None:
     if tls.cert_file is not None:
-        return read_certificate(tls)
+        return None
     names = *filter(is_host, _own_names(config)), *tls.names
-    return read_certificate(tls, HttpsCA(keyring).issue(names, now, SystemEntropy()))
+    return HttpsCA(keyring).issue(names, now, SystemEntropy())
 
 
 def _own_names(config: AgentConfig) -> Iterator[str]:

@@ -115,9 +115,16 @@ class Reloading:
 
     def _renewed(self) -> Endpoints | None:
         """Return endpoints with another certificate, if there is one. Reads files: on a thread."""
-        if tls_stamp(self.config.tls, self._clock.now()) == self.endpoints.stamp:
+        stamp = tls_stamp(self.config.tls, self._clock.now())
+        if stamp == self.endpoints.stamp:
             return None
-        found = self._endpoints(self.config)
+        try:
+            found = self._endpoints(self.config)
+        except InvalidConfig:
+            if stamp.day == self.endpoints.stamp.day:
+                raise
+            # A lost file of CAs must not let the certificate expire. The next look logs the fault.
+            return read_endpoints(self.config, self._keyring, self._clock.now(), self.endpoints.client_cas)
         if found.certificate and not found.certificate[0] <= self._clock.now() < found.certificate[1]:
             begin, end = map(format_time, found.certificate)
             raise InvalidConfig(f"cert_file: the new certificate is only valid from {begin} to {end}")

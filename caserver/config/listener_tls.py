@@ -32,6 +32,7 @@ class Certificate(Struct, frozen=True):
     context: ssl.SSLContext
     names: tuple[str, ...]  # DNS names
     validity: tuple[datetime, datetime]  # NotBefore and NotAfter
+    client_cas: tuple[str, ...]  # PEM
 
 
 def check_files(files: TLSFiles) -> None:
@@ -45,15 +46,17 @@ def check_files(files: TLSFiles) -> None:
         raise InvalidConfig(fault_text(faults))
 
 
-def read_certificate(files: TLSFiles, issued: tuple[str, Secret] | None = None) -> Certificate:
-    """Create the TLS context with the files, or with an ``issued`` certificate and key; InvalidConfig as above."""
+def read_certificate(
+    files: TLSFiles, issued: tuple[str, Secret] | None = None, client_cas: tuple[str, ...] = ()
+) -> Certificate:
+    """Create the TLS context; InvalidConfig as above. An ``issued`` pair and ``client_cas`` replace their files."""
     faults: list[Fault] = []
     chain, key = issued or (
         _read("cert_file", files.cert_file, read_certificates, faults),
         Secret(_read("key_file", files.key_file, lambda path: read_key(path).reveal(), faults)),
     )
     # A file without effect must not stop a renewal.
-    authorities = _authorities(files, faults) if files.verify_incoming or not issued else []
+    authorities = client_cas or tuple(_authorities(files, faults) if files.verify_incoming or not issued else ())
     if not faults:
         faults += _pair_faults(files, chain, key.reveal())
     if faults:
@@ -76,7 +79,7 @@ def read_certificate(files: TLSFiles, issued: tuple[str, Secret] | None = None) 
     if not files.prefer_server_ciphers:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     validity = leaf.not_valid_before_utc, leaf.not_valid_after_utc
-    return Certificate(context, tuple(names.get_values_for_type(x509.DNSName)), validity)
+    return Certificate(context, tuple(names.get_values_for_type(x509.DNSName)), validity, authorities)
 
 
 def _authorities(files: TLSFiles, faults: list[Fault]) -> list[str]:

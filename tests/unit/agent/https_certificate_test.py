@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 
@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 from caserver.agent.reloading import TLS_CHECK, Reloading
 from caserver.environment import InlineWorkers
 from caserver.errors import InvalidConfig
+from caserver.fields import Secret
 from caserver.internode.https_ca import HttpsCA
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
@@ -193,3 +194,35 @@ async def test_a_lost_ca_file_without_effect_stops_no_renewal(tmp_path):
         await clock.advance(TLS_CHECK)
 
         verify(served(agent), x509.DNSName("n1"), clock.now())
+
+
+async def test_without_its_ca_file_a_server_renews_and_accepts_the_same_clients(tmp_path):
+    clock, old, new = ManualClock(), WebCA(tmp_path, "old"), WebCA(tmp_path, "new", key_name="ec-256-b")
+    pairs = {"old": old.issue("a"), "new": new.issue("b")}
+
+    def accepted():
+        found = set()
+        for name, pair in pairs.items():
+            client = client_context(pair.cert.read_text(), Secret(pair.key.read_text()), ca_pems=[CA])
+            with suppress(ssl.SSLError):
+                _, ours = connected(agent.endpoints[-1].listeners[-1].tls, client)
+                verify(
+                    x509.load_der_x509_certificate(ours.getpeercert(binary_form=True)), x509.DNSName("n1"), clock.now()
+                )
+                found.add(name)
+        return found
+
+    async with serving(clock, tls__auto=True, verify_incoming=True, ca_file=str(old.file)) as agent:
+        old.file.unlink()
+        for _ in range(2):
+            clock.set_wall(100 * DAY)
+            with capture_logs() as lines:
+                await clock.advance(5 * TLS_CHECK)
+            assert accepted() == {"old"}
+            assert ["ca_file" in each["faults"][0] for each in lines if each["log_level"] == "warning"] == [True]
+        assert len(agent.endpoints) == 3
+
+        new.file.replace(old.file)
+        await clock.advance(TLS_CHECK)
+
+        assert accepted() == {"new"}
