@@ -16,7 +16,7 @@ from zlib import crc32
 from caserver.cli.flags import CommandFailed
 from caserver.cli.help import SHIPPED
 from caserver.cli.output import complain, say
-from caserver.client.files import replacing
+from caserver.client.files import DRAFT, replacing
 from caserver.text_files import Unreadable, read_text
 
 _STAMP = "# Written by `caserver install`, which replaces this file only while it is unchanged ({:08x}).\n"
@@ -106,7 +106,7 @@ class Machine:
             with replacing(self.at(path), mode=mode) as file:
                 file.write(text.encode())
                 if owner:
-                    self.run("chown", owner, f"{self.at(path)}.new")
+                    self.run("chown", owner, f"{self.at(path)}{DRAFT}")
 
         if self.read(path) != text:
             content = f"\n{indent(shown or text.rstrip(), '    ')}" if self.dry_run else ""

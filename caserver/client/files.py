@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+DRAFT = ".caserver-new"  # ends the name of a file until it is complete; no file of a user has it
 _SIZE_MAX = 1 << 20  # bytes of a file that another user may have written
 _OWN_SIZE_MAX = 64 << 20
 
@@ -26,7 +27,7 @@ def read_regular(path: Path, *, own: bool = False) -> bytes:
 @contextlib.contextmanager
 def replacing(path: Path, *, mode: int = 0o600) -> Iterator[BinaryIO]:
     """Open a new file that replaces ``path`` when the block ends; after an error ``path`` is unchanged."""
-    draft = path.with_name(path.name + ".new")
+    draft = path.with_name(path.name + DRAFT)
     draft.unlink(missing_ok=True)
     try:
         with os.fdopen(os.open(draft, os.O_RDWR | os.O_CREAT | os.O_EXCL, mode), "w+b") as file:

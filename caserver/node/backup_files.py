@@ -15,7 +15,7 @@ from typing import BinaryIO
 import structlog
 from msgspec import Struct
 
-from caserver.client.files import replacing
+from caserver.client.files import DRAFT, replacing
 from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Keyring, sealed_key_id
 from caserver.node import archive
@@ -68,7 +68,7 @@ class BackupFiles(Struct, frozen=True):
         After a restore, the ``last`` backup gets a name that keeps it: the restored file may be the wrong one.
         """
         former = self._numbered(".snap")
-        for _, draft in self._numbered(".snap.new"):  # left by a crash
+        for _, draft in self._numbered(f".snap{DRAFT}"):  # left by a crash
             draft.unlink()
         disk = shutil.disk_usage(self.directory)
         reserve = min(RESERVE, disk.total // 4)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from caserver.acl.permissions import Caller
 from caserver.agent.assembly import Server
 from caserver.agent.supervision import Supervisor
+from caserver.client.files import DRAFT
 from caserver.config.agent_config import AgentConfig
 from caserver.config.snapshot_settings import SnapshotSettings
 from caserver.environment import InlineWorkers
@@ -221,7 +222,7 @@ async def test_a_file_that_a_restore_refuses_replaces_nothing(tmp_path, fault):
         save, now, series = rig.server.node.backups.save, rig.clock.now(), BackupFiles(tmp_path, "n1-ca", KEYRING)
         pieces = await save(rig.log.state)
         good = series.add(pieces, now, 1)
-        good.path.with_suffix(".snap.new").write_text("left by a crash")
+        good.path.with_suffix(f".snap{DRAFT}").write_text("left by a crash")
         bad = {
             "cut short": pieces[:-1],
             "no CA": await save(replace(rig.log.state, roots=())),
