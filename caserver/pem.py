@@ -19,6 +19,9 @@ KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRI
 _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
 _DISABLED = re.compile(r"""^(?![ \t\ufeff"']*+-----[BE]).*-----BEGIN [^-\n]*+-----[ \t\r]*+$""", re.MULTILINE)
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
+_KEY = re.compile(
+    r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*?(?:-----END [A-Z ]{1,40}-----|(?=-----BEGIN)|\Z)", re.DOTALL
+)
 _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
 
@@ -75,6 +78,11 @@ def private_key(text: str) -> str:
     if block.label.startswith("ENCRYPTED") or "Proc-Type:" in block.body:
         raise ValueError("the key is encrypted")
     return block.pem
+
+
+def without_keys(text: str) -> str:
+    """Return a text without its private keys, also those that are cut off or in a comment."""
+    return _KEY.sub("\n", text)
 
 
 def only(text: str, labels: Container[str], kind: str) -> Block:

@@ -14,6 +14,7 @@ import msgspec
 from caserver.acl.selector import Values
 from caserver.config.addresses import is_loopback
 from caserver.errors import InvalidRequest
+from caserver.pem import without_keys
 from caserver.pki.certificates import holds_certificates
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set
 from caserver.state.login import JWTConfig
@@ -52,6 +53,12 @@ def check_config(config: JWTConfig) -> None:
         if twice := next((each for each in names if names.count(each) > 1), None):
             raise InvalidRequest(f'{_INVALID}{name} contains multiple mappings for key "{twice}"')
     static_keys(config)
+
+
+def public_part(config: JWTConfig) -> JWTConfig:
+    """Return a configuration without the private keys that shared a file with its certificates or public keys."""
+    keys = tuple(map(without_keys, config.jwt_validation_pub_keys))
+    return msgspec.structs.replace(config, jwks_ca_cert=without_keys(config.jwks_ca_cert), jwt_validation_pub_keys=keys)
 
 
 def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:

@@ -15,7 +15,7 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
-from caserver.acl.auth_methods import JWT, ONLY_JWT, check_claims, check_config, static_keys, values_of
+from caserver.acl.auth_methods import JWT, ONLY_JWT, check_claims, check_config, public_part, static_keys, values_of
 from caserver.acl.binding_rules import check_rule, has_ambiguous_name, services_of
 from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, TokenHasher, refused_login
 from caserver.acl.permissions import Caller
@@ -94,6 +94,7 @@ class Logins:
         _check_type(request.kind, known)
         check_description(method.description)
         _check_token_settings(method)
+        method = replace(method, config=public_part(method.config))
         check_config(method.config)
         for rule in state.acl.rules_of(method.name):
             try:

@@ -22,7 +22,9 @@ from caserver.state.commands import SetToken
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.world import Response, World, running, waiting
 from tests.testkit import jwts
+from tests.testkit.keys import key_pem
 from tests.testkit.scripted import scripted_server
+from tests.testkit.web_certs import WebCA
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 REFUSED = "Permission denied: the login was refused; the log of the leader has the reason"
@@ -212,6 +214,26 @@ async def test_only_an_allowed_algorithm_counts() -> None:
         answers = [await log_in(world, jwts.sign(fresh(world), "rsa-2048", each)) for each in ("RS256", "RS512")]
 
     assert [each.status for each in answers] == [403, 200]
+
+
+@pytest.mark.parametrize("member", ["JWTValidationPubKeys", "JWKSCACert"])
+@pytest.mark.parametrize("shape", ["{key}{public}", "{public}{key}", "{public}# {commented}", "{cut}\n{public}"])
+async def test_a_private_key_in_the_same_file_is_not_stored(tmp_path, member: str, shape: str) -> None:
+    key, public = key_pem("ec-256"), WebCA(tmp_path).issue("issuer").cert.read_text()
+    text = shape.format(key=key, public=public, commented=key.replace("\n", "\n# "), cut=key[:120])
+    async with guarded() as world:
+        await set_up(world, jwts.config(**{member: text if member == "JWKSCACert" else [text]}))
+
+        shown = (await get(world, f"{METHOD}/m1", MASTER)).text
+
+        assert (key.splitlines()[1] in shown, json.dumps(public)[1:-1] in shown) == (False, True)
+        assert await token_of(world)
+
+
+async def test_a_private_key_alone_does_not_select_the_cas_of_the_system(world: World) -> None:
+    answered = await put(world, METHOD, {"Name": "m1", "Config": jwts.config(JWKSCACert=key_pem("ec-256").strip())})
+
+    assert (answered.status, "error checking JWKSCACert" in answered.text) == (400, True)
 
 
 async def test_a_service_account_of_kubernetes_gets_its_service_while_keys_change() -> None:
