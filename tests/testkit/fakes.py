@@ -128,12 +128,15 @@ class ManualClock:
     def monotonic(self) -> float:
         return self.elapsed
 
-    async def sleep(self, seconds: float) -> None:
-        if seconds <= 0:
+    def sleep(self, seconds: float) -> Awaitable[None]:
+        return self._sleep_until(self.elapsed + seconds)  # a jump may come before the task starts
+
+    async def _sleep_until(self, end: float) -> None:
+        if end <= self.elapsed:
             await asyncio.sleep(0)
             return
         wake: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        entry = (self.elapsed + seconds, wake)
+        entry = (end, wake)
         self._sleepers.append(entry)
         try:
             await wake

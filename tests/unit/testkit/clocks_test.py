@@ -40,3 +40,12 @@ async def test_a_sleep_counts_a_step_before_its_task_starts(wrap) -> None:
         clock.step(timedelta(seconds=HOUR))
         await settle()
         assert sleeping.done() == over
+
+
+@wrappers
+async def test_a_sleep_counts_a_jump_before_its_task_starts(wrap) -> None:
+    clock = ManualClock()
+    sleeping = asyncio.ensure_future(wrap(clock).sleep(HOUR))
+    clock.jump(HOUR)
+    await clock.advance(0)
+    assert sleeping.done()
