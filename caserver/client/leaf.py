@@ -13,7 +13,7 @@ from caserver.client.trust import Trust
 from caserver.errors import CaserverError
 from caserver.fields import Secret
 from caserver.pki import diagnosis, keys
-from caserver.pki.certificates import public_key_der, uri_sans
+from caserver.pki.certificates import public_key_der, read_all, uri_sans
 from caserver.pki.spiffe import parse_service_uri
 
 
@@ -78,7 +78,7 @@ def is_accepted(leaf: Leaf, bundle: diagnosis.TrustBundle) -> bool:
 def read_leaf(chain_pem: str, key: Secret) -> Leaf:
     """Return the leaf in a chain; ValueError unless it is the certificate of one service, for this key."""
     try:
-        chain = x509.load_pem_x509_certificates(chain_pem.encode())
+        chain = read_all(chain_pem)
         leaf, private_key = chain[0], keys.load_private_key(key, trusted=True)
         (spiffe_id,) = uri_sans(leaf)
         service = parse_service_uri(spiffe_id).service

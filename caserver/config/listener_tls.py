@@ -18,7 +18,7 @@ from msgspec import Struct
 from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, Secret, fault_text
-from caserver.pki.certificates import extension
+from caserver.pki.certificates import extension, read_all
 from caserver.pki.keys import public_key_der
 from caserver.pki.tls import TLS12, TLS13, server_context
 from caserver.text_files import Unreadable, read_certificates, read_directory, read_key
@@ -125,6 +125,6 @@ def _pair_faults(files: TLSFiles, chain: str, key: str) -> list[Fault]:
 def _first_public_key(pem: str) -> bytes | None:
     """Return the key of the first certificate as DER; None if a certificate is not readable or there is none."""
     try:
-        return public_key_der(x509.load_pem_x509_certificates(pem.encode())[0].public_key())
+        return public_key_der(read_all(pem)[0].public_key())
     except (ValueError, UnsupportedAlgorithm):
         return None

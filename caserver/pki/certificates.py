@@ -108,10 +108,18 @@ def load_certificate(pem: str) -> x509.Certificate:
     return certificate
 
 
+def read_all(pem: str) -> list[x509.Certificate]:
+    """Parse the certificates of clean PEM; ValueError if there is none, or if one is damaged."""
+    try:
+        return x509.load_pem_x509_certificates(pem.encode())
+    except x509.InvalidVersion as exc:
+        raise ValueError(str(exc)) from exc
+
+
 def holds_certificates(text: str) -> bool:
     """Return whether a text has certificates, and all of them are readable."""
     try:
-        return bool(x509.load_pem_x509_certificates("".join(certificates(text)).encode()))
+        return bool(read_all("".join(certificates(text))))
     except ValueError:
         return False
 

@@ -13,7 +13,6 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
@@ -21,6 +20,7 @@ from msgspec import Struct
 from msgspec.json import encode
 
 from caserver import pem, untrusted_json
+from caserver.pki.certificates import read_all
 from caserver.pki.keys import public_key_der, rsa_fault
 
 if TYPE_CHECKING:
@@ -56,9 +56,9 @@ class _Parts(NamedTuple):
 def key_of_pem(text: str) -> VerifyingKey:
     """Return the key of a PEM public key or certificate; ValueError says why it is refused."""
     try:
-        data = "".join(each.pem for each in pem.blocks(text)).encode()
+        data = "".join(each.pem for each in pem.blocks(text))
         is_certificate = pem.has_certificate(text)
-        key = x509.load_pem_x509_certificate(data).public_key() if is_certificate else load_pem_public_key(data)
+        key = read_all(data)[0].public_key() if is_certificate else load_pem_public_key(data.encode())
     except (ValueError, UnsupportedAlgorithm):
         raise ValueError("is not a public key or certificate in PEM") from None
     return _verifying(key)

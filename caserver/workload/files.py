@@ -30,6 +30,7 @@ from caserver.client.files import read_regular
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
 from caserver.client.trust import Trust, fingerprint
 from caserver.fields import Secret
+from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
 from caserver.text_files import read_text
 from caserver.workload.settings import Workload
@@ -70,7 +71,7 @@ def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
         leaf = read_leaf(
             read_regular(version / CERT).decode("ascii"), Secret(read_regular(version / KEY).decode("ascii"))
         )
-        roots = x509.load_pem_x509_certificates(read_regular(version / ROOTS))
+        roots = read_all(read_regular(version / ROOTS).decode("ascii"))
     except (OSError, ValueError):
         return None
     if leaf.service != workload.service:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import ssl
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
@@ -198,3 +199,10 @@ class Certificate:
 
     def pem(self) -> str:
         return armoured(self.der(), "CERTIFICATE")
+
+
+def with_unknown_version(pem: str) -> str:
+    """Return a certificate of version 8. cryptography refuses it with an error that is no ValueError."""
+    return ssl.DER_cert_to_PEM_cert(
+        ssl.PEM_cert_to_DER_cert(pem).replace(b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x07", 1)
+    )

@@ -1,0 +1,24 @@
+"""Every reader of certificates treats one of an unknown version like any other damaged one."""
+
+import pytest
+
+from caserver.client.leaf import read_leaf
+from caserver.fields import Secret
+from caserver.pki.ca_list import fingerprint
+from caserver.pki.certificates import holds_certificates
+from caserver.pki.jws import key_of_pem
+from tests.testkit import mesh
+from tests.testkit.der import with_unknown_version
+from tests.testkit.keys import key_pem
+
+DAMAGED = with_unknown_version(mesh.root("ec-256"))
+
+
+@pytest.mark.parametrize("read", [fingerprint, key_of_pem, lambda pem: read_leaf(pem, Secret(key_pem("ec-256")))])
+def test_it_is_a_value_error(read):
+    with pytest.raises(ValueError, match=r"version|not a public key"):
+        read(DAMAGED)
+
+
+def test_it_is_not_a_readable_ca():
+    assert not holds_certificates(DAMAGED)
