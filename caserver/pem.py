@@ -19,9 +19,6 @@ KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRI
 _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
 _DISABLED = re.compile(r"""^(?![ \t\ufeff"']*+-----[BE]).*-----BEGIN [^-\n]*+-----[ \t\r]*+$""", re.MULTILINE)
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
-_KEY = re.compile(
-    r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*?(?:-----END [A-Z ]{1,40}-----|(?=-----BEGIN)|\Z)", re.DOTALL
-)
 _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
 
@@ -81,8 +78,12 @@ def private_key(text: str) -> str:
 
 
 def without_keys(text: str) -> str:
-    """Return a text without its private keys, also those that are cut off or in a comment."""
-    return _KEY.sub("\n", text)
+    """Return only the certificates and public keys of a text that mentions a private key; any other text as it is."""
+    if "PRIVATE KEY" not in text:
+        return text
+    labels = (*CERTIFICATE_LABELS, "PUBLIC KEY", "RSA PUBLIC KEY")
+    found = "".join(each.pem for each in _enabled(text) if each.is_whole and each.label in labels)
+    return found or "\n"  # an empty text would mean that the setting was not given
 
 
 def only(text: str, labels: Container[str], kind: str) -> Block:

@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from typing import Any, assert_never
 
 import structlog
-from msgspec import to_builtins
+from msgspec import structs, to_builtins
 
+from caserver.acl.auth_methods import public_part
 from caserver.fields import REDACTED, Secret
 from caserver.internode.keyring import Keyring
 from caserver.state.acl import ACLState, Policy, Token
@@ -151,7 +152,8 @@ def _login_settings(command: LoginCommand, acl: ACLState) -> Mapping[str, object
     ((_, subject), *_) = _login_subject(command).items()
     match command:
         case SetAuthMethod() | DeleteAuthMethod():
-            found: object = acl.auth_method(subject)
+            method = acl.auth_method(subject)
+            found: object = method and structs.replace(method, config=public_part(method.config))
         case SetBindingRule() | DeleteBindingRule():
             found = acl.binding_rules.get(subject)
         case SetHost() | DeleteHost():

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
-from caserver.acl.auth_methods import ONLY_JWT
+from caserver.acl.auth_methods import ONLY_JWT, public_part
 from caserver.api.documents.acl import duration_seconds
 from caserver.api.documents.ca import UUID, Count, Document, Duration, decode, instant
 from caserver.errors import InvalidRequest
@@ -66,7 +66,7 @@ class AuthMethodAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
             display_name=method.display_name,
             description=method.description,
             token_locality=method.locality,
-            config=UNSET if listed else method.config,
+            config=UNSET if listed else public_part(method.config),
             create_index=method.create_index,
             modify_index=method.modify_index,
         )

@@ -18,6 +18,7 @@ from msgspec import structs
 
 from caserver.acl.permissions import Caller
 from caserver.acl.refusals import Refusal
+from caserver.api.documents.login import AuthMethodAnswer
 from caserver.audit.audit import Audit, Execute
 from caserver.audit.changes import ROUTINE, described
 from caserver.audit.file import AuditFile
@@ -31,8 +32,10 @@ from caserver.operations.cluster import LeadershipMoved
 from caserver.operations.request import Answer, Request
 from caserver.state.acl import ACLMode, ACLState
 from caserver.state.apply import apply
-from caserver.state.commands import BeginChange, Command, DeleteToken, SetACLMode, SetDenied
+from caserver.state.commands import BeginChange, Command, DeleteToken, SetACLMode, SetAuthMethod, SetDenied
 from caserver.state.model import CAState
+from tests.testkit import jwts
+from tests.testkit.acl_states import auth_method
 from tests.testkit.fakes import FakeLog, ManualClock
 from tests.testkit.keys import key_pem
 from tests.testkit.nodes import KEYRING, Node, build_node, operator_root, running
@@ -242,6 +245,16 @@ async def test_a_change_of_the_acl_mode_shows_both_modes() -> None:
 
     line = described(command, structs.replace(CAState(), acl=on), structs.replace(CAState(), acl=off), KEYRING)
     assert line["changed"] == {"mode": ['enabled, default policy "deny"', "disabled"]}
+
+
+async def test_a_private_key_that_a_release_stored_with_an_auth_method_is_never_shown() -> None:
+    key, public = key_pem("ec-256"), jwts.public_pem()
+    stored, clean = (auth_method(jwt_validation_pub_keys=(text,)) for text in (key + public, jwts.public_pem("ec-384")))
+    before, _ = apply(CAState(), SetAuthMethod("r-1", 0, stored, 0))
+    command = SetAuthMethod("r-2", 0, clean, before.acl.auth_method("m1").modify_index)
+
+    for shown in (described(command, before, apply(before, command)[0], KEYRING), AuthMethodAnswer.of(stored)):
+        assert (key.splitlines()[1] in str(shown), public.splitlines()[1] in str(shown)) == (False, True)
 
 
 async def test_a_denial_shows_the_service() -> None:

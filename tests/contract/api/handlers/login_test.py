@@ -217,10 +217,12 @@ async def test_only_an_allowed_algorithm_counts() -> None:
 
 
 @pytest.mark.parametrize("member", ["JWTValidationPubKeys", "JWKSCACert"])
-@pytest.mark.parametrize("shape", ["{key}{public}", "{public}{key}", "{public}# {commented}", "{cut}\n{public}"])
+@pytest.mark.parametrize(
+    "shape", ["{key}{public}", "{public}{key}", "{public}# {commented}", "{cut}\n{public}", "{public}{headless}"]
+)
 async def test_a_private_key_in_the_same_file_is_not_stored(tmp_path, member: str, shape: str) -> None:
     key, public = key_pem("ec-256"), WebCA(tmp_path).issue("issuer").cert.read_text()
-    text = shape.format(key=key, public=public, commented=key.replace("\n", "\n# "), cut=key[:120])
+    text = shape.format(key=key, public=public, commented=key.replace("\n", "\n# "), cut=key[:120], headless=key[1:])
     async with guarded() as world:
         await set_up(world, jwts.config(**{member: text if member == "JWKSCACert" else [text]}))
 
