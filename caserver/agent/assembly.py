@@ -81,6 +81,7 @@ def assemble(
     reset: ResetFile,
     reload: Callable[[], Awaitable[Reloaded]],
     certificate: Callable[[], Validity | None] = lambda: None,
+    https_fault: Callable[[], str] = str,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
     leader_type: type[LeaderClient] = LeaderClient,
@@ -89,7 +90,8 @@ def assemble(
     """Build a server from the settings in force and the given parts.
 
     ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; None disables Connect.
-    ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate.
+    ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
+    ``https_fault`` why its files are not in force.
     """
     config = settings()
 
@@ -98,7 +100,8 @@ def assemble(
         audit.refused(refusal, count)
 
     def problems() -> tuple[Problem, ...]:
-        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *schedule.problems())
+        https = [("HTTPSFilesRejected", fault)] if (fault := https_fault()) else []
+        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *schedule.problems(), *https)
 
     def certificates() -> tuple[Expiry, ...]:
         if (validity := certificate()) is None:

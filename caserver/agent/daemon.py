@@ -145,6 +145,7 @@ class _Agent:
             reset=ResetFile(config.data_dir),
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
+            https_fault=lambda: self._settings.https_fault,
             trail=trail,
             backup_disk=DetachedWorkers(),
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from ssl import SSLContext
@@ -25,7 +26,7 @@ from caserver.net.unix_socket import UnixSocket
 
 
 class Stamp(Struct, frozen=True):
-    """Changes when the server must issue a new certificate, or when a file of HTTPS changes."""
+    """The day of an issued certificate, and the versions of the files of HTTPS."""
 
     day: datetime | None = None
     files: tuple[object, ...] = ()
@@ -50,17 +51,19 @@ def read_endpoints(config: AgentConfig, keyring: Keyring, now: datetime, client_
         return Endpoints(_listeners(config, None), _hosts(config, ()), restrictions)
     stamp = tls_stamp(config.tls, now)  # first, so that a change during the read is noticed later
     if client_cas:
-        stamp = Stamp(stamp.day)  # the files remain to be read
+        stamp = Stamp(stamp.day)  # without the files, so that the next check reads them again
     found = read_certificate(config.tls, _issued(config, config.tls, keyring, now), client_cas)
     listeners, hosts = _listeners(config, found.context), _hosts(config, found.names)
     return Endpoints(listeners, hosts, restrictions, found.validity, stamp, found.client_cas)
 
 
 def tls_stamp(tls: TLSFiles | None, now: datetime) -> Stamp:
-    """Return the present stamp of HTTPS."""
+    """Return a value that changes when a file of HTTPS changes, or the server must issue a new certificate."""
     if tls is None:
         return Stamp()
-    files = (each for each in (tls.cert_file, tls.key_file, tls.ca_file, tls.ca_path) if each)
+    files = [each for each in (tls.cert_file, tls.key_file, tls.ca_file, tls.ca_path) if each]
+    with suppress(OSError):
+        files += sorted(tls.ca_path.iterdir()) if tls.ca_path else ()
     return Stamp(None if tls.cert_file else day_of(now), tuple(map(_version, files)))
 
 

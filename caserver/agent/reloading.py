@@ -63,6 +63,7 @@ class Reloading:
         self.config = config
         self._keyring, self._clock = keyring, clock
         self.endpoints = self._endpoints(config)
+        self.https_fault = ""  # why the present files of HTTPS are not in force
         self._read = read
         self._workers = workers
         self._check_connect = check_connect
@@ -98,19 +99,21 @@ class Reloading:
     async def keep_certificate(self) -> None:
         """Renew the certificate of HTTPS, or follow its files, until cancelled. It reads no configuration file."""
         apply, _ = await asyncio.shield(self._started)
-        logged = ""
         while True:
             await self._clock.sleep(TLS_CHECK)
             async with self._one_at_a_time:
                 try:
                     endpoints = await self._workers.run(self._renewed)
                 except (InvalidConfig, OSError) as exc:  # for example, the new key is not there yet
-                    if logged != (logged := str(exc)):
-                        _log.warning("the HTTPS certificate stays as it is", faults=logged.splitlines())
+                    fault = f"{exc}; the former files stay in force, also the CAs of clients"
+                    if fault != self.https_fault:
+                        _log.warning("the files of HTTPS are not applied", faults=fault.splitlines())
+                    self.https_fault = fault
                     continue
+                self.https_fault = ""
                 if endpoints is not None:
                     apply(self.config, endpoints)
-                    self.endpoints, logged = endpoints, ""
+                    self.endpoints = endpoints
                     _log.info("HTTPS certificate renewed")
 
     def _renewed(self) -> Endpoints | None:
@@ -123,7 +126,7 @@ class Reloading:
         except InvalidConfig:
             if stamp.day == self.endpoints.stamp.day:
                 raise
-            # A lost file of CAs must not let the certificate expire. The next look logs the fault.
+            # A lost file of CAs must not let the certificate expire. The next check reports the fault.
             return read_endpoints(self.config, self._keyring, self._clock.now(), self.endpoints.client_cas)
         if found.certificate and not found.certificate[0] <= self._clock.now() < found.certificate[1]:
             begin, end = map(format_time, found.certificate)

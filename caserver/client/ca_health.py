@@ -34,6 +34,7 @@ REMEDIES = {
     "AuditFailed": "make room, or correct the permissions",
     "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",
     "BackupNearLimit": "delete unused hosts and tokens",
+    "HTTPSFilesRejected": "correct the files; the server notices it",
     "CertificateInvalid": "replace cert_file and key_file; the server notices it",
     "CertificateExpires": "replace cert_file and key_file; the server notices it",
     "ProviderUnavailable": "check the provider; cached leaves are still served",

@@ -186,6 +186,19 @@ def test_no_connection_fails_while_certificates_are_reloaded(edge: Edge) -> None
     assert "cert_file: cannot read" in edge.node.log
 
 
+def test_a_server_reports_that_it_keeps_the_cas_of_a_damaged_file(edge: Edge) -> None:
+    def problems() -> dict[str, str]:
+        return {each["Code"]: each["Reason"] for each in edge.node.get("/v1/status/ready").json()["Degraded"]}
+
+    good = edge.ca.file.read_text()
+    edge.ca.file.write_text("half a certif")
+    assert "ca_file: cannot read" in wait_for("the problem", lambda: problems().get("HTTPSFilesRejected"))
+    assert edge.served()
+
+    edge.ca.file.write_text(good)
+    wait_for("the end of the problem", lambda: "HTTPSFilesRejected" not in problems() or None)
+
+
 def test_a_reload_applies_some_settings_and_names_the_others(edge: Edge) -> None:
     other = WebCA(edge.directory, "other", key_name="ec-521")
     friend = other.issue("friend", key_name="ec-256-b")

@@ -5,6 +5,7 @@ import ssl
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
+from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -20,6 +21,7 @@ from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.tls import client_context
+from tests.testkit.der import with_unknown_version
 from tests.testkit.fakes import ManualClock
 from tests.testkit.web_certs import WebCA
 from tests.unit.agent.reloading_test import Agent, check_connect, config
@@ -129,7 +131,7 @@ async def test_changed_files_are_noticed_once_they_fit(tmp_path):
             await clock.advance(5 * TLS_CHECK)
         assert served(agent, ca.file.read_text()).subject.rfc4514_string() == "CN=old"
         assert [(each["event"], "does not match" in each["faults"][0]) for each in lines] == [
-            ("the HTTPS certificate stays as it is", True)
+            ("the files of HTTPS are not applied", True)
         ]
 
         new.key.replace(pair.key)
@@ -196,7 +198,8 @@ async def test_a_lost_ca_file_without_effect_stops_no_renewal(tmp_path):
         verify(served(agent), x509.DNSName("n1"), clock.now())
 
 
-async def test_without_its_ca_file_a_server_renews_and_accepts_the_same_clients(tmp_path):
+@pytest.mark.parametrize("damage", [Path.unlink, lambda file: file.write_text(with_unknown_version(file.read_text()))])
+async def test_without_its_ca_file_a_server_renews_and_accepts_the_same_clients(tmp_path, damage):
     clock, old, new = ManualClock(), WebCA(tmp_path, "old"), WebCA(tmp_path, "new", key_name="ec-256-b")
     pairs = {"old": old.issue("a"), "new": new.issue("b")}
 
@@ -213,7 +216,7 @@ async def test_without_its_ca_file_a_server_renews_and_accepts_the_same_clients(
         return found
 
     async with serving(clock, tls__auto=True, verify_incoming=True, ca_file=str(old.file)) as agent:
-        old.file.unlink()
+        damage(old.file)
         for _ in range(2):
             clock.set_wall(100 * DAY)
             with capture_logs() as lines:
@@ -226,3 +229,12 @@ async def test_without_its_ca_file_a_server_renews_and_accepts_the_same_clients(
         await clock.advance(TLS_CHECK)
 
         assert accepted() == {"new"}
+
+
+async def test_a_file_in_ca_path_that_is_changed_in_place_is_noticed(tmp_path):
+    clock, kept, removed = ManualClock(), WebCA(tmp_path, "a").file, WebCA(tmp_path, "b").file
+    async with serving(clock, tls__auto=True, verify_incoming=True, ca_path=str(tmp_path)) as agent:
+        removed.write_text("")
+        await clock.advance(TLS_CHECK)
+
+        assert [each.client_cas for each in agent.endpoints[1:]] == [(kept.read_text(),)]
