@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from msgspec import Struct
 
-from caserver.pki.certificates import read_all
+from caserver.pki.certificates import read_first
 
 SUBJECT = "caserver HTTPS CA"  # beginning of the common name of each CA
 _ECDSA = ec.ECDSA(SHA256())
@@ -30,7 +30,7 @@ class CAList(Struct, frozen=True, rename="pascal"):
     def is_signed_by(self, fingerprints: Collection[str], nonce: str) -> bool:
         """Whether a CA with one of these fingerprints has signed the list; ValueError if the list is malformed."""
         for pem, signature in zip(self.certificates, self.signatures, strict=True):
-            key = read_all(pem)[0].public_key() if fingerprint(pem) in fingerprints else None
+            key = read_first(pem).public_key() if fingerprint(pem) in fingerprints else None
             if isinstance(key, ec.EllipticCurvePublicKey):
                 with suppress(InvalidSignature):
                     key.verify(signature, _message(self.certificates, nonce), _ECDSA)
@@ -45,13 +45,13 @@ def signed_list(certificates: tuple[str, ...], keys: Sequence[ec.EllipticCurvePr
 
 def fingerprint(pem: str) -> str:
     """Return the SHA-256 of a certificate in hex; ValueError if it is unreadable."""
-    return read_all(pem)[0].fingerprint(SHA256()).hex()
+    return read_first(pem).fingerprint(SHA256()).hex()
 
 
 def is_of_a_cluster(pem: str) -> bool:
     """Whether a certificate has the name of such a CA."""
     try:
-        return read_all(pem)[0].subject.rfc4514_string().startswith(f"CN={SUBJECT} ")
+        return read_first(pem).subject.rfc4514_string().startswith(f"CN={SUBJECT} ")
     except ValueError:
         return False
 

@@ -108,6 +108,14 @@ def load_certificate(pem: str) -> x509.Certificate:
     return certificate
 
 
+def read_first(pem: str) -> x509.Certificate:
+    """Parse the first certificate of clean PEM, whatever follows; ValueError if there is none, or if it is damaged."""
+    try:
+        return x509.load_pem_x509_certificate(pem.encode())
+    except x509.InvalidVersion as exc:
+        raise ValueError(str(exc)) from exc
+
+
 def read_all(pem: str) -> list[x509.Certificate]:
     """Parse the certificates of clean PEM; ValueError if there is none, or if one is damaged."""
     try:

@@ -26,7 +26,7 @@ from caserver.pki.certificates import (
     is_issued_by,
     load_certificate,
     public_key_der,
-    read_all,
+    read_first,
 )
 
 # Cross-signed certificates that a leaf carries in every handshake. Eight of RSA-4096 roots have 10 kB, which still fits into
@@ -75,7 +75,7 @@ def check_external_leaf(leaf_pem: str, template: LeafTemplate, issuer_pem: str, 
     The provider chooses the serial number, and the validity within that of the template.
     """
     try:
-        leaf = read_all(leaf_pem)[0]
+        leaf = read_first(leaf_pem)
         faults = _leaf_faults(leaf, template, load_certificate(issuer_pem))
         starts, ends = _validity(leaf)
     except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as exc:

@@ -20,7 +20,7 @@ from msgspec import Struct
 from msgspec.json import encode
 
 from caserver import pem, untrusted_json
-from caserver.pki.certificates import read_all
+from caserver.pki.certificates import read_first
 from caserver.pki.keys import public_key_der, rsa_fault
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def key_of_pem(text: str) -> VerifyingKey:
     try:
         data = "".join(each.pem for each in pem.blocks(text))
         is_certificate = pem.has_certificate(text)
-        key = read_all(data)[0].public_key() if is_certificate else load_pem_public_key(data.encode())
+        key = read_first(data).public_key() if is_certificate else load_pem_public_key(data.encode())
     except (ValueError, UnsupportedAlgorithm):
         raise ValueError("is not a public key or certificate in PEM") from None
     return _verifying(key)

@@ -22,7 +22,14 @@ from msgspec import Struct
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.fields import Fault, fault_text
-from caserver.pki.certificates import describe, format_time, is_issued_by, load_certificate, read_all, root_common_name
+from caserver.pki.certificates import (
+    describe,
+    format_time,
+    is_issued_by,
+    load_certificate,
+    read_first,
+    root_common_name,
+)
 from caserver.pki.spiffe import signing_uri
 from caserver.providers.ports import Backend, Health, Inspection, Prepared, SignedLeaf, SigningOrder
 from caserver.providers.vault import naming, permissions
@@ -184,7 +191,7 @@ class VaultProvider:
                 not_after=datetime.fromtimestamp(order.not_after, UTC),
                 deadline=SIGNING_DEADLINE,
             )
-            serial = read_all(pem)[0].serial_number
+            serial = read_first(pem).serial_number
         except InvalidConfig as exc:  # a file or variable of this server, so not the fault of the caller
             return ProviderUnavailable(f"this server cannot use Vault: {exc.detail}")
         except CaserverError as exc:

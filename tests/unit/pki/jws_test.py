@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.pki.host_proof import SKEW_MAX, checked_proof, make_proof
 from caserver.pki.jws import NotVerified, key_id, key_of_pem, keys_of_set, signed, verified
-from tests.testkit import jwts
+from tests.testkit import jwts, mesh
 from tests.testkit.keys import ed25519_key, key_pem, private_key
 
 CLAIMS = {"iss": "x"}
@@ -138,3 +138,9 @@ def test_a_private_rsa_key_in_a_proof_costs_no_time():
 
     with pytest.raises(NotVerified):
         checked_proof(proof, NOW)
+
+
+def test_only_the_first_certificate_of_a_chain_must_be_readable() -> None:
+    cut_off = "\n".join(mesh.root("ec-384").splitlines()[:3])
+
+    assert key_of_pem(mesh.root("ec-256") + cut_off).key == KEY.public_key()
