@@ -22,6 +22,7 @@ from caserver.text_files import Unreadable, read_text
 KeyPath = tuple[str, ...]
 
 SUFFIXES = (".hcl", ".json")
+DIRECTORY = "${dir}"  # in a file, it stands for the directory of that file
 MAX_BYTES = 1 << 20  # real configuration files have a few kilobytes
 _FAULTS_MAX = 100  # of one text; each repeats its key, which can be long
 _TOO_DEEP = ("nested too deeply", "a configuration has only a few levels")
@@ -73,6 +74,11 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
     except Unreadable as exc:
         return _failed(name, f"cannot be read ({exc.strerror})", exc.remedy)
     return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text, is_file=True)
+
+
+def begins_with_directory(text: str) -> bool:
+    """Return whether the first part of a path is ``DIRECTORY``."""
+    return text.partition("/")[0] == DIRECTORY
 
 
 def parse_json(name: str, text: str, *, max_values: int = untrusted_json.MAX_VALUES) -> Document:
@@ -310,7 +316,7 @@ class _HCL:
         short, long, simple, doubled = found.groups()
         if doubled:
             return f"{doubled}{{"
-        if self._is_file and found.start() == 0 and found.string.partition("/")[0] == "${dir}":
+        if self._is_file and found.start() == 0 and begins_with_directory(found.string):
             return found[0]
         if found[0][0] != "\\":
             self._fault(line, path, "interpolation is not evaluated", "write $${ for the characters ${")

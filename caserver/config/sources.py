@@ -17,13 +17,12 @@ from pathlib import Path
 from msgspec import Struct, field
 
 from caserver.config import document
-from caserver.config.document import KeyPath
+from caserver.config.document import DIRECTORY, KeyPath, begins_with_directory
 from caserver.config.paths import closed_directory
 from caserver.fields import Fault, fold, nearest
 from caserver.quoting import last_argument
 
 PREFIX = "CASERVER_"
-DIRECTORY = "${dir}"  # in a file, it stands for the directory of that file
 # Read by the client commands, not by the agent.
 _CLIENT_NAMES = ("ADDR", "TOKEN", "TOKEN_FILE", "SSL", "SSL_VERIFY")
 _CLIENT_TLS_NAMES = ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "TLS_SERVER_NAME")
@@ -195,7 +194,7 @@ def _in_directory(value: object, directory: Path) -> object:
         return {key: _in_directory(each, directory) for key, each in value.items()}
     if isinstance(value, list):
         return [_in_directory(each, directory) for each in value]
-    if isinstance(value, str) and value.partition("/")[0] == DIRECTORY:
+    if isinstance(value, str) and begins_with_directory(value):
         return f"{directory}{value.removeprefix(DIRECTORY)}"
     return value
 
