@@ -102,9 +102,9 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
 
 def _refuse_second_ca(machine: Machine) -> None:
     """Refuse to start an empty server beside the backups of a CA, unless it restores or rejoins."""
-    has_backups, has_data = (
-        any(machine.at(at).glob(name)) for at, name in ((_BACKUPS, "*.snap"), (_DATA, "node.json"))
-    )
+    from caserver.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
+
+    has_backups, has_data = any(machine.at(_BACKUPS).glob("*.snap")), any(machine.at(_DATA).glob(MARKER_FILE))
     if has_backups and not has_data and not re.search("-restore|-rejoin", machine.read(_ARGS) or ""):
         remedy = "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
         raise CommandFailed(f"{_DATA} is empty, but {_BACKUPS} has backups of a CA; {remedy}")
