@@ -17,10 +17,11 @@ from caserver.authority.rotation.intent import check_index
 from caserver.authority.upgrade import raise_level
 from caserver.environment import Clock, Entropy, epoch_seconds, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
-from caserver.fields import fault_text
+from caserver.fields import Fault, fault_text
 from caserver.operations.ca import ChangeConfiguration
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from
+from caserver.providers.ports import Inspection
 from caserver.state.commands import Applied, Initialize, Reason, Refused
 from caserver.state.configuration import CAConfiguration, parse_update, seal
 from caserver.state.levels import common_level, require_level
@@ -86,19 +87,7 @@ class Initialization:
         """Return whether this configuration was stored; another one may have been first."""
         await raise_level(self._log, self._clock, common_level(self._log.leadership))
         require_level(self._log.state, self._log.leadership, configuration.settings.level, configuration.provider)
-        if cluster_id is None and configuration.root_cert is not None:
-            cluster_id = cluster_id_of_root(configuration.root_cert)
-        if cluster_id is None:
-            cluster_id = cluster_id_from(self._entropy.bytes(16))
-        provider = self._keys.provider(configuration, None, trust_domain=f"{cluster_id}.consul")
-        try:
-            inspection = await within(self._clock, INSPECT_TIMEOUT, provider.inspect())
-        except TimeoutError:
-            raise ProviderUnavailable("the CA provider did not answer in time") from None
-        if inspection.root_pem and (
-            faults := dns_name_faults(inspection.root_pem, configuration.effective.leaf_domains)
-        ):
-            raise InvalidConfig(fault_text(faults))
+        cluster_id = await self._checked_cluster_id(configuration, cluster_id)
         hmac_key, nonce = self._entropy.bytes(HMAC_KEY_BYTES), self._entropy.bytes(NONCE_BYTES)
         keyring = self._keys.keyring
         command = Initialize(
@@ -118,3 +107,35 @@ class Initialization:
             raise Conflict(f"the cluster was not initialized: {result.reason} {result.detail}".rstrip())
         _log.info("cluster initialized", cluster_id=self._log.state.cluster_id)
         return isinstance(result, Applied)
+
+    async def _checked_cluster_id(self, configuration: CAConfiguration, given: str | None) -> str:
+        """Return the ID of the new cluster: that in the URI of an existing root, the given one, or a new one."""
+        cluster_id = (
+            given or cluster_id_of_root(configuration.root_cert or "") or cluster_id_from(self._entropy.bytes(16))
+        )
+        inspection = await self._inspect(configuration, cluster_id)
+        named = cluster_id_of_root(inspection.root_pem or "") or cluster_id
+        if named != cluster_id:
+            if given:
+                problem = f"is {given}, but the root belongs to {named}.consul"
+                raise InvalidConfig(
+                    str(Fault("ClusterID", problem, "remove it to keep the IDs of services, or use another root"))
+                )
+            inspection = await self._inspect(configuration, named)
+        if inspection.root_pem and (
+            faults := dns_name_faults(inspection.root_pem, configuration.effective.leaf_domains)
+        ):
+            raise InvalidConfig(fault_text(faults))
+        if inspection.own_keys and not self.is_done:
+            # Both clusters would use the same names there, and the cleanup of one would delete the key of the other.
+            problem = f"has the key {inspection.own_keys[0]} of another cluster with this trust domain"
+            remedy = "set a path of its own; to replace a lost cluster, start with `-restore` and its backup instead"
+            raise InvalidConfig(str(Fault("IntermediatePKIPath", problem, remedy)))
+        return named
+
+    async def _inspect(self, configuration: CAConfiguration, cluster_id: str) -> Inspection:
+        provider = self._keys.provider(configuration, None, trust_domain=f"{cluster_id}.consul")
+        try:
+            return await within(self._clock, INSPECT_TIMEOUT, provider.inspect())
+        except TimeoutError:
+            raise ProviderUnavailable("the CA provider did not answer in time") from None

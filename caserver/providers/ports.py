@@ -28,6 +28,7 @@ class Inspection(Struct, frozen=True):
     root_pem: str | None
     warnings: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()  # policy lines for the permissions that the change uses
+    own_keys: tuple[str, ...] = ()  # names of existing keys at an external server that contain this cluster ID
 
 
 class Prepared(Struct, frozen=True):

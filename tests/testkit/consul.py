@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.testkit.cluster import MANAGEMENT, Cluster, Node, dies_with_us, give_back
@@ -26,9 +27,9 @@ def find_program() -> str | None:
 class ConsulCluster(Cluster):
     """Consul servers on disk with ACLs, without a limit of CSRs."""
 
-    def __init__(self, directory: Path, program: str) -> None:
+    def __init__(self, directory: Path, program: str, names: Sequence[str] = ("c1", "c2", "c3")) -> None:
         self._program = program
-        super().__init__(directory, ("c1", "c2", "c3"), secret="unused")
+        super().__init__(directory, names, secret="unused")
         give_back(node.forward_port for node in self.nodes)  # gossip needs the UDP ports
 
     def _write_config(self, node: Node) -> None:

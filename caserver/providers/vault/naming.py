@@ -15,9 +15,14 @@ def _cluster_id(trust_domain: str) -> str:
     return trust_domain.partition(".")[0]
 
 
+def cluster_prefix(trust_domain: str) -> str:
+    """Return the start of the names of all keys and roles of a cluster."""
+    return f"{PREFIX}{_cluster_id(trust_domain)}-"
+
+
 def epoch_name(trust_domain: str, epoch: int) -> str:
     """Return the name of the key and the role that are created for an epoch."""
-    return f"{PREFIX}{_cluster_id(trust_domain)}-{epoch}"
+    return f"{cluster_prefix(trust_domain)}{epoch}"
 
 
 def root_engine_description(trust_domain: str) -> str:

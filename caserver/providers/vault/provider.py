@@ -95,11 +95,13 @@ class VaultProvider:
         pem = survey.root_pem if self._issuers is None else self._issuers.root_pem
         needed = self._permissions(survey, generate=pem is None)
         await permissions.require(self._session, needed)
+        keys = await self._intermediate_engine.keys() if survey.intermediate.is_pki else {}
         return Inspection(
             root_id=None if pem is None else RootID(describe(pem).id),
             root_pem=pem,
             warnings=(*self._token_warnings(), *(() if pem is None else self._expiry_warnings(pem, self._clock.now()))),
             needs=tuple(each.policy_line for each in needed),
+            own_keys=tuple(name for name in keys if name.startswith(naming.cluster_prefix(self._trust_domain))),
         )
 
     async def prepare(self, *, now: datetime, epoch: int) -> Prepared:

@@ -1,0 +1,152 @@
+"""A new cluster on paths in Vault that a real Consul, or another cluster, already uses."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from caserver.acl.permissions import Caller
+from caserver.environment import SystemEntropy
+from caserver.operations.ca import RenewIntermediate, SignLeaves
+from caserver.providers.vault.factory import VaultFactory
+from caserver.providers.vault.settings import VaultLocal
+from caserver.state.configuration import parse_initial
+from tests.contract.authority.vault_rotation_test import Leader
+from tests.testkit import openssl
+from tests.testkit.assembled import assembled
+from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, wait_for
+from tests.testkit.consul import ConsulCluster, find_program
+from tests.testkit.fakes import FakeLog
+from tests.testkit.in_process import SteppedClock
+from tests.testkit.nodes import CLUSTER_ID, KEYRING, csr_for
+from tests.testkit.openbao import unique
+from tests.testkit.vault import THREADS
+from tests.testkit.vault_programs import both_programs
+
+
+@asynccontextmanager
+async def started(lab, config):
+    """Start a new cluster with ``config`` in its file, and wait until it has a root or a reason for none."""
+    clock, entropy, log = SteppedClock(), SystemEntropy(), FakeLog()
+    providers = {
+        "vault": VaultFactory(VaultLocal(), clock=clock, entropy=entropy, workers=lab.workers, pool_size=THREADS)
+    }
+    initial = parse_initial("vault", config, providers)
+    authority = assembled(
+        log, keyring=KEYRING, clock=clock, entropy=entropy, providers=providers, initial=initial
+    ).authority
+    tasks = [
+        asyncio.ensure_future(authority.run()),
+        asyncio.ensure_future(authority.clock_guard.watch(lambda: asyncio.sleep(0, result=False))),
+    ]
+
+    def settled():
+        return log.state.active_root or "correct ca_config" in str(authority.degraded) or None
+
+    try:
+        await asyncio.to_thread(wait_for, "a root or a refusal", settled)
+        yield Leader(log, authority, clock)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def new_paths(server):
+    paths = {"RootPKIPath": unique("root"), "IntermediatePKIPath": unique("intermediate")}
+    return {"Address": server.address, "Token": server.token, **paths}
+
+
+def contents(server, config):
+    """Return issuers, keys and roles at both paths; the issuers say which one is the default."""
+    found = {}
+    for path in (config["RootPKIPath"], config["IntermediatePKIPath"]):
+        status, roles = server.call("LIST", f"{path}/roles")
+        names = roles["data"]["keys"] if status == 200 else ()
+        found |= {(path, name): server.ask("GET", f"{path}/roles/{name}") for name in names}
+        found |= {(path, name): facts for name, facts in (server.issuers(path) | server.keys_of(path)).items()}
+    return found
+
+
+async def leaf_of(leader):
+    csr = csr_for("web", trust_domain=leader.log.state.trust_domain)
+    (leaf,) = (await leader.authority.handlers[SignLeaves](Caller(), SignLeaves((csr,)))).results
+    return leaf
+
+
+@pytest.fixture(scope="module")
+def consul(tmp_path_factory):
+    program = find_program()
+    if program is None:
+        pytest.skip("Consul 1.8 is not installed; scripts/consul downloads it")
+    with ConsulCluster(tmp_path_factory.mktemp("consul"), program, names=("c1",)) as cluster:
+        yield cluster.start_ready().nodes[0]
+
+
+@both_programs
+async def test_a_new_cluster_takes_the_trust_domain_and_leaves_consuls_issuers_alone(vault, consul, tmp_path):
+    server, config = vault.server, new_paths(vault.server)
+    assert consul.put(CONFIGURATION, {"Provider": "vault", "Config": config}, token=MANAGEMENT).status == 200
+    roots = consul.get("/v1/connect/ca/roots").json()
+    (root,) = [each for each in roots["Roots"] if each["Active"]]
+    of_consul = contents(server, config)
+
+    async def assert_both_sign():
+        assert of_consul.items() <= contents(server, config).items()
+        theirs = consul.get(f"/v1/agent/connect/ca/leaf/{unique('web')}", token=MANAGEMENT).json()["CertPEM"]
+        for chain in (theirs, (await leaf_of(leader)).chain_pem):
+            assert openssl.accepts(tmp_path, chain, root["RootCert"])
+
+    async with started(vault, config) as leader:
+        assert (leader.log.state.trust_domain, leader.active.id) == (roots["TrustDomain"], root["ID"])
+        await assert_both_sign()
+        await leader.authority.handlers[RenewIntermediate](Caller(request_id="renew"), RenewIntermediate())
+        for change in ({"RootPKIPath": unique("root")}, new_paths(server)):
+            await leader.clean_up()
+            await assert_both_sign()
+            assert (await leader.put(config | change)).rotated
+        await leader.clean_up()
+        await assert_both_sign()
+        assert contents(server, config) == of_consul
+
+
+async def test_a_cluster_id_that_contradicts_the_root_is_refused(vault):
+    config = new_paths(vault.server)
+    async with started(vault, config) as first:
+        named = first.log.state.cluster_id
+    other = config | {"IntermediatePKIPath": unique("intermediate")}
+    async with started(vault, other | {"ClusterID": CLUSTER_ID}) as refused:
+        assert refused.log.state.cluster_id is None
+        assert f"ClusterID: is {CLUSTER_ID}, but the root belongs to {named}.consul" in str(refused.authority.degraded)
+    assert other["IntermediatePKIPath"] not in vault.server.mounts()
+    async with started(vault, other | {"ClusterID": named.upper()}) as second:
+        assert second.active.id == first.active.id
+
+
+async def test_a_root_without_a_uri_takes_any_cluster_id(vault):
+    config = new_paths(vault.server)
+    path = vault.server.mount(config["RootPKIPath"])
+    vault.server.ask(
+        "POST", f"{path}/root/generate/internal", {"common_name": "Ours", "key_type": "ec", "ttl": "50000h"}
+    )
+    async with started(vault, config | {"ClusterID": CLUSTER_ID}) as leader:
+        assert leader.log.state.cluster_id == CLUSTER_ID
+        await leader.sign()
+
+
+@pytest.mark.parametrize("given", [{}, {"ClusterID": CLUSTER_ID}])
+async def test_a_second_cluster_needs_an_intermediate_path_of_its_own(vault, given):
+    config = new_paths(vault.server) | given
+    async with started(vault, config) as first:
+        before = contents(vault.server, config)
+        async with started(vault, config) as second:
+            assert second.log.state.cluster_id is None
+            assert f"has the key caserver-{first.log.state.cluster_id}-1 of another" in str(second.authority.degraded)
+            await second.put(config | {"IntermediatePKIPath": unique("intermediate")})
+            await second.authority.handlers[RenewIntermediate](Caller(request_id="renew"), RenewIntermediate())
+            await second.clean_up()
+            assert (second.log.state.cluster_id, second.active.id) == (first.log.state.cluster_id, first.active.id)
+        assert contents(vault.server, config) == before
+        assert (await leaf_of(first)).chain_pem
