@@ -118,7 +118,7 @@ class _Agent:
         stack.callback(workers.close)
         if config.tls is not None:  # first: a server with unusable files must neither write data nor win an election
             check_files(config.tls)
-        restored = None if self._restore is None else begin_from_snapshot(config, self._restore)
+        restored = None if self._restore is None else begin_from_snapshot(config, self._restore, entropy)
         keyring = keyring_of(config, entropy)
         self._settings = Reloading(
             config, read=self._read, keyring=keyring, clock=clock, workers=workers, check_connect=_initial_configuration

@@ -1,4 +1,4 @@
-"""``agent -restore``: begins the log of a new cluster with the state of a snapshot.
+"""``agent -restore``: begins the log of a new cluster with the state of a snapshot of caserver or Consul.
 
 Every server writes the same first state into its empty directory before it starts. So the cluster is never without its CA,
 and servers that were given another file, or none, have another generation and cannot take part.
@@ -6,19 +6,27 @@ and servers that were given another file, or none, have another generation and c
 
 from __future__ import annotations
 
+import json
+import os
+from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import structlog
 
-from caserver.agent.own_secret import SECRET_FILE, known_keyring
+from caserver.agent.own_secret import SECRET_FILE, keyring_of, known_keyring
 from caserver.config.agent_config import AgentConfig
+from caserver.consul_snapshot.records import Records
+from caserver.consul_snapshot.takeover import Takeover
+from caserver.environment import Entropy
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import HIGHEST_LEVEL
-from caserver.node.archive import ARCHIVE_MAX
-from caserver.node.snapshots import Verified, verify
+from caserver.node.archive import Meta, encoded_state, unpack
+from caserver.node.snapshots import verified
 from caserver.pki.certificates import format_time
+from caserver.providers.registry import config_formats
 from caserver.raft.storage import recovery
 from caserver.raft.storage.disk import PosixDisk
 from caserver.state.codec import encode_state
@@ -26,51 +34,83 @@ from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
 from caserver.state.restore_report import UNKNOWN_PAST
 
+_LOGGED_MAX = 100  # things that are left out
+_UNKNOWN_AT_CONSUL = "this cluster does not know Consul's leaves, nor any change in Consul after the snapshot"
+
 _log = structlog.get_logger("caserver.agent")
 
 
-def begin_from_snapshot(config: AgentConfig, file: Path) -> dict[str, object] | None:
+def begin_from_snapshot(config: AgentConfig, file: Path, entropy: Entropy) -> dict[str, object] | None:
     """Write the state in ``file`` into the data directory, unless that has data; then the file is not even read.
 
     Return the fields for the audit trail; None if nothing was restored.
     """
     if config.data_dir is None or config.dev:
         raise InvalidConfig("-restore needs a server with a data_dir; remove -dev")
-    keyring = known_keyring(config)
-    if keyring is None:
-        raise InvalidConfig(
-            "-restore needs the secret of the cluster that saved the snapshot: set cluster_secret. "
-            f"A single server had it in the file {SECRET_FILE} in its data_dir"
-        )
+    keyring, snapshot = known_keyring(config), None
+    if keyring is None:  # a single server makes its secret, but only for a usable snapshot of Consul
+        snapshot = _read(file, config, None)
+        keyring = keyring_of(config, entropy)
     with closing(PosixDisk(config.data_dir)) as disk:
         if config.rejoin or not recovery.is_new(disk, keyring):
             reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
             _log.warning("ignored -restore", reason=f"{reason}; remove the flag")
             return None
-        snapshot = _read(file, keyring)
+        meta, saved = snapshot or _read(file, config, keyring)
         # No clock and no name of a file: all servers must compute the same bytes.
-        state = restored_state(CAState(raised_to=HIGHEST_LEVEL), snapshot.state, 0)
+        state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved(keyring), 0)
         names = {config.node_name, *config.peers}
         recovery.begin(disk, encode_state(state), state.cluster_id, keyring=keyring, node=config.node_name, names=names)
-    saved_at = snapshot.meta.saved_at
     fields: dict[str, object] = {
         "file": str(file),
-        "saved": saved_at and format_time(saved_at),
+        "saved": meta.saved_at and format_time(meta.saved_at),
         "trust_domain": state.trust_domain,
         "roots": ", ".join(root.id for root in state.roots),
     }
-    _log.warning(f"restored a snapshot into a new cluster; {UNKNOWN_PAST}", **fields)
+    _log.warning(
+        f"restored a snapshot into a new cluster; {UNKNOWN_PAST if meta.seal else _UNKNOWN_AT_CONSUL}", **fields
+    )
     return fields
 
 
-def _read(file: Path, keyring: Keyring) -> Verified:
+def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Meta, Callable[[Keyring], CAState]]:
+    """Verify a snapshot; return its description, and the function that gives its state."""
+    records = Records()
     try:
         with file.open("rb") as source:
-            data = source.read(ARCHIVE_MAX + 1)
-        if len(data) > ARCHIVE_MAX:
-            raise InvalidConfig(f"-restore={file}: a snapshot has at most {ARCHIVE_MAX >> 20} MiB; name another file")
-        return verify(data, keyring)
+            meta, own = unpack(source, records.load)
+        if not own:
+            return meta, _of_consul(meta, records, config)
+        if keyring is None:
+            raise InvalidConfig(
+                "-restore needs the secret of the cluster that saved the snapshot: set cluster_secret. "
+                f"A single server had it in the file {SECRET_FILE} in its data_dir"
+            )
+        state = verified(meta, encoded_state(own), keyring).state
     except OSError as exc:
         raise InvalidConfig(f"-restore={file}: {exc.strerror}; name a snapshot that this user can read") from exc
     except InvalidArchive as exc:
         raise InvalidConfig(f"-restore={file}: {exc.detail}") from exc
+    return meta, lambda _: state
+
+
+def _of_consul(meta: Meta, records: Records, config: AgentConfig) -> Callable[[Keyring], CAState]:
+    connect = config.connect
+    taken = Takeover(meta, records, config_formats(os.environ, connect.file_dir))
+    if taken.datacenter != config.datacenter:
+        theirs = json.dumps(taken.datacenter[:100])
+        raise InvalidArchive(
+            f'the datacenter of Consul is {theirs}, but that of this server is "{config.datacenter}", which would change '
+            f"every SPIFFE ID; write datacenter = {theirs} into the file of every server"
+        )
+    configuration = taken.configuration(connect.ca_provider, connect.ca_config)
+    for what, why in taken.left_out[:_LOGGED_MAX]:
+        _log.warning("left out of Consul's snapshot", what=what, reason=why)
+    if len(taken.left_out) > _LOGGED_MAX:
+        _log.warning("more was left out of Consul's snapshot; `caserver snapshot inspect` lists everything")
+    if taken.access.tokens and (not config.acl.enabled or config.acl.default_allow):
+        _log.warning(
+            "Consul had ACLs, but this server's file admits clients without a token; to keep them out, "
+            "run `caserver acl enable -default-policy=deny`"
+        )
+    return partial(taken.state, configuration)

@@ -99,7 +99,7 @@ _SETTINGS = (
     ),
     Flag(
         "restore",
-        "Start a new cluster from this snapshot. Give every server the same file. It has no effect if data_dir has data.",
+        "Start a new cluster from this snapshot of caserver or Consul. Give every server the same file. It has no effect if data_dir has data.",
         placeholder="path",
     ),
     Flag(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +13,9 @@ from caserver.client.files import replacing
 from caserver.errors import InvalidArchive
 
 if TYPE_CHECKING:
+    from caserver.consul_snapshot.records import Records
     from caserver.node.archive import Meta
+    from caserver.state.model import CARoot
 
 _COLUMN = 11  # width of Consul's first column, without the gap
 
@@ -56,20 +58,21 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
+    from caserver.consul_snapshot.records import Records  # noqa: PLC0415 - loads msgspec
     from caserver.node.archive import encoded_state, unpack  # noqa: PLC0415 - loads the certificate library
 
-    source = _file(parsed)
+    source, records = _file(parsed), Records()
     try:
         with source.open("rb") as file:
-            meta, state = unpack(file)
-        facts = _facts(meta) | (_content(meta, encoded_state(state)) if meta.seal else {})
+            meta, state = unpack(file, records.load)
+        facts = _facts(meta) | (_content(meta, encoded_state(state)) if state else _consul_content(meta, records))
     except OSError as exc:
         raise _unopened(source, exc) from exc
     except InvalidArchive as exc:
         raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
     show(parsed, facts, _rows)
-    if not meta.seal:
-        complain("Warning: caserver did not save this snapshot and cannot restore it; it may be one of Consul")
+    if state and not meta.seal:
+        complain("Warning: the snapshot has no seal, so caserver cannot restore it")
 
 
 def _facts(meta: Meta) -> dict[str, object]:
@@ -88,21 +91,61 @@ def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     except InvalidArchive as exc:  # the file is whole, and a later release may read it
         complain(f"Warning: {exc.detail}")
         return saved
-    roots = [
+    counts = {"Tokens": len(state.acl.tokens), "Hosts": len(state.acl.hosts)}
+    return {
+        **saved,
+        "TrustDomain": state.trust_domain or "",
+        "Level": state.level,
+        **counts,
+        "Roots": _roots(state.roots),
+    }
+
+
+def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
+    """Describe what ``agent -restore`` takes from a snapshot of Consul, and what it leaves out."""
+    from caserver.consul_snapshot.takeover import Takeover  # noqa: PLC0415 - loads the certificate library
+    from caserver.pki.certificates import format_time  # noqa: PLC0415
+    from caserver.providers.registry import config_formats  # noqa: PLC0415
+
+    saved: dict[str, object] = {
+        "Saved": format_time(meta.saved_at) if meta.saved_at else "unknown",
+        "SavedBy": f"Consul {records.version}".strip(),
+    }
+    try:
+        taken = Takeover(meta, records, config_formats({}, None))
+        saved |= {
+            "Datacenter": taken.datacenter,
+            "TrustDomain": f"{taken.cluster_id}.consul",
+            "Provider": taken.provider,
+            "Settings": ", ".join(sorted(taken.settings)),
+            "Tokens": len(taken.access.tokens),
+            "Policies": len(taken.access.policies),
+            "Roots": _roots(taken.roots),
+            "LeftOut": [{"What": what, "Reason": why} for what, why in taken.left_out],
+        }
+        taken.configuration()
+    except InvalidArchive as exc:  # the file is whole
+        complain(f"Warning: `caserver agent -restore` refuses this snapshot: {exc.detail}")
+    return saved
+
+
+def _roots(roots: Iterable[CARoot]) -> list[dict[str, str]]:
+    from caserver.pki.certificates import format_time  # noqa: PLC0415 - loads the certificate library
+
+    return [
         {
             "ID": root.id,
             "Status": "active" if root.active else "former" if root.distrusted_at is None else "distrusted",
             "NotAfter": format_time(root.not_after),
         }
-        for root in sorted(state.roots, key=lambda root: -root.epoch)
+        for root in sorted(roots, key=lambda root: -root.epoch)
     ]
-    counts = {"Tokens": len(state.acl.tokens), "Hosts": len(state.acl.hosts)}
-    return {**saved, "TrustDomain": state.trust_domain or "", "Level": state.level, **counts, "Roots": roots}
 
 
 def _rows(facts: Mapping[str, Any]) -> str:
-    rows = [(name.ljust(_COLUMN), str(value)) for name, value in facts.items() if name != "Roots"]
+    rows = [(name.ljust(_COLUMN), str(value)) for name, value in facts.items() if not isinstance(value, list)]
     rows += [("Root", "{ID}  {Status}, expires {NotAfter}".format(**root)) for root in facts.get("Roots", ())]
+    rows += [("Left out", "{What}: {Reason}".format(**each)) for each in facts.get("LeftOut", ())]
     return table(rows) + "\n"
 
 
@@ -133,7 +176,8 @@ COMMANDS = (
     Command(
         words="snapshot inspect",
         usage="[options] FILE",
-        description="Verify a snapshot file and show its date, trust domain and roots. No server is needed.",
+        description="Verify a snapshot file and show its date, trust domain and roots. No server is needed. For a "
+        "snapshot of Consul, it lists what `caserver agent -restore=FILE` takes and what it leaves out.",
         example="caserver snapshot inspect backup.snap",
         flags=options(format_flag("table", "json")),
         run=_inspect,

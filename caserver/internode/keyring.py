@@ -64,6 +64,7 @@ class _Derived(Struct, frozen=True):
     audit_key: bytes
     bootstrap_seed: bytes
     file_seed: bytes
+    content_seed: bytes
 
     __repr__ = object.__repr__  # hides the secrets
 
@@ -88,6 +89,7 @@ def _derive(secret: bytes) -> _Derived:
         audit_key=_labelled(secret, b"audit", 32),
         bootstrap_seed=_labelled(secret, b"acl-bootstrap", 32),
         file_seed=_labelled(secret, b"files", 32),
+        content_seed=_labelled(secret, b"content", 32),
     )
 
 
@@ -134,6 +136,10 @@ class Keyring:
         """Return the keys for one kind of stored file."""
         label = b"file/" + file.encode()
         return FileKeys(file, [FileKey(each.key_id, _labelled(each.file_seed, label, 32)) for each in self._all])
+
+    def derive(self, content: bytes, length: int) -> bytes:
+        """Return secret bytes for ``content``, where all servers need the same ones and cannot draw them."""
+        return _labelled(self._current.content_seed, hashlib.sha256(content).digest(), length)
 
     def seal(self, plaintext: bytes, *, purpose: str, nonce: bytes) -> Sealed:
         """Encrypt with the current key. ``nonce`` is 12 new random bytes; ``open`` needs the same ``purpose``."""

@@ -13,7 +13,7 @@ import re
 import struct
 import tarfile
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from typing import BinaryIO
 
@@ -25,9 +25,11 @@ from caserver.internode.keyring import Sealed
 VERSION = 1  # of Consul's meta.json
 ARCHIVE_MAX = 128 << 20  # bytes, compressed
 STATE_MAX = 256 << 20  # bytes of state.bin
+CONSUL_STATE_MAX = 8 << 30  # bytes of Consul's state.bin, which is never in memory as a whole
+_PIECE = 1 << 20
 _SMALL_MAX = 64 << 10  # bytes of meta.json, and of SHA256SUMS
 _META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
-_LIMITS = {_META: _SMALL_MAX, _STATE: STATE_MAX, _SUMS: _SMALL_MAX}
+_LIMITS = {_META: _SMALL_MAX, _STATE: CONSUL_STATE_MAX, _SUMS: _SMALL_MAX}
 _BLOCK = 512  # bytes of tar
 _GZIP = 31  # wbits of zlib for a gzip member
 _GZIP_HEAD = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\xff"  # Go's; `snapshot save` of the first release accepts no other
@@ -35,6 +37,9 @@ _GZIP_HEAD = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\xff"  # Go's; `snapshot save
 _LAST_INDEX = b"\x81\xa9LastIndex\xcf"
 _RECORD = b"\x64\xdb"  # our type, and a string with a length of 32 bits
 _RECORD_HEAD = len(_RECORD) + 4
+_HEAD = len(_LAST_INDEX) + 9  # bytes of state.bin that tell who wrote it
+
+Consumer = Callable[[Callable[[int], bytes]], None]  # gets the function that reads Consul's state.bin
 
 
 def _go_name(field: str) -> str:
@@ -140,12 +145,12 @@ class Making:
 
 def read_meta(source: BinaryIO) -> Meta:
     """Verify a snapshot of caserver or Consul, but not its state; InvalidArchive."""
-    return unpack(source)[0]
+    return unpack(source, lambda _: None)[0]
 
 
 def read(source: BinaryIO) -> tuple[Meta, bytes]:
     """Verify a snapshot of caserver; return its description and the encoded state. The seal is left to the caller."""
-    meta, state = unpack(source)
+    meta, state = unpack(source, _refuse_consul)
     return meta, encoded_state(state)
 
 
@@ -154,24 +159,64 @@ def encoded_state(file: bytes) -> bytes:
     return b"".join(_records(file))
 
 
-def unpack(source: BinaryIO) -> tuple[Meta, bytes]:
-    """Verify a snapshot of caserver or Consul; return its description and ``state.bin``."""
+class _Member:
+    """One file of the archive, which is hashed while it is read."""
+
+    def __init__(self, plain: gzip.GzipFile, size: int) -> None:
+        self.size = size
+        self.head = _some(plain, min(size, _HEAD))
+        self.hash = hashlib.sha256(self.head)
+        self._plain, self._unread, self._left = plain, self.head, size - len(self.head)
+
+    def read(self, count: int) -> bytes:
+        first, self._unread = self._unread[:count], self._unread[count:]
+        rest = _take(self._plain, min(count - len(first), self._left))
+        self._left -= len(rest)
+        self.hash.update(rest)
+        return first + rest
+
+
+def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, bytes]:
+    """Verify a snapshot of caserver or Consul; return its description and ``state.bin``.
+
+    With ``of_consul``, Consul's state goes there instead, and is returned empty. It is verified only when this call returns.
+    """
     files: dict[str, bytes] = {}
+    members: dict[str, _Member] = {}
     with gzip.GzipFile(fileobj=source) as plain:
         while (found := _tar_entry(_take(plain, _BLOCK))) is not None:
             name, size = found
             if name in files:
                 raise _damaged(f"it contains {name} twice")
-            files[name] = _take(plain, size)
+            member = members[name] = _Member(plain, size)
+            if of_consul and name == _STATE and b'"Seal"' not in files.get(_META, b"") and _is_consuls(member.head):
+                of_consul(member.read)
+                while member.read(_PIECE):
+                    pass
+            elif size > STATE_MAX:
+                raise InvalidArchive(f"{name} has {size} bytes; at most {STATE_MAX} are allowed")
+            files[name] = member.read(size)
             _take(plain, len(_padding(size)))
         if _some(plain, _BLOCK + 1) != bytes(_BLOCK):  # the second empty block ends the tar
             raise _damaged("data follows its end")
     if missing := [name for name in _LIMITS if name not in files]:
         raise InvalidArchive(f"the file contains no {', no '.join(missing)}: it is not a complete snapshot")
-    expected = _sums({name: hashlib.sha256(files[name]).hexdigest() for name in (_META, _STATE)})
+    expected = _sums({name: members[name].hash.hexdigest() for name in (_META, _STATE)})
     if sorted(files[_SUMS].splitlines(keepends=True)) != sorted(expected):
         raise _damaged(f"its files do not match {_SUMS}")
-    return _decode_meta(files[_META], len(files[_STATE])), files[_STATE]
+    return _decode_meta(files[_META], members[_STATE].size), files[_STATE]
+
+
+def _is_consuls(state: bytes) -> bool:
+    is_ours = state.startswith(_LAST_INDEX) and state[_HEAD - 1 : _HEAD] == _RECORD[:1]
+    return state.startswith(_LAST_INDEX[:-1]) and not is_ours
+
+
+def _refuse_consul(_: object) -> None:
+    raise InvalidArchive(
+        "this is a snapshot of Consul itself, which a running cluster cannot restore; to take over its CA, start a new "
+        "cluster with `caserver agent -restore=FILE`"
+    )
 
 
 def _take(plain: gzip.GzipFile, count: int) -> bytes:
@@ -230,11 +275,8 @@ def _records(file: bytes) -> Iterator[bytes]:
         raise InvalidArchive(
             "the state in the snapshot is neither caserver's nor Consul's; use a file that caserver saved"
         )
-    if not file.startswith(_LAST_INDEX) or file[place : place + 1] != _RECORD[:1]:
-        raise InvalidArchive(
-            "this is a snapshot of Consul itself, which caserver cannot restore; to take over a CA of Consul, start a new "
-            "cluster with its root certificate, private key and cluster ID in ca_config"
-        )
+    if _is_consuls(file):
+        _refuse_consul(file)
     while place < len(file):
         head = file[place : place + _RECORD_HEAD]
         if not head.startswith(_RECORD) or len(head) < _RECORD_HEAD:

@@ -171,7 +171,11 @@ def decoded(encoded: bytes) -> tuple[bytes, CAState]:
 
 def verify(data: bytes, keyring: Keyring) -> Verified:
     """Check a snapshot completely; InvalidArchive. A large one takes seconds."""
-    meta, encoded = archive.read(io.BytesIO(data))
+    return verified(*archive.read(io.BytesIO(data)), keyring)
+
+
+def verified(meta: archive.Meta, encoded: bytes, keyring: Keyring) -> Verified:
+    """Check the seal and the state of an unpacked snapshot; InvalidArchive."""
     _check_seal(meta.seal, encoded, keyring)
     encoded, state = decoded(encoded)
     if state.active_root is None:

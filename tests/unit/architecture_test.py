@@ -28,6 +28,7 @@ ROOMS = (
     "workload",
     "agent",
     "api",
+    "consul_snapshot",
     "node",
     "legacy",
     "authority",
@@ -74,6 +75,7 @@ OWNERS = {
     "grpclib": {"caserver.workload.grpc_server", "caserver.client.workload_api"},
     "h2": {"caserver.workload.grpc_server"},
     "google.protobuf": {"caserver.client.spiffe_messages"},
+    "msgpack": {"caserver.consul_snapshot.records"},
     "jwt": {"caserver.pki.jws"},
 }
 CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_context"}

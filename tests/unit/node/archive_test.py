@@ -124,7 +124,7 @@ def test_a_snapshot_of_consul_can_be_inspected_but_not_restored():
 
     assert (read_meta(io.BytesIO(data)).index, read_meta(io.BytesIO(data)).seal) == (31, b"")
     assert "a snapshot of Consul itself" in refusal(data)
-    assert "start a new cluster with its root certificate" in refusal(data)
+    assert "`caserver agent -restore=FILE`" in refusal(data)
 
 
 def test_a_flipped_bit_is_noticed_or_harmless():
