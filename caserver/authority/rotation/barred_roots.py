@@ -19,6 +19,11 @@ def require_not_barred(state: CAState, root_pem: str | None, now: int, *, key: o
     """Raise InvalidConfig if a root must not become active. ``key`` is the public key of a root that does not exist yet."""
     for fault in _faults(state, barred_roots(state).values(), root_pem, key, now):
         raise InvalidConfig(f"{fault}; use another key")
+    # A root from a snapshot of Consul waits for its provider. No key here could cross-sign another one.
+    for root in (each for each in state.roots if not each.active and each.rotated_out_at is None):
+        if root_pem is None or describe(root_pem).id != root.id:
+            remedy = "set the configuration of the provider that has it with `caserver connect ca set-config`"
+            raise InvalidConfig(f"the provider does not have Consul's root {root.id} as its default; {remedy}")
 
 
 def checked_restore(state: CAState, snapshot: CAState, leadership: Leadership, now: int) -> CAState:

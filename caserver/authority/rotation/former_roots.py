@@ -47,6 +47,10 @@ def latest_former(state: CAState) -> CARoot:
         raise InvalidConfig(f"the former root {former.id} is distrusted and its key erased; rotate to another root")
     if not former.has_root_key:
         remedy = f'set the former configuration with Provider "{former.provider}" again'
+        if not former.backend and not former.signs_here:
+            remedy = (
+                "it did not come along from Consul, so set the former configuration with its key, or keep this root"
+            )
         raise InvalidConfig(f"the key of the former root {former.id} is not in this cluster; {remedy}")
     return former
 

@@ -1,0 +1,184 @@
+"""``agent -restore`` with snapshots that a real Consul saves during the test."""
+
+import json
+from contextlib import contextmanager
+
+import pytest
+
+from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, ROOT, Cluster
+from tests.testkit.consul import ConsulCluster, find_program
+from tests.testkit.invariants import verifies
+from tests.testkit.openbao import unique
+
+PROGRAM = find_program()
+INITIAL = "0b0e7f0e-5f0a-4c57-9d3e-6a1d2c3b4a59"
+CA, LEAF = "/v1/connect/ca", "/v1/agent/connect/ca/leaf"
+TTLS = {"LeafCertTTL": "100h", "IntermediateCertTTL": "8760h"}
+KEY = (ROOT / "tests/testkit/keys/ec-256.pem").read_text()
+
+pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Consul 1.8; run scripts/consul")
+
+
+@contextmanager
+def consul_server(directory, default_policy="deny"):
+    with ConsulCluster(directory / "consul", PROGRAM, ("n1",)) as cluster:
+        (node,) = cluster.nodes
+        config = json.loads(node.config_file.read_text())
+        config["acl"]["default_policy"] = default_policy
+        node.config_file.write_text(json.dumps(config))
+        cluster.start_ready()
+        assert node.get("/v1/catalog/service/consul?index=1&wait=20s", token=MANAGEMENT).json()
+        yield node
+
+
+def successor(directory, consul, default_policy="deny", names=("n1",), **options):
+    file = directory / "consul.snap"
+    file.write_bytes(consul.get("/v1/snapshot", token=MANAGEMENT).body)
+    acl = {"enabled": True, "default_policy": default_policy, "tokens": {"initial_management": INITIAL}}
+    cluster = Cluster(directory / "new", names, settings={"acl": acl}, **options)
+    for node in cluster:
+        node.extra = (f"-restore={file}",)
+    return cluster
+
+
+def put(node, path, body=None):
+    reply = node.put(path, body, token=MANAGEMENT)
+    assert reply.status == 200, reply.text
+    return reply.json() if reply.body else None
+
+
+def bundle(node):
+    roots = node.get(f"{CA}/roots").json()
+    return (
+        roots["TrustDomain"],
+        roots["ActiveRootID"],
+        {each["ID"]: each["RootCert"].strip() for each in roots["Roots"]},
+    )
+
+
+def assert_each_root_accepts_both(consul, node):
+    assert bundle(node) == bundle(consul)
+    theirs, ours = (each.get(f"{LEAF}/web", token=MANAGEMENT).json() for each in (consul, node))
+    assert ours["ServiceURI"] == theirs["ServiceURI"]
+    assert [verifies(ours["CertPEM"], {pem}) for pem in bundle(consul)[2].values()] == [True, True]
+
+
+def test_three_servers_continue_a_rotation_of_consul(tmp_path):
+    with consul_server(tmp_path) as consul:
+        former = bundle(consul)[1]
+        # Consul 1.8 rotates only for a key that it is given.
+        put(consul, CONFIGURATION, {"Provider": "consul", "Config": {**TTLS, "PrivateKey": KEY, "Unknown": 1}})
+        with successor(tmp_path, consul, names=("n1", "n2", "n3")).start_ready() as cluster:
+            node = cluster.leader()
+            assert_each_root_accepts_both(consul, node)
+            _, active, roots = bundle(node)
+
+            assert node.get("/v1/acl/tokens", token=INITIAL).status == 200
+            patched = node.request("PATCH", CONFIGURATION, {"Config": {"LeafCertTTL": "1h"}}, token=MANAGEMENT)
+            assert (patched.status, bundle(node)[1]) == (200, active)
+            assert "did not come along from Consul" in node.put(f"{CA}/undo", token=MANAGEMENT).text
+            assert "unknown who else needs these roots" in str(put(node, f"{CA}/withdraw?plan&root={former}"))
+
+            backup = node.get("/v1/snapshot", token=MANAGEMENT).body
+            assert "your own root" in str(put(node, f"{CA}/rotate"))
+            leaf = node.get(f"{LEAF}/db", token=MANAGEMENT).json()["CertPEM"]
+            assert [verifies(leaf, {pem}) for pem in roots.values()] == [True, True]
+            put(node, "/v1/snapshot", backup)
+            assert bundle(node) == bundle(consul)
+            put(node, f"{CA}/distrust?root={active}")
+            put(node, f"{CA}/withdraw?root={active}")
+            assert not roots.keys() & bundle(node)[2].keys()
+            assert not [secret for secret in (MANAGEMENT, KEY.splitlines()[1]) if secret in cluster.logs()]
+
+
+def test_vault_keeps_its_root_and_another_root_is_refused(tmp_path, openbao):
+    vault = {"Address": openbao.address, "Token": openbao.token, "RootPKIPath": unique("root")}
+    with consul_server(tmp_path) as consul:
+        config = {**vault, "IntermediatePKIPath": unique("consul")}
+        put(consul, CONFIGURATION, {"Provider": "vault", "Config": {**config, **TTLS}})
+        with successor(tmp_path / "consul", consul).start_ready() as cluster:
+            assert_each_root_accepts_both(consul, cluster.nodes[0])
+
+        own = {**vault, "IntermediatePKIPath": unique("own")}
+        wrong = {**own, "RootPKIPath": unique("empty")}
+        with successor(tmp_path, consul, connect={"ca_provider": "vault", "ca_config": wrong}) as cluster:
+            cluster.start()
+            node = cluster.wait_for_log("does not have Consul's root")
+            assert f"{wrong['RootPKIPath']}/" not in openbao.mounts()
+
+            put(node, CONFIGURATION, {"Provider": "vault", "Config": own})
+            cluster.wait_ready()
+            assert_each_root_accepts_both(consul, node)
+            assert openbao.token not in cluster.logs()
+
+
+RULES = {
+    "all": 'service_prefix "" { policy = "write" }',
+    "not-db": 'service "db" { policy = "deny" }',
+    "read-w": 'service_prefix "w" { policy = "read" }\nservice "web-2" { policy = "write" }',
+    "json": '{"service": {"db": {"policy": "write"}}, "key_prefix": {"": {"policy": "list"}}}',
+    "operator": 'operator = "write"\nagent "n1" { policy = "read" }',
+    "reader": 'operator = "read"\nacl = "read"',
+    "twice": 'service "web" { policy = "write" }\nservice "web" { policy = "deny" }',
+    "misspelt": 'service "db" { policy = "deny" }\nservise "web" { policy = "deny" }',
+    "elsewhere": 'service_prefix "" { policy = "deny" }',
+    "deleted": 'service "web" { policy = "write" }',
+}
+ASKED = (
+    *(("GET", f"{LEAF}/{name}") for name in ("web", "web-2", "web-sidecar-proxy", "db")),
+    ("GET", "/v1/agent/self"),
+    ("GET", "/v1/operator/autopilot/configuration"),
+    ("GET", "/v1/acl/auth-methods"),
+    ("PUT", "/v1/acl/token"),
+)
+
+
+def linked(*names):
+    return {"Policies": [{"Name": name} for name in names]}
+
+
+def allowed(node, secret):
+    replies = {
+        path: node.request(method, path, {} if method == "PUT" else None, token=secret) for method, path in ASKED
+    }
+    assert all(
+        each.status == 200 or "Permission denied" in each.text or "ACL not found" in each.text
+        for each in replies.values()
+    )
+    return {path for path, reply in replies.items() if reply.status == 200}
+
+
+@pytest.mark.parametrize("default_policy", ["deny", "allow"])
+def test_a_token_has_the_permissions_that_it_had_in_consul_or_none(tmp_path, default_policy):
+    web = {"ServiceIdentities": [{"ServiceName": "web"}]}
+    same = [
+        *(linked(name) for name in ("all", "json", "operator", "reader", "global-management", "deleted")),
+        *(linked("all", name) for name in ("not-db", "read-w", "elsewhere")),
+        {},
+        {**web, "Local": True, "ExpirationTTL": "1h"},
+        {**web, **linked("read-w")},
+        {"ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc2"]}]},
+        {**linked("all"), "Roles": [{"Name": "limited"}]},
+        *({"NodeIdentities": [{"NodeName": "n1", "Datacenter": each}]} for each in ("dc1", "dc2")),
+    ]
+    none = [linked("all", "twice"), linked("all", "misspelt"), {**linked("all"), "Roles": [{"Name": "broken"}]}]
+    with consul_server(tmp_path, default_policy) as consul:
+        for name, rules in RULES.items():
+            where = ["dc2"] if name == "elsewhere" else []
+            policy = put(consul, "/v1/acl/policy", {"Name": name, "Rules": rules, "Datacenters": where})
+        put(consul, "/v1/acl/role", {"Name": "limited", **linked("not-db"), **web})
+        put(consul, "/v1/acl/role", {"Name": "broken", **linked("twice")})
+        put(consul, "/v1/acl/token/00000000-0000-0000-0000-000000000002", linked("misspelt"))
+        kept, lost = ([put(consul, "/v1/acl/token", each) for each in given] for given in (same, none))
+        legacy = put(consul, "/v1/acl/create", {"Type": "client", "Rules": RULES["not-db"]})["ID"]
+        assert consul.request("DELETE", f"/v1/acl/policy/{policy['ID']}", token=MANAGEMENT).status == 200
+
+        with successor(tmp_path, consul, default_policy).start_ready() as cluster:
+            (node,) = cluster.nodes
+            for given, token in zip(same, kept, strict=True):
+                assert allowed(node, token["SecretID"]) == allowed(consul, token["SecretID"]), given
+                assert (
+                    node.get("/v1/acl/token/self", token=token["SecretID"]).json()["AccessorID"] == token["AccessorID"]
+                )
+            assert [allowed(node, each) for each in ("", legacy, *(each["SecretID"] for each in lost))] == [set()] * 5
+            assert ("admits clients without a token" in node.log) == (default_policy == "allow")
