@@ -30,6 +30,7 @@ LONGEST = (
     "fault/vault_kill",
     "cluster/workload",
     "cluster/join",
+    "e2e/from_consul",
     "fault/soak",
     "contract/api/fuzz",
     "cluster/vault_load",

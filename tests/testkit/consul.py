@@ -27,8 +27,10 @@ def find_program() -> str | None:
 class ConsulCluster(Cluster):
     """Consul servers on disk with ACLs, without a limit of CSRs."""
 
-    def __init__(self, directory: Path, program: str, names: Sequence[str] = ("c1", "c2", "c3")) -> None:
-        self._program = program
+    def __init__(
+        self, directory: Path, program: str, names: Sequence[str] = ("c1", "c2", "c3"), datacenter: str = "dc1"
+    ) -> None:
+        self._program, self._datacenter = program, datacenter
         super().__init__(directory, names, secret="unused")
         give_back(node.forward_port for node in self.nodes)  # gossip needs the UDP ports
 
@@ -36,6 +38,7 @@ class ConsulCluster(Cluster):
         config = {
             "server": True,
             "bootstrap_expect": len(self.nodes),
+            "datacenter": self._datacenter,
             "node_name": node.name,
             "data_dir": str(node.data_dir),
             "bind_addr": node.address,

@@ -10,6 +10,7 @@ from __future__ import annotations
 import itertools
 import os
 import random
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -17,6 +18,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
+from pathlib import Path
 
 from cryptography.x509.oid import NameOID
 
@@ -24,14 +26,16 @@ from caserver.client import Identity
 from caserver.pki.certificates import load_certificate
 from tests.testkit.callers import Callers, converse, shake, wait_until_accepted
 from tests.testkit.cluster import CONFIGURATION, LOOPBACK, SLOW_POLL, Node, wait_for
-from tests.testkit.examples import EXAMPLES, Machine, application, run_envoy, run_nginx
+from tests.testkit.examples import EXAMPLES, Machine, application, run_envoy, run_go, run_nginx
 from tests.testkit.workload_agent import WorkloadAgent
 
 PAUSE = 0.04  # seconds between two connections of a client
 KILL_WITHIN = 2.0  # seconds until the next kill of an agent
 MOVED_WITHIN = 120.0  # seconds until all services have new certificates
 NGINX, PYTHON, ENVOY = 8443, 8445, 8446  # ports in the examples
+GO = 8444  # that of HAProxy, which does not run here
 SERVERS = (NGINX, PYTHON, ENVOY)
+WITH_GO = (*SERVERS, GO)  # Go runs as server and as client
 AGENT = """
 servers = ["ca1:8500", "ca2:8500", "ca3:8500"]
 socket  = "/run/caserver/workload.sock"
@@ -52,21 +56,50 @@ FULL = {
 
 
 @dataclass(frozen=True, slots=True)
-class Mesh:
-    """The two hosts with their workload agents, and the clients that connect all the time."""
+class Hosts:
+    """The two hosts."""
 
-    server: Node  # of the CA
     shop: Machine
     web: Machine
-    agents: tuple[WorkloadAgent, ...]
+    servers: Sequence[int]  # the ports in the examples at which ``web`` runs
+
+    def run(self, python: Callable[[int], str]) -> dict[str, Callable[[], str]]:
+        """Start the programs other than Python, and return the exchange of each client as soon as it works.
+
+        ``python`` connects to a port.
+        """
+        web, shop, ports = self.web, self.shop, [self.web.port(each) for each in self.servers]
+        upstream = UPSTREAM.format(servers=" ".join(f"server {LOOPBACK}:{port};" for port in ports))
+        for machine, site, more in ((web, "server.conf", ""), (shop, "client.conf", upstream)):
+            text = machine.example(f"nginx/{site}").read_text()
+            (machine.directory / "conf.d" / site).write_text(text + more)
+            run_nginx(machine)
+            run_envoy(machine)
+        turns = itertools.cycle(ports)
+        exchanges: dict[str, Callable[[], str]] = {
+            "nginx": partial(converse, shop.port(9001)),
+            "envoy": partial(converse, shop.port(9000)),
+            "python": lambda: python(next(turns)),
+        }
+        if GO in self.servers:
+            _run_go(web, shop, ports)
+            exchanges["go"] = partial(converse, shop.port(GO))
+        for exchange in (*(partial(shake, port, shop.files("shop")) for port in ports), *exchanges.values()):
+            wait_until_accepted(exchange)
+        return exchanges
+
+
+@dataclass(frozen=True, slots=True)
+class Traffic(Hosts):
+    """The two hosts, and the clients that connect all the time."""
+
     clients: Callers
-    token: str  # of the operator
 
     def issuers(self) -> set[str]:
         """Return the common names of the issuers of all certificates in use."""
         shop = load_certificate((self.shop.files("shop") / "cert.pem").read_text())
         (name,) = shop.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
-        return {str(name.value), *(shake(self.web.port(port), self.shop.files("shop")) for port in SERVERS)}
+        return {str(name.value), *(shake(self.web.port(port), self.shop.files("shop")) for port in self.servers)}
 
     def handshakes(self, since: Mapping[str, int]) -> dict[str, int]:
         """Return what each client has made since it had made those in ``since``."""
@@ -91,6 +124,15 @@ class Mesh:
         assert not failures, f"{len(failures)} failures: " + "\n".join(failures[:20])
 
 
+@dataclass(frozen=True, slots=True)
+class Mesh(Traffic):
+    """Traffic between hosts with workload agents."""
+
+    server: Node  # of the CA
+    agents: tuple[WorkloadAgent, ...]
+    token: str  # of the operator
+
+
 @contextmanager
 def service_mesh(
     server: Node,
@@ -98,6 +140,7 @@ def service_mesh(
     *,
     token: str = "",
     pause: float = PAUSE,
+    servers: Sequence[int] = SERVERS,
     prepared: Callable[[Machine, str], AbstractContextManager[str]] = lambda *_: nullcontext(""),
 ) -> Iterator[Mesh]:
     """Start the hosts. The agents use the servers of the CA at ``addresses``.
@@ -108,34 +151,38 @@ def service_mesh(
     reply = server.put(CONFIGURATION, {"Provider": "consul", "Config": config}, token=token)
     assert reply.status == HTTPStatus.OK, reply.text
     with ExitStack() as stack:
-        port = str(stack.enter_context(application()))
-        web = stack.enter_context(Machine(addresses, {"8080": port, **FULL}))
-        ports = [web.port(each) for each in SERVERS]
-        shop = stack.enter_context(Machine(addresses, {**_endpoints(ports), **FULL}))
+        hosts = stack.enter_context(two_hosts(addresses, servers))
+        web, shop = hosts.web, hosts.shop
         agents = tuple(
             stack.enter_context(_agent(machine, service, stack.enter_context(prepared(machine, service))))
             for machine, service in ((web, "web"), (shop, "shop"))
         )
-        upstream = UPSTREAM.format(servers=" ".join(f"server {LOOPBACK}:{port};" for port in ports))
-        for machine, site, more in ((web, "server.conf", ""), (shop, "client.conf", upstream)):
-            text = machine.example(f"nginx/{site}").read_text()
-            (machine.directory / "conf.d" / site).write_text(text + more)
-            run_nginx(machine)
-            run_envoy(machine)
         _run_python(web)
-        for each in ports:
-            wait_until_accepted(partial(shake, each, shop.files("shop")))
+        tls = stack.enter_context(Identity("shop", socket=_socket(shop))).context(peers="web")
+        exchanges = hosts.run(lambda port: converse(port, tls=tls))
+        clients = stack.enter_context(Callers(exchanges, pause=pause))
+        yield Mesh(shop, web, servers, clients, server, agents, token)
 
-        identity = stack.enter_context(Identity("shop", socket=_socket(shop)))
-        tls, turns = identity.context(peers="web"), itertools.cycle(ports)
-        exchanges: dict[str, Callable[[], str]] = {
-            "nginx": partial(converse, shop.port(9001)),
-            "envoy": partial(converse, shop.port(9000)),
-            "python": lambda: converse(next(turns), tls=tls),
-        }
-        for exchange in exchanges.values():
-            wait_until_accepted(exchange)
-        yield Mesh(server, shop, web, agents, stack.enter_context(Callers(exchanges, pause=pause)), token)
+
+@contextmanager
+def two_hosts(
+    addresses: Sequence[str], servers: Sequence[int], texts: Mapping[str, str] | None = None
+) -> Iterator[Hosts]:
+    """Prepare both hosts. ``texts`` replace more texts of the examples."""
+    changed = {**FULL, **(texts or {})}
+    with application() as port, Machine(addresses, {"8080": str(port), **changed}) as web:
+        endpoints = _endpoints([web.port(each) for each in servers])
+        with Machine(addresses, {**endpoints, **changed}) as shop:
+            yield Hosts(shop, web, servers)
+
+
+def _run_go(web: Machine, shop: Machine, ports: Sequence[int]) -> None:
+    example = (EXAMPLES / "go/payments.go").read_text().replace(str(PYTHON), str(GO))
+    web.example("go/payments.go").write_text(web.adapt(example.replace("caserver/payments", "caserver/web")))
+    run_go(web)
+    program = shop.directory / "bin" / "client"
+    subprocess.run(["go", "build", "-o", program, Path(__file__).with_name("go_client.go")], check=True)
+    shop.run("go", program, shop.files("shop"), *(f"{LOOPBACK}:{port}" for port in (shop.port(GO), *ports)))
 
 
 def _endpoints(ports: Sequence[int]) -> dict[str, str]:
