@@ -14,6 +14,7 @@ from msgspec import structs
 from caserver.acl.gate import HMAC_KEY_PURPOSE
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.rotation.intent import check_index
+from caserver.authority.rotation.plan import require_own_path
 from caserver.authority.upgrade import raise_level
 from caserver.environment import Clock, Entropy, epoch_seconds, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
@@ -126,11 +127,8 @@ class Initialization:
             faults := dns_name_faults(inspection.root_pem, configuration.effective.leaf_domains)
         ):
             raise InvalidConfig(fault_text(faults))
-        if inspection.own_keys and not self.is_done:
-            # Both clusters would use the same names there, and the cleanup of one would delete the key of the other.
-            problem = f"has the key {inspection.own_keys[0]} of another cluster with this trust domain"
-            remedy = "set a path of its own; to replace a lost cluster, start with `-restore` and its backup instead"
-            raise InvalidConfig(str(Fault("IntermediatePKIPath", problem, remedy)))
+        if not self.is_done:
+            require_own_path(inspection)
         return named
 
     async def _inspect(self, configuration: CAConfiguration, cluster_id: str) -> Inspection:

@@ -52,6 +52,8 @@ def plan_change(
     if _ORDER.index(effect) <= _ORDER.index(intent.at_least) and intent.at_least is not Effect.NOTHING:
         effect, reason = intent.at_least, intent.reason
     _check(active, wanted, stored, inspection, effect)
+    if active is None and state.change is None and not state.cleanups:  # so no key of this cluster exists
+        require_own_path(inspection)
     if effect is Effect.ROTATE:
         require_not_barred(state, inspection.root_pem, now, key=root_public_key(wanted, inspection.root_pem))
         _require_short_paths(state, wanted, inspection, now)
@@ -78,6 +80,15 @@ def plan_change(
         rotation=rotation,
     )
     return PlannedChange(plan=plan, intent=intent, expect_index=index, expect_epoch=state.ca_epoch)
+
+
+def require_own_path(inspection: Inspection) -> None:
+    """Refuse the keys that a new cluster finds under its names: its cleanup would delete those of another cluster."""
+    for name in inspection.own_keys:
+        remedy = "set a path of its own; to replace a lost cluster, start with `-restore` and its backup instead"
+        raise InvalidConfig(
+            f"IntermediatePKIPath: has the key {name} of another cluster with this trust domain; {remedy}"
+        )
 
 
 def keeps_external_root(intent: Intent, stored: CAConfiguration) -> bool:

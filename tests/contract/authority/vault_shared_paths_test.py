@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from datetime import timedelta
 
 import pytest
 
@@ -13,6 +14,7 @@ from caserver.operations.ca import RenewIntermediate, SignLeaves
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
 from caserver.state.configuration import parse_initial
+from tests.cluster.from_consul_test import successor
 from tests.contract.authority.vault_rotation_test import Leader
 from tests.testkit import openssl
 from tests.testkit.assembled import assembled
@@ -150,3 +152,31 @@ async def test_a_second_cluster_needs_an_intermediate_path_of_its_own(vault, giv
             assert (second.log.state.cluster_id, second.active.id) == (first.log.state.cluster_id, first.active.id)
         assert contents(vault.server, config) == before
         assert (await leaf_of(first)).chain_pem
+
+
+def test_a_second_cluster_from_a_snapshot_of_consul_needs_a_path_of_its_own(openbao, consul, tmp_path):
+    config = new_paths(openbao)
+    assert consul.put(CONFIGURATION, {"Provider": "vault", "Config": config}, token=MANAGEMENT).status == 200
+    assert consul.get("/v1/catalog/service/consul?index=1&wait=20s", token=MANAGEMENT).json()
+    (tmp_path / "trial").mkdir()
+    with successor(tmp_path / "trial", consul).start_ready(), successor(tmp_path, consul) as second:
+        before = contents(openbao, config)
+        second.start()
+        node = second.wait_for_log("of another cluster with this trust domain")
+        own = config | {"IntermediatePKIPath": unique("intermediate")}
+        assert node.put(CONFIGURATION, {"Provider": "vault", "Config": own}, token=MANAGEMENT).status == 200
+        second.wait_ready()
+        assert contents(openbao, config) == before
+
+
+async def test_a_new_intermediate_follows_when_a_rotation_of_consul_unmounts_the_shared_path(vault, consul):
+    config = new_paths(vault.server)
+    assert consul.put(CONFIGURATION, {"Provider": "vault", "Config": config}, token=MANAGEMENT).status == 200
+    async with started(vault, config) as leader:
+        root = leader.active
+        other = {"Provider": "vault", "Config": new_paths(vault.server)}
+        assert consul.put(CONFIGURATION, other, token=MANAGEMENT).status == 200
+        assert config["IntermediatePKIPath"] not in vault.server.mounts()
+        leader.clock.step(timedelta(minutes=10))
+        await asyncio.to_thread(wait_for, "a new intermediate", lambda: leader.active.epoch > root.epoch or None)
+        assert (await leaf_of(leader)).root_id == root.id
