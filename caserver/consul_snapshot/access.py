@@ -14,11 +14,11 @@ from caserver.acl.permissions import MANAGEMENT_RULES, parse_rules
 from caserver.consul_snapshot import records
 from caserver.errors import InvalidRequest
 from caserver.fields import Secret
-from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID, Policy, ServiceIdentity, Token
+from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID, READ, Policy, ServiceIdentity, Token
 
-_NOTHING = 'operator = "deny"\n' + "".join(
-    f'{each}_prefix "" {{ policy = "deny" }}\n' for each in ("agent", "node", "service")
-)
+_NO_OPERATOR = 'operator = "deny"\n'
+_READS_MORE = "operator:read also shows the CA configuration and all services here"
+_NOTHING = _NO_OPERATOR + "".join(f'{each}_prefix "" {{ policy = "deny" }}\n' for each in ("agent", "node", "service"))
 
 
 class _LeftOut(Exception):
@@ -35,21 +35,24 @@ class Access:
         self._datacenter, self._saved_at = found.datacenter, saved_at
         self._roles = {each.id: each for each in found.of(records.Role)}
         self._refused: dict[str, str] = {}  # ID -> name of the policies that are left out, but apply in this datacenter
+        self._operator: dict[str, set[str]] = {}  # ID of a policy -> its access to ``operator`` in this datacenter
         for policy in found.of(records.Policy):
             self._add_policy(policy)
         for token in found.of(records.Token):
             self._add_token(token)
 
     def _add_policy(self, given: records.Policy) -> None:
+        applies = not given.datacenters or self._datacenter in given.datacenters
         rules = MANAGEMENT_RULES if given.id == MANAGEMENT_ID else given.rules
         try:
             _require_known(given.unknown)
             grants = parse_rules(rules)
         except (_LeftOut, InvalidRequest) as exc:
             self.left_out.append((f"policy {given.name}", str(exc).partition("\n")[0]))
-            if not given.datacenters or self._datacenter in given.datacenters:
+            if applies:
                 self._refused[given.id] = given.name
         else:
+            self._operator[given.id] = {each.access for each in grants if applies and each.resource == "operator"}
             self.policies[given.id] = Policy(
                 given.id, given.name, given.description, rules, grants, given.datacenters, 1, 1
             )
@@ -63,6 +66,10 @@ class Access:
                 return
             self.left_out.append(("permissions of the anonymous token", f"{exc}; it is denied everything"))
             policies, identities = [self._policy("nothing", "Replaces Consul's anonymous permissions", _NOTHING)], []
+        if {access for each in policies for access in self._operator.get(each, ())} == {READ}:
+            policies.append(self._policy("no-operator", f"Added to tokens of Consul: {_READS_MORE}", _NO_OPERATOR))
+            remedy = f"to allow that, remove the policy {self.policies[policies[-1]].name} from the token"
+            self.left_out.append((f"operator:read of token {given.accessor_id}", f"{_READS_MORE}; {remedy}"))
         token = Token(
             accessor_id=given.accessor_id,
             secret_hash=b"",

@@ -52,6 +52,7 @@ class ProviderState(_Record, frozen=True):
     """A key of the built-in provider."""
 
     private_key: str
+    root_cert: str = ""
     intermediate_cert: str = ""  # only in a secondary datacenter
 
 

@@ -199,7 +199,8 @@ def _require_supported(
 def _require_issuer(root: records.Root, found: records.Records, saved_at: int) -> None:
     """Refuse an active root under which the new cluster cannot issue leaves."""
     in_vault = any(describe(each).subject.startswith("CN=sec-") for each in root.intermediate_certs)
-    if in_vault or any(each.intermediate_cert for each in found.of(records.ProviderState)):
+    states = (each for each in found.of(records.ProviderState) if each.root_cert.strip() == root.root_cert.strip())
+    if in_vault or any(each.intermediate_cert for each in states):
         raise InvalidArchive("this is a snapshot of a secondary datacenter, which has no root; save one of the primary")
     certificate, facts = load_certificate(root.root_cert), describe(root.root_cert)
     if certificate.issuer != certificate.subject:

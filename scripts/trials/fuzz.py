@@ -3,7 +3,7 @@
 api: sends valid and broken requests, made from /openapi.json, to a server. An answer must fit the document and must
 not be a 5xx. Equal seeds send equal requests.
 
-http, hcl, selector, archive: atheris mutates the input of one parser. The inputs that it keeps stay in .fuzz/, and the
+http, hcl, selector, archive, consul: atheris mutates the input of one parser. The inputs that it keeps stay in .fuzz/, and the
 next run continues from them.
 
 The exit code is 1 after a finding.

@@ -127,7 +127,7 @@ RULES = {
 ASKED = (
     *(("GET", f"{LEAF}/{name}") for name in ("web", "web-2", "web-sidecar-proxy", "db")),
     ("GET", "/v1/agent/self"),
-    ("GET", "/v1/operator/autopilot/configuration"),
+    ("GET", CONFIGURATION),
     ("GET", "/v1/acl/auth-methods"),
     ("PUT", "/v1/acl/token"),
 )
@@ -154,6 +154,7 @@ def test_a_token_has_the_permissions_that_it_had_in_consul_or_none(tmp_path, def
     same = [
         *(linked(name) for name in ("all", "json", "operator", "reader", "global-management", "deleted")),
         *(linked("all", name) for name in ("not-db", "read-w", "elsewhere")),
+        linked("reader", "operator"),
         {},
         {**web, "Local": True, "ExpirationTTL": "1h"},
         {**web, **linked("read-w")},

@@ -4,4 +4,10 @@ Each target has ``check(data)``, which raises for a finding, ``seeds()``, and ``
 Only ``engine`` needs atheris.
 """
 
-TARGETS = {"http": "http_front", "hcl": "hcl", "selector": "selector", "archive": "archive"}  # name -> module
+TARGETS = {
+    "http": "http_front",
+    "hcl": "hcl",
+    "selector": "selector",
+    "archive": "archive",
+    "consul": "consul",
+}  # name -> module

@@ -1,0 +1,47 @@
+"""Fuzz the takeover from a snapshot of Consul. An input is its ``state.bin``.
+
+It may raise only InvalidArchive. An accepted input gives a state that servers can read, with no private key in it.
+"""
+
+from __future__ import annotations
+
+import io
+
+from msgspec.structs import replace
+
+from caserver.consul_snapshot.records import Records
+from caserver.consul_snapshot.takeover import Takeover
+from caserver.errors import InvalidArchive
+from caserver.internode.keyring import Keyring
+from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.node import archive
+from caserver.providers.registry import config_formats
+from caserver.state.codec import decode_state, encode_state
+from scripts.trials.parsers.checks import ROOT, require, require_equal, require_message
+
+WORDS = (b"\xa5vault", b"\xaaPrivateKey", b"\xa8RootCert", b"\xb1TemplatedPolicies", b"\xa5Roles", b"\xc0", b"\x91\x80")
+_META, _STATE = archive.unpack(io.BytesIO((ROOT / "tests/contract/data/consul-snapshot.tgz").read_bytes()))
+_KEYRING, _FORMATS = Keyring([bytes(32)]), config_formats({}, None)
+
+
+def seeds() -> list[bytes]:
+    """Return the state of a real Consul, also with a role, another provider, or a changed member, and half of it."""
+    changes = ((b"\xa8Provider\xa6consul", b"\xa8Provider\xa5vault"), (b"Hash", b"Hush"), (b"operator", b"operatir"))
+    role = b"\x17\x82\xa2ID\xa1r\xaeNodeIdentities\x91\x82\xa8NodeName\xa1n\xaaDatacenter\xa3dc1"
+    with_role = _STATE.replace(b"\xa5Roles\xc0", b"\xa5Roles\x91\x81\xa2ID\xa1r") + role
+    return [_STATE, with_role, *(_STATE.replace(*each) for each in changes), _STATE[: len(_STATE) // 2]]
+
+
+def check(data: bytes) -> None:
+    """Compute the first state of a cluster from ``data``."""
+    records = Records()
+    try:
+        records.load(io.BytesIO(data).read)
+        taken = Takeover(_META, records, _FORMATS)
+        state = replace(taken.state(taken.configuration(), _KEYRING), raised_to=HIGHEST_LEVEL)
+    except InvalidArchive as exc:
+        require_message(exc.detail)
+        return
+    encoded = b"".join(encode_state(state))
+    require_equal(decode_state(encoded), state, "the state changed when it was stored")
+    require(b"BEGIN EC PRIVATE KEY-----\\nMH" not in encoded, "the state has a private key in plain text")
