@@ -12,6 +12,7 @@ from collections.abc import Container
 from msgspec import Struct
 
 CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE")
+PKCS7_LABELS = ("PKCS7", "CMS", "PKCS #7 SIGNED DATA")
 REQUEST_LABELS = ("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")
 KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRIVATE KEY")
 
@@ -67,6 +68,11 @@ def certificates(text: str) -> list[str]:
     """Return the certificates of a text in their order; ValueError if there is none, or if one is cut off."""
     found = _of_kind(_enabled(text), CERTIFICATE_LABELS, "certificate")
     return [Block("CERTIFICATE", each.body).pem for each in found]
+
+
+def certificate_blocks(text: str) -> list[Block]:
+    """Like ``certificates``, but return the blocks, and also those of PKCS#7."""
+    return _of_kind(_enabled(text), (*CERTIFICATE_LABELS, *PKCS7_LABELS), "certificate")
 
 
 def private_key(text: str) -> str:

@@ -222,6 +222,13 @@ def accepts(old_root_pem: str, new_root_pem: str, carried: Sequence[str], at: da
     return bool(intermediates_for(new_root_pem, None, [(old_root_pem, carried)], at))
 
 
+def path_between(start_pem: str, root_pem: str, pems: Iterable[str]) -> tuple[str, ...]:
+    """Return the shortest chain in ``pems`` from the CA of ``start_pem`` up to a root, without it. Times do not count."""
+    pool = [_CrossSigned(pem, load_certificate(pem)) for pem in pems]
+    path = _shortest_path(load_certificate(start_pem), load_certificate(root_pem), pool)
+    return tuple(link.pem for link in path or ())
+
+
 def beyond_reach(
     new_root_pem: str, carried: Iterable[str], known: Iterable[str], root_pems: Iterable[str]
 ) -> tuple[str, ...]:

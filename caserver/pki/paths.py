@@ -58,7 +58,7 @@ def _refusal(
     while open_paths and budget >= 0:
         path = open_paths.pop()  # depth first, as Go searches
         if path[-1] in roots:
-            if (fault := _path_fault(path, names)) is None:
+            if (fault := path_fault(path, names)) is None:
                 return None
             faults.append(fault)
             continue
@@ -69,10 +69,11 @@ def _refusal(
     return faults[0] if faults else "Go finds no path to a root; each issuer name must equal a subject byte by byte"
 
 
-def _path_fault(path: _Path, names: Sequence[x509.GeneralName]) -> str | None:
-    for below, authority in enumerate(path):
+def path_fault(path: _Path, names: Sequence[x509.GeneralName], further: int = 0) -> str | None:
+    """Return why a leaf with these names does not verify, with ``further`` CAs between it and the path."""
+    for below, authority in enumerate(path, further):
         names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
-        is_root = below == len(path) - 1
+        is_root = authority is path[-1]
         problem = _encoding_problem(authority) or _limit_problem(authority, below, names)
         if problem := problem or (None if is_root else _link_problem(authority, below)):
             return f"{named(authority)} {problem}"

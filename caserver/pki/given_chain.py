@@ -1,0 +1,152 @@
+"""The chain of an intermediate that another CA has signed: read it, put it in order, and check it."""
+
+from __future__ import annotations
+
+import base64
+import warnings
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import pkcs7
+from msgspec import Struct
+
+from caserver import pem
+from caserver.errors import InvalidConfig
+from caserver.fields import format_go_duration
+from caserver.pki import keys
+from caserver.pki.certificates import extension, format_time, is_issued_by, key_id, load_certificate, to_pem
+from caserver.pki.chain import leads_to, named, path_between
+from caserver.pki.paths import has_strong_hash, path_fault
+from caserver.pki.spiffe import signing_uri
+
+CERTIFICATES_MAX = 20
+_UNREADABLE = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, InvalidConfig)
+
+
+class GivenChain(Struct, frozen=True):
+    """Certificates (PEM) that an operator has given with a key."""
+
+    root: str
+    intermediates: tuple[
+        str, ...
+    ] = ()  # from the certificate of the key up to the root; empty if the key is the root's
+    others: tuple[str, ...] = ()  # may cross-sign the root
+
+    @property
+    def signer(self) -> str:
+        """The certificate of the key."""
+        return self.intermediates[0] if self.intermediates else self.root
+
+
+def read_chain(text: str) -> list[str]:
+    """Return the certificates of PEM text, also those inside PKCS#7; ValueError if there is none, or one is damaged."""
+    found = dict.fromkeys(each for block in pem.certificate_blocks(text) for each in _unpacked(block))
+    if len(found) > CERTIFICATES_MAX:
+        raise ValueError(f"there are {len(found)} certificates; the limit is {CERTIFICATES_MAX}")
+    return list(found)
+
+
+def _unpacked(block: pem.Block) -> list[str]:
+    """Ignore the label: Microsoft's CA writes CERTIFICATE above PKCS#7."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # about BER, which is usual in PKCS#7
+        for load in (pkcs7.load_der_pkcs7_certificates, lambda der: [x509.load_der_x509_certificate(der)]):
+            try:
+                return [to_pem(load_certificate(to_pem(each))) for each in load(base64.b64decode(block.body))]
+            except _UNREADABLE:
+                continue
+    raise ValueError("a block is damaged, or neither a certificate nor PKCS#7")
+
+
+def with_key(pems: Sequence[str], public_key: object) -> list[str]:
+    """Return the certificates for this key."""
+    return [each for each in pems if _key(load_certificate(each)) == public_key]
+
+
+def in_order(pems: Sequence[str], public_key: object) -> GivenChain:
+    """Find the shortest way from a certificate of the key, which ``pems`` must have, to a root; ValueError if there is none."""
+    # A file may also hold the predecessors of its certificates.
+    pool = sorted(pems, key=lambda each: load_certificate(each).not_valid_after_utc, reverse=True)
+    own, roots = with_key(pool, public_key), [each for each in pool if is_root(load_certificate(each))]
+    found: list[tuple[str, tuple[str, ...]]] = [(root, ()) for root in roots if root in own] or [
+        (root, path) for start in own for root in roots if (path := path_between(start, root, pool))
+    ]
+    if not found:
+        raise ValueError(_gap(load_certificate(own[0]), [*map(load_certificate, pool)]))
+    root, path = min(found, key=lambda each: len(each[1]))
+    return GivenChain(root, path, tuple(each for each in pems if each not in (root, *path)))
+
+
+def is_root(certificate: x509.Certificate) -> bool:
+    """Return whether a certificate is self-signed. Old roots use SHA-1, and no verifier checks their signature."""
+    is_old = certificate.subject == certificate.issuer and not has_strong_hash(certificate)
+    return is_old or is_issued_by(certificate, certificate)
+
+
+def _gap(start: x509.Certificate, pool: Sequence[x509.Certificate]) -> str:
+    reached = [start]
+    for each in reached:  # grows
+        reached += [other for other in pool if other not in reached and leads_to(each, other)]
+    last = reached[-1]
+    if not has_strong_hash(last):
+        return f"{named(last)} is not signed with SHA-256, SHA-384 or SHA-512"
+    issuer = last.issuer.rfc4514_string()
+    if any(each.subject == last.issuer and each != last for each in pool):
+        return f"{named(last)} was not signed by the given certificate {issuer}, but by another one of this name"
+    return f"the chain ends at {named(last)}, which is not self-signed: its issuer {issuer} is missing"
+
+
+def chain_problems(
+    chain: GivenChain, *, trust_domain: str, now: datetime, leaf_ttl: int | None, below: int = 0
+) -> list[str]:
+    """Return why leaves would not verify with ``below`` more CAs under the chain. Without ``leaf_ttl``, times do not count."""
+    path = tuple(map(load_certificate, (*chain.intermediates, chain.root)))
+    found = [
+        f"{named(each)} {problem}"
+        for each in path
+        for problem in (key_problem(each), leaf_ttl and validity_problem(each, now, leaf_ttl))
+        if problem
+    ]
+    ids = [each for each in map(key_id, path) if each]
+    if len(set(ids)) < len(ids):
+        found.append("two certificates have the same Subject Key Identifier")
+    if not found and (fault := path_fault(path, [x509.UniformResourceIdentifier(signing_uri(trust_domain))], below)):
+        found.append(fault)
+    return found
+
+
+def key_problem(certificate: x509.Certificate) -> str | None:
+    """Return why proxies would not accept the key of a CA."""
+    try:
+        keys.key_info(_key(certificate))
+    except InvalidConfig:
+        return "has a key that is neither EC nor RSA"
+    fault = keys.public_key_fault(certificate.public_key())
+    return fault and f"has a key that is refused: {fault}"
+
+
+def validity_problem(certificate: x509.Certificate, now: datetime, leaf_ttl: int) -> str | None:
+    """Return why a CA cannot issue leaves that live for ``leaf_ttl`` seconds."""
+    starts, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if starts > now:
+        return f"is not valid before {format_time(starts)}, and now is {format_time(now)}"
+    if ends <= now:
+        return f"expired at {format_time(ends)}"
+    if ends < now + timedelta(seconds=leaf_ttl):
+        return f"expires at {format_time(ends)}, before a leaf of {format_go_duration(leaf_ttl)} that is issued now"
+    return None
+
+
+def names_issuer_serial(certificate_pem: str) -> bool:
+    """Return whether OpenSSL accepts only one certificate as the issuer, and so no cross-signed copy of it."""
+    authority = extension(load_certificate(certificate_pem), x509.AuthorityKeyIdentifier)
+    return authority is not None and authority.authority_cert_serial_number is not None
+
+
+def _key(certificate: x509.Certificate) -> object:
+    try:
+        return certificate.public_key()
+    except (ValueError, UnsupportedAlgorithm):
+        return None
