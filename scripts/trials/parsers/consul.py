@@ -20,7 +20,11 @@ from caserver.state.codec import decode_state, encode_state
 from scripts.trials.parsers.checks import ROOT, require, require_equal, require_message
 
 WORDS = (b"\xa5vault", b"\xaaPrivateKey", b"\xa8RootCert", b"\xb1TemplatedPolicies", b"\xa5Roles", b"\xc0", b"\x91\x80")
-_META, _STATE = archive.unpack(io.BytesIO((ROOT / "tests/contract/data/consul-snapshot.tgz").read_bytes()))
+_META, _WHOLE = archive.unpack(io.BytesIO((ROOT / "tests/contract/data/consul-snapshot.tgz").read_bytes()))
+# An input has at most 8 KiB. So shorten the catalog, and leave out all records behind the CA configuration.
+_TOKENS, _FEDERATION = _WHOLE.index(b"\x11\xde"), _WHOLE.index(b"\x1e\x84\xaaDatacenter")
+_SERVER = b"\x80\0\x82\xaaDatacenter\xa3dc1\xa7Service\x81\xa2ID\xa6consul"
+_STATE = _SERVER + _WHOLE[_TOKENS:_FEDERATION]
 _KEYRING, _FORMATS = Keyring([bytes(32)]), config_formats({}, None)
 
 
