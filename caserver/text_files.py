@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import codecs
 import re
 import shlex
@@ -34,7 +35,9 @@ class Unreadable(OSError):
         return f"{self.problem}; {self.remedy}"
 
 
-def read_text(file: Path | None, *, may_be_empty: bool = False, limit: int = MAX_BYTES) -> str:
+def read_text(
+    file: Path | None, *, may_be_empty: bool = False, limit: int = MAX_BYTES, may_be_der: bool = False
+) -> str:
     """Return the text of a file or, for None, of standard input; Unreadable. ``limit`` is in bytes, a multiple of 1 MiB."""
     path = file or "standard input"
     try:
@@ -44,7 +47,7 @@ def read_text(file: Path | None, *, may_be_empty: bool = False, limit: int = MAX
         raise Unreadable(path, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
     if len(raw) > limit:
         raise Unreadable(path, f"larger than {limit >> 20} MiB", "check that this is the right file")
-    text = decode(raw)
+    text = (may_be_der and der_as_pem(raw)) or decode(raw)
     if problem := _encoding_problem(text):
         if raw.startswith(_DER):
             remedy = f"openssl x509 -inform DER -in {shlex.quote(str(path))} (pkey for a key, req for a CSR); or with openssl pkcs12 -nodes"
@@ -53,6 +56,11 @@ def read_text(file: Path | None, *, may_be_empty: bool = False, limit: int = MAX
     if not (may_be_empty or text.strip()):
         raise Unreadable(path, "it is empty", "check the command that wrote it")
     return text
+
+
+def der_as_pem(raw: bytes) -> str | None:
+    """Return a binary certificate or PKCS#7 as a PEM block; None for text."""
+    return pem.Block("PKCS7", base64.b64encode(raw).decode()).pem if raw.startswith((*_DER, b"\x30\x80")) else None
 
 
 def decode(raw: bytes) -> str:

@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from caserver.api.documents.ca import Count, Document, go_float
 from caserver.api.documents.servers import Readiness
-from caserver.authority.ca_keys import issuer_of
 from caserver.authority.cluster_servers import are_healthy, failure_tolerance, servers
 from caserver.authority.dispatch import Dispatcher
 from caserver.environment import Clock
@@ -21,6 +20,7 @@ from caserver.node.leaf_cache import LeafCache
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.raft.status import RaftStatus
+from caserver.state.chains import issuer_of, usable_until
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
 from caserver.telemetry import metrics
@@ -166,7 +166,9 @@ def _of_state(state: CAState, now: float) -> list[Reading]:
     found = [Reading(metrics.LEDGER_LEAVES, state.ledger.leaf_count)]
     root = state.active_root
     if root is not None:
-        signer_ends = describe(issuer_of(root)).not_after if root.intermediates else root.not_after
+        signer_ends = (
+            min(describe(issuer_of(root)).not_after, usable_until(root)) if root.intermediates else root.not_after
+        )
         found += [
             Reading(metrics.ROOT_EXPIRY, float(int(root.not_after - now))),
             Reading(metrics.SIGNING_EXPIRY, float(int(signer_ends - now))),

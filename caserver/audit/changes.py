@@ -184,6 +184,8 @@ def _policy(policy: Policy | None) -> Mapping[str, object]:
 
 def _authority(state: CAState, keyring: Keyring) -> Mapping[str, object]:
     found: dict[str, object] = {"roots": tuple(root.id for root in state.roots)}
+    if state.pending_key:
+        found["csr"] = state.pending_key.csr
     if (active := state.active_root) is not None:
         found |= {"active_root": active.id, "signing_key": active.signing_key_id}
     if state.configuration is None:

@@ -32,6 +32,7 @@ from caserver.authority.rotation.former_roots import FormerRoots, TakeCensus, co
 from caserver.authority.rotation.intent import AnyChange, check_index
 from caserver.authority.rotation.preparation import Preparation
 from caserver.authority.rotation.rotation import Rotation
+from caserver.authority.rotation.signing_request import SigningRequest
 from caserver.authority.upgrade import finish_upgrade
 from caserver.authority.upkeep.cleanups import Cleanups
 from caserver.authority.upkeep.forecast import forecast
@@ -55,11 +56,14 @@ from caserver.operations.ca import (
     ChangeConfiguration,
     ChangeDenial,
     ClientCSR,
+    CSRMade,
     DistrustRoot,
     Expiry,
     ForecastRead,
+    InstallChain,
     IssuedLeaf,
     LeavesSigned,
+    MakeCSR,
     Plan,
     ReadCleanups,
     ReadForecast,
@@ -87,6 +91,7 @@ from caserver.operations.table import Handler, Handlers
 from caserver.providers.ports import Providers
 from caserver.raft.ports import Leadership
 from caserver.state.acl import ANONYMOUS_ID
+from caserver.state.chains import usable_until
 from caserver.state.configuration import CAConfiguration
 from caserver.state.denial import denial
 from caserver.state.log import Log
@@ -158,6 +163,9 @@ class Authority:
         )
         self._cleanups = Cleanups(log, tasks=self._tasks, keys=self._keys, clock=clock)
         self._former_roots = FormerRoots(log, tasks=self._tasks, census=census, clock=clock)
+        self._signing_request = SigningRequest(
+            log, tasks=self._tasks, keyring=keyring, clock=clock, entropy=entropy, workers=workers
+        )
         self._restoration = Restoration(log, tasks=self._tasks, keyring=keyring, clock=clock)
         self._maintenance = Maintenance(
             log,
@@ -178,6 +186,8 @@ class Authority:
             SignForClients: self._sign_for_clients,
             ChangeConfiguration: self._change,
             ChangeDenial: Denials(log, clock=clock).change,
+            MakeCSR: self._make_csr,
+            InstallChain: self._change,
             RotateRoot: self._change,
             RenewIntermediate: self._change,
             UndoRotation: self._change,
@@ -228,6 +238,10 @@ class Authority:
             found.append(("CANotInitialized", "the CA has no active root yet"))
         elif active.not_after <= self._clock.now().timestamp():
             found.append(("CARootExpired", f"the active root {active.id} has expired; no leaf can be signed"))
+        elif usable_until(active) <= self._clock.now().timestamp():
+            found.append(
+                ("CAChainExpired", f"the intermediate below the root {active.id} has expired; no leaf can be signed")
+            )
         found += [*self._maintenance.problems, *self._health.latest.problems]
         unique: dict[str, str] = {}
         for code, reason in found:
@@ -377,6 +391,9 @@ class Authority:
             check_index(state, request.cas, 0)
         self.clock_guard.require()
         return await self._former_roots.change(caller, request, admit=self._admission(caller, request))
+
+    async def _make_csr(self, caller: Caller, request: MakeCSR) -> CSRMade:
+        return await self._signing_request.change(caller, request, admit=self._admission(caller, request))
 
     async def _abandon_cleanup(self, caller: Caller, request: AbandonCleanup) -> Removed:
         return await self._cleanups.abandon(caller, request, admit=self._admission(caller, request))

@@ -15,8 +15,10 @@ from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
 from caserver.pki.leaf_check import LeafCheck
 from caserver.providers.ports import Cleanup, Provider, Providers
+from caserver.state.chains import issuer_of, usable_until
 from caserver.state.configuration import CAConfiguration, open_stored
 from caserver.state.model import CARoot, CAState, Effective, RootID, StoredConfiguration
+from caserver.state.sealing import PENDING_KEY_PURPOSE
 
 NONCE_BYTES = 12
 
@@ -41,19 +43,11 @@ def open_root_key(root: CARoot, keyring: Keyring) -> Secret | None:
     return Secret(private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode())
 
 
-def issuer_of(root: CARoot) -> str:
-    """Return the issuing certificate (PEM): an intermediate, or the root itself."""
-    # A cross-signed copy of the root has the same key ID, so the root itself comes first.
-    for pem in (root.pem, *root.intermediates):
-        if describe(pem).signing_key_id == root.signing_key_id:
-            return pem
-    raise NotInitialized(f"no certificate of root {root.id} has the signing key id {root.signing_key_id}")
-
-
-def cross_signed(root: CARoot) -> tuple[str, ...]:
-    """Return the cross-signed certificates in the chain of ``root``, which lead to other roots."""
-    issuer = issuer_of(root)
-    return tuple(pem for pem in root.intermediates if pem != issuer)
+def open_pending_key(state: CAState, keyring: Keyring) -> Secret | None:
+    """Open the key of the CSR, as PKCS#8 PEM; None if there is no CSR."""
+    if not state.pending_key:
+        return None
+    return Secret(keyring.open(state.pending_key.sealed_key, purpose=PENDING_KEY_PURPOSE).decode())
 
 
 class Issuer(Struct, frozen=True):
@@ -130,7 +124,7 @@ class CAKeys:
             pem=pem,
             check=LeafCheck(pem),
             not_before=facts.not_before,
-            not_after=facts.not_after,
+            not_after=min(facts.not_after, usable_until(root)),
             intermediates=tuple((f"{each.rstrip()}\n", describe(each).not_after) for each in root.intermediates),
             signs_here=configuration.settings.signs_here,
         )

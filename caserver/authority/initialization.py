@@ -25,7 +25,7 @@ from caserver.pki.spiffe import cluster_id_from
 from caserver.providers.ports import Inspection
 from caserver.state.commands import Applied, Initialize, Reason, Refused
 from caserver.state.configuration import CAConfiguration, parse_update, seal
-from caserver.state.levels import common_level, require_level
+from caserver.state.levels import common_level, require_level_for
 from caserver.state.log import Log, submit
 
 HMAC_KEY_BYTES = 32
@@ -87,7 +87,7 @@ class Initialization:
     async def _initialize(self, configuration: CAConfiguration, cluster_id: str | None) -> bool:
         """Return whether this configuration was stored; another one may have been first."""
         await raise_level(self._log, self._clock, common_level(self._log.leadership))
-        require_level(self._log.state, self._log.leadership, configuration.settings.level, configuration.provider)
+        require_level_for(self._log.state, self._log.leadership, configuration)
         cluster_id = await self._checked_cluster_id(configuration, cluster_id)
         hmac_key, nonce = self._entropy.bytes(HMAC_KEY_BYTES), self._entropy.bytes(NONCE_BYTES)
         keyring = self._keys.keyring
@@ -115,7 +115,7 @@ class Initialization:
             given or cluster_id_of_root(configuration.root_cert or "") or cluster_id_from(self._entropy.bytes(16))
         )
         inspection = await self._inspect(configuration, cluster_id)
-        named = cluster_id_of_root(inspection.root_pem or "") or cluster_id
+        named = cluster_id_of_root("".join((*inspection.chain, inspection.root_pem or ""))) or cluster_id
         if named != cluster_id:
             if given:
                 problem = f"is {given}, but the root belongs to {named}.consul"
@@ -123,10 +123,10 @@ class Initialization:
                     str(Fault("ClusterID", problem, "remove it to keep the IDs of services, or use another root"))
                 )
             inspection = await self._inspect(configuration, named)
-        if inspection.root_pem and (
-            faults := dns_name_faults(inspection.root_pem, configuration.effective.leaf_domains)
-        ):
-            raise InvalidConfig(fault_text(faults))
+        require_level_for(self._log.state, self._log.leadership, configuration, inspection.chain)
+        for pem in filter(None, (*inspection.chain, inspection.root_pem)):
+            if faults := dns_name_faults(pem, configuration.effective.leaf_domains):
+                raise InvalidConfig(fault_text(faults))
         if not self.is_done:
             require_own_path(inspection)
         return named

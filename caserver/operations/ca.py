@@ -161,6 +161,27 @@ class ChangeConfiguration(PlannedRequest, frozen=True):
     patch: bool = False
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=2)
+class InstallChain(PlannedRequest, frozen=True):
+    """Sign leaves with the intermediate that another CA has made of the CSR."""
+
+    chain: str  # PEM, in any order
+    without_cross_signing: bool = False
+
+
+class CSRMade(Answer, frozen=True):
+    """The CSR (PEM) of the cluster; empty after it was discarded."""
+
+    csr: str
+
+
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=2)
+class MakeCSR(Request[CSRMade], frozen=True):
+    """Return the CSR for an intermediate; create it with a new key if there is none."""
+
+    discard: bool = False  # erase the key instead
+
+
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
 class RotateRoot(PlannedRequest, frozen=True):
     """Replace the active root by a new one with the same settings."""

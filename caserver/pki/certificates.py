@@ -321,6 +321,15 @@ def make_root_csr(root_pem: str, key: PrivateKey) -> str:
     return sign_csr(builder, key)
 
 
+def make_intermediate_csr(key: PrivateKey, *, trust_domain: str, common_name: str) -> str:
+    """Create the CSR (PEM) for an intermediate with the name and the extensions of a generated root."""
+    never = datetime.fromtimestamp(0, UTC)
+    model = make_root(
+        key, trust_domain=trust_domain, common_name=common_name, serial=1, not_before=never, not_after=never
+    )
+    return make_root_csr(model, key)
+
+
 class LeafTemplate(Struct, frozen=True):
     """Variable fields of a leaf; times are epoch seconds."""
 

@@ -1,4 +1,4 @@
-"""Checks of a root certificate that an operator brings along (``RootCert`` and ``PrivateKey``).
+"""Checks of a root, or an intermediate with its chain, that an operator brings along (``RootCert`` and ``PrivateKey``).
 
 A root that some proxy of the mesh would reject is refused, with the commands that create a good one. Sources: RFC 5280 4.2.1
 and SPIFFE X509-SVID 4.
@@ -10,32 +10,38 @@ import re
 import warnings
 from collections.abc import Iterable
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
 
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, format_go_duration
-from caserver.pem import blocks, has_certificate
-from caserver.pki import keys
+from caserver.fields import Fault
 from caserver.pki.certificates import (
     LEAF_EXTENDED_KEY_USAGE,
     describe,
     extension,
-    format_time,
-    is_issued_by,
     key_id,
     load_certificate,
-    public_key_der,
     uri_sans,
 )
-from caserver.pki.chain import unknown_critical_extensions
+from caserver.pki.chain import named, unknown_critical_extensions
 from caserver.pki.dns_names import template_of
+from caserver.pki.given_chain import (
+    GivenChain,
+    chain_problems,
+    in_order,
+    is_root,
+    key_problem,
+    read_chain,
+    validity_problem,
+    with_key,
+)
 from caserver.pki.name_constraints import permits, permits_domain
 from caserver.pki.paths import has_strong_hash
 from caserver.pki.spiffe import normalise_cluster_id, signing_uri
+
+WITHOUT_URI = "AllowRootCertWithoutURI"
 
 _FIELD = "RootCert"
 _SERIAL_END = 1 << 159  # RFC 5280 4.1.2.2: at most 20 bytes, and the first bit is the sign
@@ -43,24 +49,50 @@ _CLUSTER_URI = re.compile(r"spiffe://([^.]+)\.consul", re.IGNORECASE)
 
 
 def cluster_id_of_root(pem: str) -> str | None:
-    """Return the cluster ID in the only URI of a root certificate, or None."""
+    """Return the cluster ID that the URIs of a root or a chain name; None unless there is exactly one."""
     try:
-        uris = uri_sans(load_certificate(pem))
-        named = _CLUSTER_URI.fullmatch(uris[0]) if len(uris) == 1 else None
-        return None if named is None else normalise_cluster_id(named[1])
+        uris = (uri for each in read_chain(pem) for uri in uri_sans(load_certificate(each)))
+        (found,) = {normalise_cluster_id(match[1]) for uri in uris if (match := _CLUSTER_URI.fullmatch(uri))}
     except (InvalidConfig, ValueError):
         return None
+    return found
+
+
+def operator_chain(pem: str, key: PrivateKey | None) -> GivenChain:
+    """Return RootCert in order; ValueError unless it leads from the key to a root. Without ``key``, the first one counts."""
+    pems = read_chain(pem)
+    if len(pems) == 1 and (key is None or is_root(load_certificate(pems[0]))):
+        return GivenChain(pem)  # byte for byte
+    public_key = (key or load_certificate(pems[0])).public_key()
+    if not with_key(pems, public_key):
+        raise ValueError("no certificate belongs to PrivateKey")
+    return in_order(pems, public_key)
 
 
 def operator_root_faults(
-    pem: str, key: PrivateKey | None, *, trust_domain: str, now: datetime, leaf_ttl: int | None
+    pem: str, key: PrivateKey | None, *, trust_domain: str, now: datetime, leaf_ttl: int | None, needs_uri: bool = True
 ) -> list[Fault]:
-    """Return every reason to refuse the root; an empty list accepts it.
+    """Return every reason to refuse the root or the chain; an empty list accepts it.
 
     Without ``key``, the key is not compared. Without ``leaf_ttl`` (seconds), the validity is not checked. The remedy of the
-    last fault contains the commands that create an accepted root.
+    last fault of a root contains the commands that create an accepted one.
     """
-    faults = _faults(pem, key, trust_domain=trust_domain, now=now, leaf_ttl=leaf_ttl)
+    try:
+        load_certificate(pem)
+        chain = operator_chain(pem, key)
+    except InvalidConfig as exc:
+        faults = [Fault(_FIELD, "is not a readable certificate", "give one root certificate in PEM", exc.detail)]
+    except ValueError as exc:
+        return [Fault(_FIELD, str(exc), "give the certificate of the key, every CA above it, and the root")]
+    else:
+        certificate, uri = load_certificate(chain.signer), signing_uri(trust_domain)
+        faults = [*_signer_faults(certificate), *_uri_faults(chain, uri, needs_uri=needs_uri)]
+        if chain.intermediates:
+            problems = chain_problems(chain, trust_domain=trust_domain, now=now, leaf_ttl=leaf_ttl)
+            return _intermediate_faults(certificate, faults, problems)
+        faults = [*_key_faults(certificate, key), *faults, *_root_faults(certificate, uri)]
+        if leaf_ttl is not None and (problem := validity_problem(certificate, now, leaf_ttl)):
+            faults.append(Fault(_FIELD, problem, "check the clocks and LeafCertTTL, or create a new one"))
     if faults:
         last = faults[-1]
         guide = (
@@ -85,26 +117,20 @@ def _commands(trust_domain: str, now: datetime) -> str:
     )
 
 
-def _faults(pem: str, key: PrivateKey | None, *, trust_domain: str, now: datetime, leaf_ttl: int | None) -> list[Fault]:
-    try:
-        certificate = load_certificate(pem)
-    except InvalidConfig as exc:
-        return [Fault(_FIELD, "is not a readable certificate", "give one root certificate in PEM", exc.detail)]
-    return [
-        *_pem_faults(pem),
-        *_version_faults(certificate),
-        *_key_faults(certificate, key),
-        *_signature_faults(certificate),
-        *_ca_faults(certificate),
-        *_extension_faults(certificate),
-        *_name_faults(certificate, signing_uri(trust_domain)),
-        *([] if leaf_ttl is None else validity_faults(certificate, now, leaf_ttl)),
-    ]
+def _signer_faults(certificate: x509.Certificate) -> list[Fault]:
+    """Return the faults of any certificate that is to sign leaves."""
+    faults = [*_version_faults(certificate), *_subject_faults(certificate), *_ca_faults(certificate)]
+    if not key_id(certificate):
+        faults.append(Fault(_FIELD, "has no Subject Key Identifier", "create it with subjectKeyIdentifier=hash"))
+    return faults
 
 
-def _pem_faults(pem: str) -> list[Fault]:
-    count = len(blocks(pem)) if has_certificate(pem) else 0
-    return [Fault(_FIELD, f"holds {count} PEM blocks", "give only the root certificate")] if count != 1 else []
+def _intermediate_faults(certificate: x509.Certificate, own: list[Fault], problems: list[str]) -> list[Fault]:
+    """Name the intermediate in its ``own`` faults, and add the problems of its chain."""
+    if extension(certificate, x509.AuthorityKeyIdentifier) is None:  # Python 3.13 demands it
+        own = [*own, Fault(_FIELD, "has no Authority Key Identifier", "create it with authorityKeyIdentifier=keyid")]
+    faults = [replace(each, problem=f"{named(certificate)}: {each.problem}") for each in own]
+    return [*faults, *(Fault(_FIELD, each, "ask the owner of the root for a correct chain") for each in problems)]
 
 
 def _version_faults(certificate: x509.Certificate) -> list[Fault]:
@@ -120,29 +146,20 @@ def _version_faults(certificate: x509.Certificate) -> list[Fault]:
 
 
 def _key_faults(certificate: x509.Certificate, key: PrivateKey | None) -> list[Fault]:
-    try:
-        keys.key_info(certificate.public_key())
-    except (InvalidConfig, ValueError, UnsupportedAlgorithm):
-        heading = "error extracting root key info: unsupported key type"
-        return [Fault(_FIELD, "its key is neither EC nor RSA", "create a root with an EC or RSA key", heading)]
-    fault = keys.public_key_fault(certificate.public_key())
-    if fault is not None:
-        return [Fault(_FIELD, f"its key is refused: {fault}", "use a key of P-256 or RSA-2048 or better")]
-    if key is not None and keys.public_key_der(key.public_key()) != public_key_der(certificate):
+    if problem := key_problem(certificate):
+        heading = "error extracting root key info: unsupported key type" if "neither" in problem else ""
+        return [Fault(_FIELD, problem, "use a key of P-256 or RSA-2048 or better", heading)]
+    if key is not None and key.public_key() != certificate.public_key():
         return [Fault("PrivateKey", "does not belong to RootCert", "give the key of that root certificate")]
     return []
 
 
-def _signature_faults(certificate: x509.Certificate) -> list[Fault]:
+def _subject_faults(certificate: x509.Certificate) -> list[Fault]:
     if not certificate.subject.rdns:
-        return [Fault(_FIELD, "its subject is empty", "give the root a common name")]
+        return [Fault(_FIELD, "its subject is empty", "give it a common name")]
     if certificate.subject.public_bytes() not in certificate.tbs_certificate_bytes:
         # Leaves would name another issuer than this subject, byte for byte.
         return [Fault(_FIELD, "its subject has an unusual encoding", "use a common name of letters and digits")]
-    if not has_strong_hash(certificate):
-        return [Fault(_FIELD, "is not signed with SHA-256, SHA-384 or SHA-512", "sign it with SHA-256")]
-    if not is_issued_by(certificate, certificate):
-        return [Fault(_FIELD, "is not self-signed", "give a root, not an intermediate certificate")]
     return []
 
 
@@ -154,9 +171,6 @@ def _ca_faults(certificate: x509.Certificate) -> list[Fault]:
         faults.append(Fault(_FIELD, "has no Basic Constraints", ca_remedy))
     elif not constraints.ca:
         faults.append(Fault(_FIELD, "is not a CA (CA:FALSE)", ca_remedy))
-    elif constraints.path_length is not None:
-        problem = f"limits the path length to {constraints.path_length}, but cross-signed chains are longer"
-        faults.append(Fault(_FIELD, problem, "create it without pathlen"))
     elif not certificate.extensions.get_extension_for_class(x509.BasicConstraints).critical:
         faults.append(Fault(_FIELD, "its Basic Constraints are not critical", ca_remedy))
     usage = extension(certificate, x509.KeyUsage)
@@ -169,61 +183,50 @@ def _ca_faults(certificate: x509.Certificate) -> list[Fault]:
     return faults
 
 
-def _extension_faults(certificate: x509.Certificate) -> list[Fault]:
+def _root_faults(certificate: x509.Certificate, uri: str) -> list[Fault]:
     faults = []
-    own = key_id(certificate)
-    if not own:
-        faults.append(Fault(_FIELD, "has no Subject Key Identifier", "create it with subjectKeyIdentifier=hash"))
-    authority = extension(certificate, x509.AuthorityKeyIdentifier)
+    if not has_strong_hash(certificate):
+        faults.append(Fault(_FIELD, "is not signed with SHA-256, SHA-384 or SHA-512", "sign it with SHA-256"))
+    elif not is_root(certificate):
+        faults.append(Fault(_FIELD, "is not self-signed", "add every CA above it, and the root"))
+    constraints = extension(certificate, x509.BasicConstraints)
+    if constraints is not None and constraints.path_length == 0:
+        problem = "limits the path length to 0, but cross-signed chains are longer"
+        faults.append(Fault(_FIELD, problem, "create it without pathlen"))
+    own, authority = key_id(certificate), extension(certificate, x509.AuthorityKeyIdentifier)
     if own and authority is not None and authority.key_identifier not in (None, own):
         remedy = "create it with authorityKeyIdentifier=keyid"
         faults.append(Fault(_FIELD, "its Authority Key Identifier names another key", remedy))
-    unknown = unknown_critical_extensions(certificate)
-    if unknown:
+    if unknown := unknown_critical_extensions(certificate):
         problem = f"has critical extensions that proxies may not know ({', '.join(unknown)})"
+        faults.append(Fault(_FIELD, problem, "create it without them"))
+    limits = extension(certificate, x509.NameConstraints)
+    if limits is not None and not permits(limits, uri):
+        problem = "its Name Constraints exclude the leaves of this cluster"
         faults.append(Fault(_FIELD, problem, "create it without them"))
     return faults
 
 
-def _name_faults(certificate: x509.Certificate, uri: str) -> list[Fault]:
+def _uri_faults(chain: GivenChain, uri: str, *, needs_uri: bool) -> list[Fault]:
+    """Catch a certificate that was meant for another cluster."""
     remedy = f"create it with subjectAltName=URI:{uri}"
-    names = extension(certificate, x509.SubjectAlternativeName)
-    if names is None:
-        return [Fault(_FIELD, f"does not carry the URI of this cluster, {uri}", remedy)]
-    faults = []
-    uris = uri_sans(certificate)
-    if uris != (uri,):
-        given = ", ".join(repr(each) for each in uris) or "none"
-        faults.append(Fault(_FIELD, f"its URI names are {given}; the only one must be {uri}", remedy))
-    if len(list(names)) > len(uris):
-        faults.append(Fault(_FIELD, "has other names than the URI of the cluster", f"{remedy} only"))
-    limits = extension(certificate, x509.NameConstraints)
-    if limits is not None and not permits(limits, uri):
-        faults.append(
-            Fault(_FIELD, "its Name Constraints exclude the leaves of this cluster", "create it without them")
-        )
-    return faults
+    uris = [each for pem in (*chain.intermediates, chain.root) for each in uri_sans(load_certificate(pem))]
+    for each in uris:
+        if each.lower().startswith("spiffe:") and not f"{each.lower()}/".startswith(f"{uri}/"):
+            return [Fault(_FIELD, f"names another trust domain, {each!r}", f"{remedy}, and no other SPIFFE ID")]
+    if needs_uri and uri not in uris:
+        problem = f"does not carry the URI of this cluster, {uri}"
+        return [Fault(_FIELD, problem, f"{remedy}, or accept it with {WITHOUT_URI} = true")]
+    return []
 
 
 def dns_name_faults(pem: str, domains: Iterable[str]) -> list[Fault]:
-    """Return the fault of LeafDNSNames if the name constraints of a root exclude DNS names below ``domains``."""
-    limits = extension(load_certificate(pem), x509.NameConstraints)
+    """Return the fault of LeafDNSNames if the name constraints of a CA exclude DNS names below ``domains``."""
+    certificate = load_certificate(pem)
+    limits = extension(certificate, x509.NameConstraints)
     excluded = [template_of(each) for each in domains if limits is not None and not permits_domain(limits, each)]
     if not excluded:
         return []
-    problem = f"the Name Constraints of the root {describe(pem).id} exclude {', '.join(excluded)}"
+    name = f"the root {describe(pem).id}" if is_root(certificate) else named(certificate)
+    problem = f"the Name Constraints of {name} exclude {', '.join(excluded)}"
     return [Fault("LeafDNSNames", problem, "leave them out as long as this root is listed")]
-
-
-def validity_faults(certificate: x509.Certificate, now: datetime, leaf_ttl: int) -> list[Fault]:
-    """Return why a root cannot issue leaves that live for ``leaf_ttl`` seconds."""
-    starts, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
-    if starts > now:
-        problem = f"is not valid before {format_time(starts)}, and now is {format_time(now)}"
-        return [Fault(_FIELD, problem, "check the clocks")]
-    if ends <= now:
-        return [Fault(_FIELD, f"expired at {format_time(ends)}", "create a new one")]
-    if ends < now + timedelta(seconds=leaf_ttl):
-        problem = f"expires at {format_time(ends)}, before a leaf of {format_go_duration(leaf_ttl)} that is issued now"
-        return [Fault(_FIELD, problem, "create one with a longer validity, or shorten LeafCertTTL")]
-    return []

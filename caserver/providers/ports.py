@@ -28,6 +28,8 @@ class Inspection(Struct, frozen=True):
     root_pem: str | None
     warnings: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()  # policy lines for the permissions that the change uses
+    chain: tuple[str, ...] = ()  # below an external root: from the provider's highest certificate up to the root
+    others: tuple[str, ...] = ()  # further certificates of the operator, which may cross-sign the root
     own_keys: tuple[str, ...] = ()  # names of existing keys at an external server that contain this cluster ID
 
 
@@ -35,11 +37,13 @@ class Prepared(Struct, frozen=True):
     """Certificates of a provider that is ready to sign."""
 
     root_pem: str
-    signing_key: Secret | None  # of leaves, if it signs here: PKCS#8 PEM, which is sealed. A renewal keeps this key
-    intermediates: tuple[str, ...] = ()  # PEM, the issuer of leaves first; empty if the root signs leaves
+    signing_key: Secret | None  # of leaves, if it signs here: PKCS#8 PEM, which is sealed
+    intermediates: tuple[str, ...] = ()  # PEM of those that the provider created, the issuer of leaves first
     warnings: tuple[str, ...] = ()
     backend: Backend = field(default_factory=dict)  # not empty if the provider keeps the key of the root
     root_csr: str | None = None  # PEM; some providers cross-sign only a CSR made with the key of the new root
+    chain: tuple[str, ...] = ()  # as in ``Inspection``; they follow ``intermediates``
+    others: tuple[str, ...] = ()
 
 
 class Health(Struct, frozen=True):
@@ -87,7 +91,7 @@ class Provider(Protocol):
     async def cross_sign(
         self, certificate_pem: str, *, csr_pem: str | None, serial: int, not_before: datetime, not_after: datetime
     ) -> str:
-        """Sign another root with the key of this root, and return the certificate (PEM).
+        """Sign another root with the highest key of this provider, and return the certificate (PEM).
 
         ``csr_pem`` is ``Prepared.root_csr`` of the other root. An external provider may choose serial and start itself.
         """

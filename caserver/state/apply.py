@@ -16,6 +16,7 @@ from sys import intern
 from typing import Any, get_args
 
 from immutables import Map
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.state.acl_apply import apply_acl, without_expired
@@ -40,6 +41,7 @@ from caserver.state.commands import (
     Result,
     SetConfiguration,
     SetIntermediate,
+    SetOwnIntermediate,
     TrustCommand,
 )
 from caserver.state.ledger import expired, record, with_serials, without, without_roots
@@ -61,7 +63,7 @@ from caserver.state.removals import bar_roots
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
 from caserver.state.sealing import sealed_values, with_sealed_values
-from caserver.state.trust_apply import apply_trust, distrusted
+from caserver.state.trust_apply import apply_trust, distrusted, pending_after
 
 Step = tuple[CAState, Result]
 
@@ -138,6 +140,9 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
         roots_index=index,
         change=None,
         cleanups=_with_cleanup(state, command, change),
+        pending_key=UNSET
+        if change.distrusts
+        else pending_after(state, (command.root.pem, *command.root.intermediates)),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "activated")),
     ), Applied(index)
 
@@ -180,6 +185,8 @@ def set_intermediate(state: CAState, command: SetIntermediate) -> Step:
         leaf_ttl_max=max(root.leaf_ttl_max, change.configuration.effective.leaf_ttl),
         modify_index=index,
     )
+    if isinstance(command, SetOwnIntermediate):
+        renewed = replace(renewed, sealed_key=command.sealed_key, own=True)
     former = PendingCleanup(configuration.stored, root.id, command.cleanup_not_before, root.epoch, root.backend)
     return replace(
         state,
@@ -190,6 +197,7 @@ def set_intermediate(state: CAState, command: SetIntermediate) -> Step:
         roots_index=index,
         change=None,
         cleanups=(*state.cleanups, former),
+        pending_key=pending_after(state, command.intermediates),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "renewed")),
     ), Applied(index)
 
@@ -488,6 +496,7 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     ActivateRoot: activate_root,
     SetConfiguration: set_configuration,
     SetIntermediate: set_intermediate,
+    SetOwnIntermediate: set_intermediate,
     AbortChange: abort_change,
     EndCleanup: end_cleanup,
     PruneRoots: prune_roots,

@@ -21,6 +21,7 @@ from caserver.state.model import (
     CARoot,
     Index,
     LeafBatch,
+    PendingKey,
     RequestRecord,
     RootID,
     StoredConfiguration,
@@ -102,6 +103,24 @@ class SetIntermediate(_Command, frozen=True):
     signing_key_id: str
     cleanup_not_before: int  # instant from which the former issuing certificate is cleaned up
     backend: BackendFacts = ()
+
+
+class SetOwnIntermediate(SetIntermediate, frozen=True, kw_only=True):
+    """Complete a renewal with certificates that an operator gave; it also replaces the key that signs leaves."""
+
+    level: ClassVar[int] = 2
+
+    sealed_key: Sealed
+
+
+class SetPendingKey(_Command, frozen=True):
+    """Store the key of a CSR unless there is one; None discards it."""
+
+    level: ClassVar[int] = 2
+
+    request_id: str
+    at: int
+    key: PendingKey | None
 
 
 class AbortChange(_Command, frozen=True):
@@ -331,7 +350,7 @@ class DeleteHost(_Command, frozen=True):
     host_id: str
 
 
-TrustCommand = SetDenied | DistrustRoot
+TrustCommand = SetDenied | DistrustRoot | SetPendingKey
 LoginCommand = SetAuthMethod | DeleteAuthMethod | SetBindingRule | DeleteBindingRule | SetHost | DeleteHost
 ACLCommand = (
     ACLInitialize | ACLBootstrap | SetACLMode | SetToken | DeleteToken | SetPolicy | DeletePolicy | LoginCommand
@@ -344,6 +363,7 @@ Command = (
     | ActivateRoot
     | SetConfiguration
     | SetIntermediate
+    | SetOwnIntermediate
     | AbortChange
     | EndCleanup
     | PruneRoots

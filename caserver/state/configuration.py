@@ -69,6 +69,7 @@ class CAConfiguration(msgspec.Struct, frozen=True):
     force_without_cross_signing: bool = False
     cluster_id: str | None = None  # lower-case UUID, where Config carries one
     settings: ProviderSettings = msgspec.field(default_factory=ProviderSettings)
+    needs_uri: bool = False  # root_cert is new, and must name the trust domain; not stored
 
     __repr__ = object.__repr__  # hides the secrets
 

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from caserver.errors import Conflict
 from caserver.internode.releases import FIRST_LEVEL, Release
+from caserver.pem import blocks
 from caserver.raft.ports import Leadership
+from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.state.model import CAState
+
+CHAIN_LEVEL = 2
 
 _FINISH = "run `caserver operator upgrade finish`"
 
@@ -15,6 +21,17 @@ def require_level(state: CAState, leadership: Leadership, level: int, feature: s
     if state.level < level:
         steps = steps_to(leadership, level)
         raise Conflict(f"{feature} needs cluster level {level}, but the cluster is at level {state.level}: {steps}")
+
+
+def require_level_for(
+    state: CAState, leadership: Leadership, configuration: CAConfiguration, chain: Sequence[str] = ()
+) -> None:
+    """Raise Conflict unless all servers know a CA configuration, and the ``chain`` below an external root that it leads to."""
+    settings = configuration.settings
+    name = ", ".join(settings.values) if configuration.provider == DEFAULT_PROVIDER else configuration.provider
+    require_level(state, leadership, settings.level, name)
+    if chain or len(blocks(configuration.root_cert or "")) > 1:
+        require_level(state, leadership, CHAIN_LEVEL, "a chain of certificates")
 
 
 def require_known(leadership: Leadership, level: int) -> None:

@@ -79,7 +79,7 @@ class CARoot(Value, frozen=True):
     intermediates: tuple[str, ...]  # PEM; the chain that is sent after a leaf, in this order
     sealed_key: Sealed | None  # the key that signs leaves, as PKCS#8 DER; None if the provider signs them
     backend: BackendFacts = ()  # empty unless the provider keeps the key of the root
-    own: bool = False  # an operator gave its key
+    own: bool = False  # an operator gave its certificate or its key
     active: bool = False
     activated_at: int = 0  # latest activation
     rotated_out_at: int | None = None
@@ -98,7 +98,7 @@ class CARoot(Value, frozen=True):
 
     @property
     def has_root_key(self) -> bool:
-        """Whether the state has the key of the root itself."""
+        """Whether the state has the key that cross-signs: that of the root, or of an intermediate below an external root."""
         return self.signs_here and not self.backend
 
     @property
@@ -217,6 +217,14 @@ class Removals(Value, frozen=True):
     intermediates: tuple[str, ...] = ()  # that a restore dropped; a cross-signed one still links two roots
 
 
+class PendingKey(Value, frozen=True):
+    """A key whose CSR waits for the signature of another CA."""
+
+    sealed_key: Sealed  # PKCS#8 PEM
+    public_key: bytes  # SubjectPublicKeyInfo, DER
+    csr: str  # PEM
+
+
 class CAState(Value, frozen=True):
     """Everything that the servers replicate."""
 
@@ -241,6 +249,7 @@ class CAState(Value, frozen=True):
     # Members of later levels are UNSET below their level, so they add no bytes there.
     raised_to: int | UnsetType = UNSET
     removals: Removals | UnsetType = UNSET
+    pending_key: PendingKey | UnsetType = UNSET
 
     @property
     def level(self) -> int:

@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Iterator
 from typing import assert_never
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
@@ -32,6 +33,7 @@ from caserver.state.model import (
     Configuration,
     Index,
     PendingCleanup,
+    PendingKey,
     RequestRecord,
     Restoring,
     RootID,
@@ -132,9 +134,28 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
     """Return the result of restoring ``snapshot`` into ``state``."""
     if state.level < REMOVALS_LEVEL:
         return _replaced(state, snapshot, now)
-    kept = _with_present_ca(state, snapshot) if predates_removal(snapshot, state) else snapshot
+    keeps_ca = predates_removal(snapshot, state) or predates_intermediate(snapshot, state)
+    kept = _with_present_ca(state, snapshot) if keeps_ca else snapshot
+    kept = replace(kept, pending_key=_pending_key(state, kept))
     restored = _replaced(state, replace(kept, acl=with_hosts(kept.acl, restored_hosts(state, snapshot))), now)
     return with_removals(restored, merged_removals(state, snapshot, restored, now))
+
+
+def predates_intermediate(snapshot: CAState, state: CAState) -> bool:
+    """Return whether the cluster has a newer intermediate below the same external root. To get it again may take weeks."""
+    saved, present = snapshot.active_root, state.active_root
+    if saved is None or present is None or (snapshot.cluster_id, saved.id) != (state.cluster_id, present.id):
+        return False
+    return present.own and present.signing_key_id != saved.signing_key_id and snapshot.index < state.index
+
+
+def _pending_key(state: CAState, snapshot: CAState) -> PendingKey | UnsetType:
+    """Keep the cluster's CSR. An earlier one returns only with another root, because it may have been used since."""
+    if state.cluster_id != snapshot.cluster_id:
+        return snapshot.pending_key
+    roots = {root.id for root in (*state.roots, *snapshot.roots) if root.active}
+    is_outdated = len(roots) == 1 and (snapshot.index < state.index or snapshot.roots is state.roots)
+    return state.pending_key if is_outdated or state.pending_key is not UNSET else snapshot.pending_key
 
 
 def _with_present_ca(state: CAState, snapshot: CAState) -> CAState:

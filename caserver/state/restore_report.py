@@ -10,6 +10,7 @@ from msgspec import Struct
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.removals import REMOVALS_LEVEL, predates_removal
+from caserver.state.restore_apply import predates_intermediate
 
 Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
@@ -100,6 +101,8 @@ def _warnings(
         stored = [each.configuration and each.configuration.stored for each in (snapshot, after)]
         kept = "roots" if stored[0] == stored[1] else "roots and CA configuration"
         yield f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}"
+    elif predates_intermediate(snapshot, before):
+        yield "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration"
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"

@@ -1,14 +1,17 @@
 """The sealed values of the state by stable names, for changing the sealing key and for erasing secrets.
 
 Names: ``hmac``; ``configuration/<modify index>/<key>``; ``root/<id>``; ``change/<request id>/<key>``;
-``cleanup/<root id>/<epoch>/<key>``. A name is never used for another secret later.
+``cleanup/<root id>/<epoch>/<key>``; ``csr/<digest of the public key>``. A name gets another secret only together with a
+new ``roots_index``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from hashlib import sha256
 from typing import assert_never
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.internode.keyring import Sealed, sealed_key_id
@@ -21,14 +24,19 @@ from caserver.state.commands import (
     Reseal,
     RestoreChunk,
     SetConfiguration,
+    SetOwnIntermediate,
+    SetPendingKey,
 )
 from caserver.state.model import (
     CAState,
     Change,
     Configuration,
     PendingCleanup,
+    PendingKey,
     StoredConfiguration,
 )
+
+PENDING_KEY_PURPOSE = "ca-csr-key"
 
 Holder = Configuration | Change | PendingCleanup
 
@@ -41,6 +49,8 @@ def sealed_values(state: CAState) -> dict[str, Sealed]:
     found |= {f"root/{root.id}": root.sealed_key for root in state.roots if root.sealed_key is not None}
     if state.sealed_hmac_key is not None:
         found["hmac"] = state.sealed_hmac_key
+    if state.pending_key is not UNSET:
+        found[_name(state.pending_key)] = state.pending_key.sealed_key
     return found
 
 
@@ -51,9 +61,12 @@ def with_sealed_values(state: CAState, values: Mapping[str, Sealed]) -> CAState:
         stored, place = _stored(holder), _place(holder)
         return replace(stored, secrets=tuple((key, values.get(f"{place}/{key}", old)) for key, old in stored.secrets))
 
-    configuration, change = state.configuration, state.change
+    configuration, change, pending = state.configuration, state.change, state.pending_key
+    if pending is not UNSET:
+        pending = replace(pending, sealed_key=values.get(_name(pending), pending.sealed_key))
     return replace(
         state,
+        pending_key=pending,
         sealed_hmac_key=None if state.sealed_hmac_key is None else values.get("hmac", state.sealed_hmac_key),
         configuration=None if configuration is None else replace(configuration, stored=renewed(configuration)),
         change=None if change is None else replace(change, configuration=renewed(change)),
@@ -78,7 +91,7 @@ def erases(before: CAState, after: CAState) -> bool:
 
 def _holders(state: CAState) -> tuple[int, ...]:
     """Return the identities of the objects that hold sealed values."""
-    parts = (state.configuration, state.change, state.cleanups, state.sealed_hmac_key)
+    parts = (state.configuration, state.change, state.cleanups, state.sealed_hmac_key, state.pending_key)
     return tuple(map(id, (*parts, *(root.sealed_key for root in state.roots))))
 
 
@@ -104,10 +117,16 @@ def _carried(command: Command) -> tuple[Sealed, ...]:
             return tuple(value for _, value in command.configuration.secrets)
         case ActivateRoot(root=root):
             return () if root.sealed_key is None else (root.sealed_key,)
+        case SetOwnIntermediate(sealed_key=sealed) | SetPendingKey(key=PendingKey(sealed_key=sealed)):
+            return (sealed,)
         case Reseal(values=values):
             return tuple(value for _, value in values)
         case _:
             return ()
+
+
+def _name(pending: PendingKey) -> str:
+    return f"csr/{sha256(pending.public_key).hexdigest()}"
 
 
 def _stored(holder: Holder) -> StoredConfiguration:

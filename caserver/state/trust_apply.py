@@ -1,13 +1,26 @@
-"""``apply`` for the commands that withdraw trust: from a service, or from a root with a compromised key."""
+"""``apply`` for the commands about trust: denied services, compromised keys, and the key of a CSR."""
 
 from __future__ import annotations
 
+import binascii
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import assert_never
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from caserver.state.commands import Applied, DistrustRoot, Reason, Refused, Result, SetDenied, TrustCommand
-from caserver.state.model import CARoot, CAState, RequestRecord
+from caserver.state.commands import (
+    Applied,
+    DistrustRoot,
+    Reason,
+    Refused,
+    Result,
+    SetDenied,
+    SetPendingKey,
+    TrustCommand,
+)
+from caserver.state.model import CARoot, CAState, PendingKey, RequestRecord
 from caserver.state.request_ids import refuse_duplicate, with_request
 
 Step = tuple[CAState, Result]
@@ -20,6 +33,8 @@ def apply_trust(state: CAState, command: TrustCommand) -> Step:
             return set_denied(state, command)
         case DistrustRoot():
             return distrust_root(state, command)
+        case SetPendingKey():
+            return set_pending_key(state, command)
         case _:
             assert_never(command)
 
@@ -38,7 +53,7 @@ def set_denied(state: CAState, command: SetDenied) -> Step:
 
 
 def distrust_root(state: CAState, command: DistrustRoot) -> Step:
-    """Erase the key of a rotated-out root, also from a cleanup that does not need it."""
+    """Erase the key of a rotated-out root, also from a cleanup that does not need it. The key of a CSR lay beside it."""
     refusal = refuse_duplicate(state, command.request_id)
     root = state.root(command.root_id)
     if refusal is not None or root is None:
@@ -51,8 +66,31 @@ def distrust_root(state: CAState, command: DistrustRoot) -> Step:
         index=index,
         roots=tuple(distrusted(each, command.at) if each is root else each for each in state.roots),
         cleanups=tuple(each for each in state.cleanups if each.root_id != root.id or each.backend),
+        pending_key=UNSET,
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "distrusted")),
     ), Applied(index)
+
+
+def set_pending_key(state: CAState, command: SetPendingKey) -> Step:
+    """Store or discard the key of a CSR. A stored key is never replaced: its CSR may be on its way."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if command.key is not None and state.pending_key is not UNSET:
+        return state, Refused(Reason.INVALID, "there is a CSR already")
+    index = state.next_index
+    record = RequestRecord(command.at, index, "created" if command.key else "discarded")
+    requests = with_request(state, command.request_id, record)
+    return replace(state, index=index, pending_key=command.key or UNSET, requests=requests), Applied(index)
+
+
+def pending_after(state: CAState, certificates: Sequence[str]) -> PendingKey | UnsetType:
+    """Return the key of the CSR, unless one of the certificates has it. A parser could differ between releases."""
+    for pem in certificates if state.pending_key is not UNSET else ():
+        with suppress(ValueError):
+            body = "".join(line for line in pem.splitlines() if "-" not in line)
+            if state.pending_key and state.pending_key.public_key in binascii.a2b_base64(body):
+                return UNSET
+    return state.pending_key
 
 
 def distrusted(root: CARoot, at: int) -> CARoot:

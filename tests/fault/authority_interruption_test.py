@@ -8,10 +8,21 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from caserver.acl.permissions import Caller
 from caserver.authority.ca_keys import open_root_key
 from caserver.errors import CaserverError, CommitUnknown
-from caserver.operations.ca import DistrustRoot, IssuedLeaf, Plan, PlannedRequest, UndoRotation
+from caserver.operations.ca import (
+    DistrustRoot,
+    InstallChain,
+    IssuedLeaf,
+    MakeCSR,
+    Plan,
+    PlannedRequest,
+    RotateRoot,
+    UndoRotation,
+)
 from caserver.state.commands import ActivateRoot, Initialize, SetConfiguration, SetIntermediate
+from tests.testkit.company import Company
 from tests.testkit.external import FakeVault
 from tests.testkit.fakes import FakeLog, Killed, ManualClock, Tripwire, settle
 from tests.testkit.nodes import KEYRING, Node, active, build_node, operator_root, running, why_not
@@ -28,7 +39,9 @@ VAULT_A, VAULT_B = (
 )
 ROTATION = {**operator_root("ec-256"), "CSRMaxPerSecond": 0}
 Wanted = dict[str, object] | PlannedRequest
-CHANGES: dict[str, tuple[dict[str, object], Wanted]] = {  # the present configuration, and the new one or a request
+COMPANY = Company.root(ManualClock().now())
+SIGNED = InstallChain("")  # gets the chain for the CSR of the cluster
+CHANGES: dict[str, tuple[Wanted, Wanted]] = {  # the present configuration, and the new one or a request
     "another root": ({}, ROTATION),
     "another lifetime": ({}, {"LeafCertTTL": "24h", "CSRMaxPerSecond": 0}),
     "to Vault": ({}, VAULT_A),
@@ -37,6 +50,9 @@ CHANGES: dict[str, tuple[dict[str, object], Wanted]] = {  # the present configur
     "another intermediate in Vault": (VAULT_A, {**VAULT_A, "PrivateKeyBits": 384}),
     "undo": (VAULT_A, UndoRotation()),
     "distrust": ({}, DistrustRoot()),
+    "to a company's root": ({}, SIGNED),
+    "another intermediate of the company": (SIGNED, SIGNED),
+    "from a company's root": (SIGNED, RotateRoot()),
 }
 REQUEST_ID = "c0ffee"
 STEPS_MAX = 80
@@ -58,6 +74,10 @@ async def put(node: Node, config: Wanted) -> Plan:
         return await node.change(config, REQUEST_ID)
     provider = "vault" if "Address" in config else "consul"
     return await node.configure(config, provider=provider, request_id=REQUEST_ID)
+
+
+async def signed(node: Node) -> InstallChain:
+    return InstallChain(COMPANY.sign((await node.execute(Caller(), MakeCSR())).csr) + COMPANY.pem)
 
 
 async def check_whole(node: Node, leaves: list[IssuedLeaf]) -> None:
@@ -93,8 +113,11 @@ async def interrupted_change(ahead: int, change: str, disturb: Disturbance | Non
     b = build_node(log.elsewhere("b"), clock=clock, seed=2, server=server)
     present, wanted = CHANGES[change]
     async with running(a), running(b):
-        if present:
+        if present is SIGNED:
+            await a.change(await signed(a))
+        elif present:
             await a.configure(present, provider="vault")
+        wanted = await signed(a) if wanted is SIGNED else wanted
         leaves, old, epoch, roots = await a.sign("web", "db"), active(a), a.state.ca_epoch, len(a.state.roots)
         server.step = log.tripwire.step
         log.tripwire.arm(ahead, None if disturb is None else lambda: disturb(a, b))
@@ -130,7 +153,7 @@ async def interrupted_change(ahead: int, change: str, disturb: Disturbance | Non
 @pytest.mark.parametrize("change", CHANGES)
 async def test_a_change_happens_once_although_the_leader_is_killed_at_any_step(change: str) -> None:
     steps = await every_step(lambda ahead: interrupted_change(ahead, change, None))
-    assert steps >= (3 if change == "another lifetime" else 12)
+    assert steps >= {"another lifetime": 3, "another intermediate of the company": 10}.get(change, 12)
 
 
 @pytest.mark.parametrize("disturb", [depose, depose_briefly])

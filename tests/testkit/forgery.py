@@ -11,11 +11,12 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID
 
-from caserver.authority.ca_keys import cross_signed, open_root_key
+from caserver.authority.ca_keys import open_root_key
 from caserver.internode.keyring import Keyring, decode_secret
 from caserver.node import archive
 from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate
 from caserver.pki.keys import load_private_key
+from caserver.state.chains import cross_signed
 from caserver.state.codec import decode_state
 from tests.testkit.callers import converse
 from tests.testkit.keys import key_pem, private_key

@@ -30,7 +30,7 @@ from caserver.raft.entries import Promotion
 from caserver.raft.storage.snapshot_file import Snapshot
 from caserver.state import codec, commands
 from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState
+from caserver.state.model import CAState, PendingKey
 from tests.testkit import acl_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[1] / "levels"
@@ -138,10 +138,12 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
         case 21:
             return [*states.restores(state, request_id=name, at=at)[:2], commands.RestoreAbort(name, at)]
         case 20 if state.active_root is not None:
+            renewal = (name, at, state.ca_epoch, state.active_root.id, ("a2V5",), "cc", at, data.draw(states.backends))
             return [
+                commands.SetPendingKey(f"csr {name}", at, PendingKey(b"csr", chance.choice([b"key", b"other"]), "pem")),
                 commands.BeginChange(name, at, state.configuration_index, state.ca_epoch, states.stored(), renew=True),
-                commands.SetIntermediate(
-                    name, at, state.ca_epoch, state.active_root.id, ("pem",), "cc", at, data.draw(states.backends)
+                chance.choice(
+                    [commands.SetIntermediate(*renewal), commands.SetOwnIntermediate(*renewal, sealed_key=b"new")]
                 ),
             ]
         case 19:

@@ -33,6 +33,8 @@ from caserver.state.commands import (
     SetConfiguration,
     SetDenied,
     SetIntermediate,
+    SetOwnIntermediate,
+    SetPendingKey,
 )
 from caserver.state.ledger import leaves
 from caserver.state.model import (
@@ -43,6 +45,7 @@ from caserver.state.model import (
     Index,
     LeafBatch,
     Ledger,
+    PendingKey,
     RootID,
     StoredConfiguration,
 )
@@ -202,6 +205,12 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(ActivateRoot, request_ids, instants, epochs, new_roots, st.one_of(st.none(), instants)),
     st.builds(SetConfiguration, request_ids, instants, indexes, epochs, configurations),
     st.builds(SetIntermediate, request_ids, instants, epochs, root_ids, tuples(texts), texts, instants, backends),
+    st.builds(
+        SetOwnIntermediate, request_ids, instants, epochs, root_ids, tuples(texts), texts, instants, sealed_key=seals
+    ),
+    st.builds(
+        SetPendingKey, request_ids, instants, st.none() | st.builds(PendingKey, seals, st.binary(max_size=2), texts)
+    ),
     st.builds(AbortChange, request_ids, instants, texts, texts, st.one_of(st.none(), instants)),
     st.builds(EndCleanup, instants, root_ids, epochs, st.sampled_from(["", "r1", "r2"])),
     st.builds(PruneRoots, instants, epochs, tuples(root_ids)),
@@ -361,4 +370,5 @@ def _count_secrets(state: CAState) -> int:
     holders += [state.configuration.stored] if state.configuration else []
     holders += [state.change.configuration] if state.change else []
     own = sum(root.sealed_key is not None for root in state.roots) + (state.sealed_hmac_key is not None)
+    own += bool(state.pending_key)
     return own + sum(len(holder.secrets) for holder in holders)

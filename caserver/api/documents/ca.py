@@ -18,7 +18,6 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from caserver import untrusted_json
-from caserver.authority.ca_keys import issuer_of
 from caserver.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.config.former_keys import SOURCES, without_sources
 from caserver.errors import InvalidRequest
@@ -29,6 +28,7 @@ from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import serial_text
 from caserver.providers.registry import config_formats
 from caserver.providers.vault import config_keys as vault_keys
+from caserver.state.chains import given_chain, issuer_of
 from caserver.state.model import CARoot, CAState
 from caserver.state.model import Configuration as StoredConfiguration
 
@@ -196,13 +196,21 @@ class Roots(Document, frozen=True):
 
 
 def pem_bundle(state: CAState) -> bytes:
-    """Return all roots as one PEM file, the active one first, each followed by its intermediate if it has one.
+    """Return all roots as one PEM file, the active one first, each followed by the intermediate that Vault has below it.
 
-    Leaves carry the cross-signed certificates. In a trust bundle, OpenSSL could follow them in a circle.
+    Leaves carry the cross-signed certificates. In a trust bundle, OpenSSL could follow them in a circle. They also
+    carry the chain below an external root, so that its renewal leaves the file as it is.
     """
     roots = sorted(state.roots, key=lambda each: not each.active)
-    blocks = dict.fromkeys(pem.strip() + "\n" for root in roots for pem in (root.pem, issuer_of(root)))
+    pems = (pem for root in roots for pem in (root.pem, root.pem if given_chain(root) else issuer_of(root)))
+    blocks = dict.fromkeys(pem.strip() + "\n" for pem in pems)
     return "".join(blocks).encode()
+
+
+class CSR(Document, frozen=True):
+    """Request for the certificate of an intermediate."""
+
+    csr: Annotated[str, Meta(description="PEM; empty after it was discarded.")]
 
 
 class Configuration(Document, frozen=True):

@@ -17,7 +17,7 @@ from caserver.acl.permissions import Caller
 from caserver.api import status
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
-from caserver.api.documents.ca import Cleanups, Configuration, Forecast, Leaf, NotSigned, Plan, Roots, Success
+from caserver.api.documents.ca import CSR, Cleanups, Configuration, Forecast, Leaf, NotSigned, Plan, Roots, Success
 from caserver.api.freshness import fresh_state, initialized, metadata
 from caserver.environment import epoch_seconds
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized
@@ -27,7 +27,9 @@ from caserver.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
     Expiry,
+    InstallChain,
     IssuedLeaf,
+    MakeCSR,
     PlannedRequest,
     ReadCertificates,
     ReadCleanups,
@@ -43,6 +45,7 @@ from caserver.pki.certificates import load_certificate
 from caserver.state.lifecycle import reissued_leaves, renew_at, renew_window
 from caserver.state.model import BarredRoot, CAState
 from caserver.state.removals import REMOVALS_LEVEL, removals_of
+from caserver.text_files import decode, der_as_pem
 
 PEM_TYPE = "application/pem-certificate-chain"  # RFC 8555 9.1
 _CAS = re.compile(r"[0-9]{1,19}")
@@ -167,6 +170,21 @@ async def rotate_root(node: NodeView, call: Call) -> Reply:
     """Replace the root by a new one with the same settings; with ``?plan``, only answer what that would do."""
     options, without = _options(call, "without-cross-signing"), call.options.flag("without-cross-signing")
     return await _planned(node, call, RotateRoot(without_cross_signing=without, **options))
+
+
+async def make_csr(node: NodeView, call: Call) -> Reply:
+    """Return the CSR for an intermediate below an external root; it stays the same until it is used or discarded."""
+    check_ca(node, call)
+    call.options.only("discard")
+    answer = await node.leader.execute(call.caller(node), MakeCSR(discard=call.options.flag("discard")))
+    return json_reply(node, call, CSR.from_attributes(answer))
+
+
+async def install_chain(node: NodeView, call: Call) -> Reply:
+    """Sign leaves with the intermediate in the body, which also has every CA above it and the root, as PEM or PKCS#7."""
+    options, without = _options(call, "without-cross-signing"), call.options.flag("without-cross-signing")
+    text = der_as_pem(call.body) or decode(call.body)
+    return await _planned(node, call, InstallChain(chain=text, without_cross_signing=without, **options))
 
 
 async def renew_intermediate(node: NodeView, call: Call) -> Reply:

@@ -21,6 +21,7 @@ from caserver.acl.permissions import (
 )
 from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest, Reloaded
 from caserver.api.documents.ca import (
+    CSR,
     Cleanups,
     Configuration,
     ConfigurationChange,
@@ -138,6 +139,17 @@ ROUTES: tuple[Route, ...] = (
     _configure("PATCH", "configuration", connect_ca.patch_configuration, ConfigurationPatch, _PLAN),
     _configure("PUT", "plan", connect_ca.plan_configuration, ConfigurationPatch, _PATCH),
     _change("rotate", connect_ca.rotate_root, ca.RotateRoot, *_CHANGE, _PLAN, _WITHOUT_CROSS_SIGNING),
+    _action(
+        "/v1/connect/ca/csr",
+        connect_ca.make_csr,
+        ca.MakeCSR,
+        CSR,
+        Parameter("discard", "Erases its key instead.", _Flag),
+    ),
+    replace(
+        _change("install-chain", connect_ca.install_chain, ca.InstallChain, *_CHANGE, _PLAN, _WITHOUT_CROSS_SIGNING),
+        media_takes=connect_ca.PEM_TYPE,
+    ),
     _change("renew-intermediate", connect_ca.renew_intermediate, ca.RenewIntermediate, *_CHANGE, _PLAN),
     _change("undo", connect_ca.undo_rotation, ca.UndoRotation, *_CHANGE, _PLAN),
     _change("distrust", connect_ca.distrust_root, ca.DistrustRoot, *_CHANGE, _PLAN, _ROOT),

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import accepts
+from caserver.pki.chain import accepts, path_between, same_authority
 from caserver.raft.ports import Leadership
+from caserver.state.chains import given_chain
 from caserver.state.levels import require_level
 from caserver.state.model import BarredRoot, CAState
 from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, merged_removals, removals_of
 from caserver.state.restore_apply import restored_state
 
 
-def require_not_barred(state: CAState, root_pem: str | None, now: int, *, key: object = None) -> None:
-    """Raise InvalidConfig if a root must not become active. ``key`` is the public key of a root that does not exist yet."""
-    for fault in _faults(state, barred_roots(state).values(), root_pem, key, now):
-        raise InvalidConfig(f"{fault}; use another key")
+def require_not_barred(
+    state: CAState, root_pem: str | None, now: int, *, key: object = None, chain: Sequence[str] = ()
+) -> None:
+    """Raise InvalidConfig if a root must not become active with this ``chain`` below it.
+
+    ``key`` is the public key of a root that does not exist yet.
+    """
+    for fault in _faults(state, barred_roots(state).values(), root_pem, key, chain, now):
+        raise InvalidConfig(f"{fault}; use {'a new key below another root' if chain else 'another key'}")
     # A root from a snapshot of Consul waits for its provider. No key here could cross-sign another one.
     for root in (each for each in state.roots if not each.active and each.rotated_out_at is None):
         if root_pem is None or describe(root_pem).id != root.id:
@@ -40,24 +46,39 @@ def checked_restore(state: CAState, snapshot: CAState, leadership: Leadership, n
 
 
 def _bundle_faults(state: CAState, barred: tuple[BarredRoot, ...], now: int) -> set[str]:
-    return {fault for root in state.roots if barred for fault in _faults(state, barred, root.pem, None, now)}
+    return {
+        fault
+        for root in state.roots
+        if barred
+        for fault in _faults(state, barred, root.pem, None, given_chain(root), now)
+    }
 
 
-def _faults(state: CAState, barred: Iterable[BarredRoot], pem: str | None, key: object, now: int) -> Iterator[str]:
+def _faults(
+    state: CAState, barred: Iterable[BarredRoot], pem: str | None, key: object, chain: Sequence[str], now: int
+) -> Iterator[str]:
     """Yield each way in which trust in one root means trust in a barred one."""
     root_id, key = (None, key) if pem is None else (describe(pem).id, _key(pem))
     crossed, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
     for each in barred:
         has_key = _key(each.pem) == key
-        if has_key and each.distrusted:
-            yield f"the root {each.id} is distrusted because its key is compromised"
+        below = _below(each)
+        if each.distrusted and any(_key(one) in (key, *map(_key, chain)) for one in (each.pem, *below)):
+            yield f"the root {each.id} is distrusted because {'a key below it' if below else 'its key'} is compromised"
         elif has_key:
             # An operator may withdraw one certificate of a key and keep another one.
             if each.id == root_id or all(_key(root.pem) != key for root in state.roots):
                 yield f"the root {each.id} was withdrawn"
-        elif pem is not None and accepts(pem, each.pem, [*each.intermediates, *crossed], at):
+        elif pem is not None and accepts(pem, each.pem, [*each.intermediates, *crossed, *chain], at):
             kind = "distrusted" if each.distrusted else "withdrawn"
             yield f"the root {root_id} has cross-signed the {kind} root {each.id}, so proxies would accept its leaves"
+
+
+def _below(root: BarredRoot) -> tuple[str, ...]:
+    """Return the chain from the issuer of leaves up to the root."""
+    first = (*root.intermediates, root.pem)[0]
+    is_root = same_authority(load_certificate(first), load_certificate(root.pem))
+    return () if is_root else path_between(first, root.pem, root.intermediates)
 
 
 def _key(pem: str) -> object:

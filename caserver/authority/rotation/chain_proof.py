@@ -12,7 +12,7 @@ from functools import partial
 
 from msgspec import Struct
 
-from caserver.authority.ca_keys import Issuer, cross_signed, issuer_of
+from caserver.authority.ca_keys import Issuer
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError
 from caserver.fields import Secret
@@ -24,6 +24,7 @@ from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.paths import refusal
 from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.providers.ports import Prepared, Provider, SigningOrder
+from caserver.state.chains import above_signer, given_chain, issuer_of
 from caserver.state.model import CARoot, CAState
 
 PROBE_TTL = 300  # seconds
@@ -39,9 +40,14 @@ class NewIssuer(Struct, frozen=True):
     domains: tuple[str, ...]  # of the DNS names of leaves
 
     @property
+    def chain(self) -> tuple[str, ...]:
+        """The certificates between leaves and the root."""
+        return *self.prepared.intermediates, *self.prepared.chain
+
+    @property
     def pem(self) -> str:
         """The issuing certificate."""
-        return self.prepared.intermediates[0] if self.prepared.intermediates else self.prepared.root_pem
+        return (*self.chain, self.prepared.root_pem)[0]
 
 
 class ProvenChain(Struct, frozen=True):
@@ -99,32 +105,34 @@ class ChainProof:
         self._entropy = entropy
         self._workers = workers
 
-    async def of_renewal(self, state: CAState, new: NewIssuer, chain: tuple[str, ...]) -> tuple[str, ...]:
+    async def of_renewal(
+        self, state: CAState, old: Issuer | None, new: NewIssuer, chain: tuple[str, ...]
+    ) -> tuple[str, ...]:
         """Return which leaves of a renewed intermediate would not verify, and why."""
         now = self._clock.now()
-        handshakes = await self._handshakes(state, None, new, now)
+        handshakes = await self._handshakes(state, old, new, now)
         return await self._failures(handshakes.cells(chain, ()), now)
 
     async def of_rotation(
-        self, state: CAState, old: Issuer | None, new: NewIssuer, cross_signed_pem: str | None
+        self, state: CAState, old: Issuer | None, new: NewIssuer, links: tuple[str, ...]
     ) -> ProvenChain:
         """Find a short chain with which all leaves verify; without one, return the shortest chain and its failures.
 
-        ``old`` is None without cross-signing.
+        ``old`` is None without cross-signing. Otherwise ``links`` lead from the new root to its highest certificate.
         """
         now = self._clock.now()
         handshakes = await self._handshakes(state, old, new, now)
-        own, root_pem = new.prepared.intermediates, new.prepared.root_pem
+        own, root_pem = new.chain, new.prepared.root_pem
 
         async def prove_chain(chain: tuple[str, ...], unreachable: tuple[str, ...]) -> ProvenChain:
             failures = await self._failures(handshakes.cells((*own, *chain), unreachable), now)
             return ProvenChain(chain, failures, unreachable)
 
-        shortest, complete = _candidates(state, root_pem, cross_signed_pem, now)
-        proven = await prove_chain(shortest, _unreachable(state, root_pem, cross_signed_pem, shortest, now))
+        shortest, complete = _candidates(state, root_pem, links, now)
+        proven = await prove_chain(shortest, _unreachable(state, root_pem, links, shortest, now))
         if not proven.failures or complete == shortest:
             return proven
-        longer = await prove_chain(complete, _unreachable(state, root_pem, cross_signed_pem, complete, now))
+        longer = await prove_chain(complete, _unreachable(state, root_pem, links, complete, now))
         if longer.failures:
             return proven
         for pem in reversed(complete[1:]):  # drop what no verifier needs: the chain must not grow with every rotation
@@ -179,11 +187,14 @@ class ChainProof:
 def _is_refused(root: CARoot, trust_domain: str) -> bool:
     """Return whether a verifier that trusts this root rejects its own leaves."""
     issuer = load_certificate(issuer_of(root))
-    return refusal([issuer], [], [load_certificate(root.pem)], trust_domain) is not None
+    return (
+        refusal([issuer], [*map(load_certificate, given_chain(root))], [load_certificate(root.pem)], trust_domain)
+        is not None
+    )
 
 
 def _candidates(
-    state: CAState, root_pem: str, cross_signed_pem: str | None, now: datetime
+    state: CAState, root_pem: str, links: tuple[str, ...], now: datetime
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return two chains of cross-signed certificates: the shortest paths to all roots, and the old chain extended.
 
@@ -192,19 +203,17 @@ def _candidates(
     accepted the old chain.
     """
     roots = sorted(state.roots, key=lambda root: (not root.active, -(root.rotated_out_at or 0)))
-    paths = tuple((root.pem, cross_signed(root)) for root in roots)
-    shortest = intermediates_for(root_pem, cross_signed_pem, paths, now)
+    paths = tuple((root.pem, (*links, *above_signer(root))) for root in roots)
+    shortest = intermediates_for(root_pem, None, paths, now)
     active = state.active_root
-    if active is None or cross_signed_pem is None:
+    if active is None or not links:
         return shortest, shortest
-    return shortest, tuple(dict.fromkeys((cross_signed_pem, *unexpired(cross_signed(active), now))))[:CROSS_SIGNED_MAX]
+    return shortest, tuple(dict.fromkeys((*links, *unexpired(above_signer(active), now))))[:CROSS_SIGNED_MAX]
 
 
 def _unreachable(
-    state: CAState, root_pem: str, cross_signed_pem: str | None, chain: tuple[str, ...], now: datetime
+    state: CAState, root_pem: str, links: tuple[str, ...], chain: tuple[str, ...], now: datetime
 ) -> tuple[str, ...]:
     """Return the roots that only cross-signed certificates outside ``chain`` lead to."""
-    known = dict.fromkeys(pem for root in state.roots for pem in cross_signed(root))
-    if cross_signed_pem is not None:
-        known[cross_signed_pem] = None
+    known = dict.fromkeys((*(pem for root in state.roots for pem in above_signer(root)), *links))
     return beyond_reach(root_pem, chain, unexpired(known, now), unexpired((root.pem for root in state.roots), now))

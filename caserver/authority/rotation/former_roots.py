@@ -18,12 +18,13 @@ from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 from caserver.operations.ca import DistrustRoot, Effect, Plan, WithdrawRoot
-from caserver.pki.certificates import load_certificate
-from caserver.pki.chain import accepts
+from caserver.pki.certificates import load_certificate, public_key_der
+from caserver.pki.chain import accepts, named
 from caserver.state import commands
+from caserver.state.chains import given_chain
 from caserver.state.commands import Applied, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
-from caserver.state.configuration import CAConfiguration
+from caserver.state.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
 from caserver.state.log import Log, submit
@@ -61,24 +62,39 @@ def configuration_with(root: CARoot, key: Secret | None, stored: CAConfiguration
     ``key`` is the key of an operator's own root, which the configuration contains again. For a generated root, the key type
     is that of the root.
     """
-    shared, effective = {fold(name) for name in SHARED_KEYS}, stored.effective
-    given = {name: value for name, value in stored.given.items() if fold(name) in shared}
-    if key is not None:
-        given |= {"PrivateKey": REDACTED, "RootCert": root.pem}
-    elif (root.key_type, root.key_bits) != (effective.private_key_type, effective.private_key_bits):
-        key_type = {"PrivateKeyType": root.key_type, "PrivateKeyBits": root.key_bits}
-        replaced = {fold(name) for name in key_type}
-        given = {name: value for name, value in given.items() if fold(name) not in replaced} | key_type
-        effective = replace(effective, private_key_type=root.key_type, private_key_bits=root.key_bits)
+    wanted = with_own_root(stored, key, "".join((*given_chain(root), root.pem)))
+    effective = wanted.effective
+    if key is not None or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
+        return wanted
+    key_type = {"PrivateKeyType": root.key_type, "PrivateKeyBits": root.key_bits}
+    replaced = {fold(name) for name in key_type}
+    given = {name: value for name, value in wanted.given.items() if fold(name) not in replaced} | key_type
+    effective = replace(effective, private_key_type=root.key_type, private_key_bits=root.key_bits)
+    return replace(wanted, given=given, effective=effective)
+
+
+def with_own_root(stored: CAConfiguration, key: Secret | None, root_cert: str) -> CAConfiguration:
+    """Return the configuration of the built-in provider for a key and its certificates; without ``key``, for neither."""
+    if stored.provider != DEFAULT_PROVIDER:
+        shared = {fold(name) for name in SHARED_KEYS}
+        given = {name: value for name, value in stored.given.items() if fold(name) in shared}
+        stored = replace(stored, provider=DEFAULT_PROVIDER, given=given, settings=ProviderSettings())
+    plain = without_own_root(stored, without_cross_signing=False)
+    if key is None:
+        return plain
+    given = {**plain.given, "PrivateKey": REDACTED, "RootCert": root_cert}
+    return replace(plain, given=given, private_key=key, root_cert=root_cert)
+
+
+def without_own_root(stored: CAConfiguration, *, without_cross_signing: bool) -> CAConfiguration:
+    """Return the configuration without PrivateKey and RootCert."""
+    own = {fold(key) for key in OWN_ROOT_KEYS}
     return replace(
         stored,
-        provider=root.provider,
-        given=given,
-        effective=effective,
-        private_key=key,
-        root_cert=None if key is None else root.pem,
-        force_without_cross_signing=False,
-        settings=ProviderSettings(),
+        given={key: value for key, value in stored.given.items() if fold(key) not in own},
+        private_key=None,
+        root_cert=None,
+        force_without_cross_signing=without_cross_signing,
     )
 
 
@@ -147,7 +163,7 @@ def _decide(
     gone = _leaving_with(state, root, now, is_compromised=isinstance(request, DistrustRoot))
     index = state.configuration_index
     if isinstance(request, DistrustRoot):
-        plan = Plan(Effect.STORE, index, steps=distrust_steps(root), warnings=distrust_warnings(state, root))
+        plan = Plan(Effect.STORE, index, steps=distrust_steps(state, root), warnings=distrust_warnings(state, root))
         return plan, commands.DistrustRoot(request_id, now, root.id)
     steps = tuple(f"Remove the root {each.id} from the trust bundle." for each in gone)
     is_compromised = any(each.distrusted_at is not None for each in gone)
@@ -177,9 +193,13 @@ def _leaving_with(state: CAState, root: CARoot, now: int, *, is_compromised: boo
     return gone
 
 
-def distrust_steps(root: CARoot | None) -> tuple[str, ...]:
+def distrust_steps(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     """List what the leader does about a distrusted root, if there is one."""
-    return () if root is None else (f"Erase the key of the root {root.id} on all servers.",)
+    if root is None:
+        return ()
+    owner = "the intermediate below the root" if root.signs_here and given_chain(root) else "the root"
+    csr = ("Discard the CSR, because its key was stored in the same place.",) if state.pending_key else ()
+    return (f"Erase the key of {owner} {root.id} on all servers.", *csr)
 
 
 def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
@@ -189,6 +209,11 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     found = [
         f"proxies accept leaves that the compromised key signs until you run: caserver connect ca withdraw {root.id}"
     ]
+    if chain := given_chain(root):
+        found.append(
+            f"{named(load_certificate(chain[0]))} stays valid for every program that trusts this root itself: ask the owner of "
+            "the root to revoke it. This cluster never uses the root again; to return, have a new CSR signed below another root"
+        )
     if root.backend:
         found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")
     found += [
@@ -211,8 +236,11 @@ def _backup_advice(state: CAState) -> str:
 
 def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:
     """Return the other roots with the same key: an operator can give another certificate for it."""
-    key = load_certificate(root.pem).public_key()
-    return [each for each in state.roots if each.id != root.id and load_certificate(each.pem).public_key() == key]
+    return [each for each in state.roots if each.id != root.id and _keys(each) & _keys(root)]
+
+
+def _keys(root: CARoot) -> set[bytes]:
+    return {public_key_der(load_certificate(pem)) for pem in (root.pem, *given_chain(root))}
 
 
 def _inactive(state: CAState, root_id: str) -> CARoot:

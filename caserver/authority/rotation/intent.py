@@ -10,22 +10,27 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.authority.ca_keys import CAKeys, open_root_key
-from caserver.authority.rotation.former_roots import configuration_with, latest_former
+from caserver.authority.ca_keys import CAKeys, open_pending_key, open_root_key
+from caserver.authority.rotation.former_roots import configuration_with, latest_former, with_own_root, without_own_root
+from caserver.authority.rotation.path_limits import can_cross_sign
 from caserver.errors import Conflict, InvalidConfig
-from caserver.fields import fold
+from caserver.fields import Secret
 from caserver.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
     Effect,
+    InstallChain,
     RenewIntermediate,
     RotateRoot,
     UndoRotation,
 )
-from caserver.state.configuration import OWN_ROOT_KEYS, CAConfiguration, parse_update
-from caserver.state.model import CAState, RootID
+from caserver.pki.given_chain import in_order, read_chain, with_key
+from caserver.pki.keys import load_private_key
+from caserver.state.chains import given_chain
+from caserver.state.configuration import CAConfiguration, parse_update
+from caserver.state.model import CARoot, CAState, RootID
 
-AnyChange = ChangeConfiguration | RotateRoot | RenewIntermediate | UndoRotation | DistrustRoot
+AnyChange = ChangeConfiguration | InstallChain | RotateRoot | RenewIntermediate | UndoRotation | DistrustRoot
 
 
 class Intent(Struct, frozen=True):
@@ -52,22 +57,24 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
             )
             check_index(state, cas, update.modify_index)
             return Intent(update.configuration)
+        case InstallChain(chain=text, without_cross_signing=without):
+            wanted = with_own_root(stored, *_key_and_chain(text, state, stored, keys))
+            return Intent(replace(wanted, force_without_cross_signing=without))
         case RotateRoot(without_cross_signing=without):
-            return Intent(_without_own_root(stored, without_cross_signing=without), Effect.ROTATE)
+            return Intent(without_own_root(stored, without_cross_signing=without), Effect.ROTATE)
         case RenewIntermediate():
-            if not stored.settings.has_intermediate:
-                remedy = "for a new key, run: caserver connect ca rotate"
-                raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")
+            _require_renewable(state, stored)
             return Intent(stored, Effect.RENEW)
         case UndoRotation():
             former = latest_former(state)
             wanted = configuration_with(former, open_root_key(former, keys.keyring) if former.own else None, stored)
+            wanted = replace(wanted, force_without_cross_signing=not _can_link(state, former))
             return Intent(wanted, Effect.ROTATE, "the former root was requested", returns_to=former.id)
         case DistrustRoot(root_id=root_id):
             active = state.active_root
             if active is None or root_id not in {"", active.id}:
                 raise Conflict("the root is not active any more; repeat the command")
-            wanted = _without_own_root(stored, without_cross_signing=False)
+            wanted = without_own_root(stored, without_cross_signing=False)
             return Intent(wanted, Effect.ROTATE, f"the root {active.id} is distrusted", distrusts=active.id)
         case _:
             assert_never(request)
@@ -84,12 +91,38 @@ def check_index(state: CAState, cas: int | None, modify_index: int) -> None:
             )
 
 
-def _without_own_root(stored: CAConfiguration, *, without_cross_signing: bool) -> CAConfiguration:
-    own = {fold(key) for key in OWN_ROOT_KEYS}
-    return replace(
-        stored,
-        given={key: value for key, value in stored.given.items() if fold(key) not in own},
-        private_key=None,
-        root_cert=None,
-        force_without_cross_signing=without_cross_signing,
+def _can_link(state: CAState, former: CARoot) -> bool:
+    """Return whether the active root can cross-sign the former one. Trust bundles do not need that: they have both."""
+    if given_chain(former) and any(root is not former and not root.active for root in state.roots):
+        return False  # OpenSSL would follow the new link back to the intermediate, and miss the third root
+    return state.active_root is None or not given_chain(state.active_root) or can_cross_sign(state.active_root)
+
+
+def _require_renewable(state: CAState, stored: CAConfiguration) -> None:
+    if stored.settings.has_intermediate:
+        return
+    if state.active_root is not None and given_chain(state.active_root):
+        remedy = "have the output of `caserver connect ca csr` signed, then run: caserver connect ca install-chain FILE"
+        raise InvalidConfig(f"only the owner of the root can renew the intermediate; {remedy}")
+    remedy = "for a new key, run: caserver connect ca rotate"
+    raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")
+
+
+def _key_and_chain(text: str, state: CAState, stored: CAConfiguration, keys: CAKeys) -> tuple[Secret, str]:
+    """Return the key that a chain was signed for, and the chain in order. The key is that of the CSR, or the one in use."""
+    try:
+        pems = read_chain(text)
+        for key in filter(None, (open_pending_key(state, keys.keyring), stored.private_key)):
+            if with_key(pems, public_key := load_private_key(key, trusted=True).public_key()):
+                chain = in_order(pems, public_key)
+                return key, "".join((*chain.intermediates, chain.root, *chain.others))
+    except ValueError as exc:
+        raise InvalidConfig(f"{exc}; give the signed certificate, every CA above it, and the root") from exc
+    problem = (
+        "no certificate has the key of the CSR"
+        if state.pending_key
+        else "there is no CSR: it was used, discarded or never made"
+    )
+    raise InvalidConfig(
+        f"{problem}; have the output of `caserver connect ca csr` signed, and give that certificate with its chain"
     )

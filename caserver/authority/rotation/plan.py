@@ -10,20 +10,23 @@ from msgspec import Struct
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
+from caserver.authority.rotation.path_limits import limit_warnings, require_paths
 from caserver.authority.rotation.plan_texts import effects, steps
 from caserver.authority.rotation.root_change import (
     expected_root_change,
-    path_length_to,
+    given_links,
     root_public_key,
     with_effective,
 )
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, fault_text
 from caserver.operations.ca import Effect, Plan
-from caserver.pki.certificates import format_time, path_length_limit
+from caserver.pki.certificates import describe, format_time, load_certificate
+from caserver.pki.chain import named
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
-from caserver.state.configuration import CAConfiguration, same_meaning
+from caserver.state.chains import above_signer, given_chain, usable_until
+from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.state.lifecycle import latest_rotation, rotation_at
 from caserver.state.model import CARoot, CAState, Index
 from caserver.state.settings import changes
@@ -54,9 +57,11 @@ def plan_change(
     _check(active, wanted, stored, inspection, effect)
     if active is None and state.change is None and not state.cleanups:  # so no key of this cluster exists
         require_own_path(inspection)
-    if effect is Effect.ROTATE:
-        require_not_barred(state, inspection.root_pem, now, key=root_public_key(wanted, inspection.root_pem))
-        _require_short_paths(state, wanted, inspection, now)
+    is_new = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
+    if is_new:
+        key = root_public_key(wanted, inspection.root_pem)
+        require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain)
+        require_paths(state, wanted, inspection, now)
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
     rotation = expected_root_change(state, wanted, inspection, now) if effect is Effect.ROTATE else None
@@ -68,12 +73,12 @@ def plan_change(
         reason=reason,
         warnings=(
             *inspection.warnings,
-            *_warnings(effect, active, wanted, stored, now),
-            *(() if rotation is None else _limit_warnings(inspection.root_pem)),
+            *_warnings(effect, active, intent, stored, now),
+            *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
-        steps=steps(effect, state, wanted, rotation, now, distrusted=distrusted),
+        steps=steps(effect, state, wanted, inspection, rotation, now, distrusted=distrusted),
         effects=effects(state, changed, wanted, next_rotation, now),
         changes=changed,
         permissions=inspection.needs,
@@ -106,11 +111,17 @@ def _effect(
         return Effect.ROTATE, "there is no root yet"
     if reason := _other_root(active, wanted, stored, inspection):
         return Effect.ROTATE, reason
+    if wanted.root_cert is not None and _has_other_chain(active, inspection):
+        return Effect.RENEW, "another intermediate is given" if inspection.chain else "the root itself signs leaves"
     if same_meaning(stored, wanted):
         return Effect.NOTHING, ""
     if _intermediate_settings(stored) == _intermediate_settings(wanted):
         return Effect.STORE, ""
     return Effect.RENEW, "settings of the intermediate change"
+
+
+def _has_other_chain(active: CARoot | None, inspection: Inspection) -> bool:
+    return active is None or not same_pem("".join(inspection.chain), "".join(given_chain(active)))
 
 
 def _other_root(active: CARoot, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection) -> str:
@@ -143,8 +154,10 @@ def _check(
     if effect is Effect.ROTATE and stays_external and inspection.root_id == active.id:
         key, value = wanted.settings.root_setting
         remedy = f"create another root there and make it the default issuer, or set another {key}"
+        if inspection.chain:
+            remedy += "; for another intermediate below the same root, run: caserver connect ca renew-intermediate"
         raise InvalidConfig(str(Fault(key, f"{value} has no other root", remedy)))
-    if effect is Effect.ROTATE or wanted.private_key is None or _key(wanted) == _key(stored):
+    if effect is Effect.ROTATE or wanted.private_key is None or inspection.chain or _key(wanted) == _key(stored):
         return
     present = f"{active.key_type} {active.key_bits}"
     if _key(wanted) != present:
@@ -158,7 +171,12 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
 
     Refuse DNS names that any root excludes, too: a proxy that trusts only this root would reject new leaves.
     """
-    for pem in dict.fromkeys(filter(None, (inspection.root_pem, *(root.pem for root in state.roots)))):
+    listed = (
+        pem
+        for root in state.roots
+        for pem in (root.pem, *(above_signer(root) if root.id != inspection.root_id else ()))
+    )
+    for pem in dict.fromkeys(filter(None, (inspection.root_pem, *inspection.chain, *listed))):
         if faults := dns_name_faults(pem, intent.configuration.effective.leaf_domains):
             raise InvalidConfig(fault_text(faults))
     former = state.root(intent.returns_to)
@@ -167,29 +185,20 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
         raise InvalidConfig(f"the former root {former.id} expires at {expires}, before a leaf that is issued now")
 
 
-def _require_short_paths(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:
-    """Refuse a rotation whose chain is too long for a listed root, before the provider creates anything."""
-    for root in state.roots:
-        limit = path_length_limit(root.pem)
-        if limit is None or (length := path_length_to(root, state, wanted, inspection.root_pem, now)) <= limit:
-            continue
-        remedy = "wait until that root is removed"
-        if root.active and limit:
-            remedy = f"rotate to a root of the provider consul first, and {remedy}"
-        raise InvalidConfig(
-            f"the root {root.id} limits the path length to {limit}, but new leaves would need {length}, so proxies that "
-            f"know only this root would reject them; {remedy}, or accept that with ForceWithoutCrossSigning = true"
+def _chain_warnings(state: CAState, inspection: Inspection, now: int) -> list[str]:
+    """Warn of the powers of an external root, and of given certificates that have no use."""
+    found, root_pem = [], inspection.root_pem or ""
+    if inspection.chain:
+        found.append(
+            f"every other CA below the root {describe(root_pem).subject} can issue the IDs of this mesh, and proxies will "
+            "accept them; use a root that signs only for this mesh"
         )
-
-
-def _limit_warnings(root_pem: str | None) -> tuple[str, ...]:
-    if root_pem is None or (limit := path_length_limit(root_pem)) is None:
-        return ()
-    warning = (
-        f"the new root limits the path length to {limit}; each later rotation needs one CA certificate below it, and an "
-        "intermediate one more, so a later rotation may be refused while this root is listed"
+    known = (
+        *(given_links(state.active_root, inspection.root_pem, inspection.others, now) or ()),
+        *(root.pem for root in state.roots),
     )
-    return (warning,)
+    unused = (each for each in inspection.others if not any(same_pem(each, other) for other in known))
+    return [*found, *(f"{named(load_certificate(each))} is not part of the chain, and is ignored" for each in unused)]
 
 
 def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]:
@@ -200,18 +209,22 @@ def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]
     return (configuration.settings.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
 
 
-def _warnings(
-    effect: Effect, active: CARoot | None, wanted: CAConfiguration, stored: CAConfiguration, now: int
-) -> list[str]:
+def _warnings(effect: Effect, active: CARoot | None, intent: Intent, stored: CAConfiguration, now: int) -> list[str]:
     if active is None or effect is not Effect.ROTATE:
         return []
-    found = []
+    found, wanted = [], intent.configuration
     if stored.private_key is not None and not wanted.settings.keeps_root_key and wanted.private_key is None:
         found.append(f"your own root {active.id} is replaced by a generated root")
-    if wanted.force_without_cross_signing:
+    if wanted.force_without_cross_signing and intent.returns_to:
+        found.append(
+            f"the former root cannot be cross-signed, so programs that trust only the root {active.id} reject new leaves; "
+            "the trust bundle has both roots"
+        )
+    elif wanted.force_without_cross_signing:
         found.append("without cross-signing, proxies reject new leaves until they have fetched the new root")
-    elif active.not_after <= now:
-        found.append(f"root {active.id} has expired and cannot cross-sign the new root")
+    elif usable_until(active) <= now:
+        what = "root" if active.not_after <= now else "the intermediate below root"
+        found.append(f"{what} {active.id} has expired and cannot cross-sign the new root")
     return found
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from caserver.authority.rotation.former_roots import distrust_steps
-from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
+from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, planned_signer
 from caserver.operations.ca import Effect, RootChange
-from caserver.pki.certificates import format_time
+from caserver.pki.certificates import describe, format_time
 from caserver.pki.dns_names import template_of
+from caserver.providers.ports import Inspection
+from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import reissue_time, reissued_leaves
 from caserver.state.model import CARoot, CAState, Effective
@@ -39,7 +41,7 @@ def effects(
         "PrivateKeyBits": "",
     }
     if wanted.private_key is not None:
-        texts["PrivateKeyType"] = texts["PrivateKeyBits"] = "The key type applies to the next generated root."
+        texts["PrivateKeyType"] = texts["PrivateKeyBits"] = "The key type applies to the next generated root or CSR."
     return tuple(dict.fromkeys(text for each in changed if (text := texts.get(each.key))))
 
 
@@ -70,6 +72,7 @@ def steps(
     effect: Effect,
     state: CAState,
     wanted: CAConfiguration,
+    inspection: Inspection,
     rotation: RootChange | None,
     now: int,
     *,
@@ -78,8 +81,18 @@ def steps(
     """List what the leader does, in this order."""
     if effect is Effect.STORE:
         return "Store the settings.", *_reissue_step(state, wanted.effective)
+    chain = tuple(_chain_step(inspection))
+    if effect is Effect.RENEW and not wanted.settings.has_intermediate:
+        return (
+            *chain,
+            _PROVE,
+            "Use the new certificate for all leaves from then on.",
+            f"Reissue all leaves within {_seconds(state, wanted.effective)} s.",
+            "Erase the former key on all servers.",
+        )
     if effect is Effect.RENEW:
         return (
+            *chain,
             f"Create an intermediate in {wanted.provider.capitalize()}, below the same root.",
             _PROVE,
             "Use the new intermediate for all leaves from then on.",
@@ -87,7 +100,14 @@ def steps(
         )
     if rotation is None:
         return ()
-    return (_root_step(wanted, rotation), *_transition(state, wanted, rotation, now, distrust_steps(distrusted)))
+    transition = _transition(state, wanted, inspection, rotation, now, distrust_steps(state, distrusted))
+    return (*chain, _root_step(wanted, rotation), *transition)
+
+
+def _chain_step(inspection: Inspection) -> Iterator[str]:
+    if inspection.chain and inspection.root_pem:
+        until = format_time(min(describe(pem).not_after for pem in (*inspection.chain, inspection.root_pem)))
+        yield f"Use the intermediate {describe(inspection.chain[0]).subject}, until {until}."
 
 
 def _reissue_step(state: CAState, wanted: Effective) -> tuple[str, ...]:
@@ -110,16 +130,21 @@ def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:
 
 
 def _transition(
-    state: CAState, wanted: CAConfiguration, rotation: RootChange, now: int, erasure: Sequence[str]
+    state: CAState,
+    wanted: CAConfiguration,
+    inspection: Inspection,
+    rotation: RootChange,
+    now: int,
+    erasure: Sequence[str],
 ) -> list[str]:
     active, found = state.active_root, list[str]()
     if active is None:
         return found
-    if cross_signs(active, rotation.to_root_id, wanted, now):
+    if planned_signer(active, wanted, inspection, now):
         until = format_time(cross_signed_until(state, active, wanted, now))
-        found.append(f"Cross-sign it with the old root, until {until}.")
+        found.append(f"Cross-sign it with the old {'intermediate' if given_chain(active) else 'root'}, until {until}.")
     found += [
-        _PROVE if found else _PROVE_NEW,
+        _PROVE if cross_signs(active, rotation.to_root_id, wanted, now) else _PROVE_NEW,
         "Activate the new root on all servers at once.",
         *erasure,
         f"Reissue all leaves within {rotation.reissue_seconds} s.",

@@ -10,17 +10,20 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from msgspec import Struct
+from msgspec.structs import asdict
 
-from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, cross_signed, seal_root_key
+from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_key
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
-from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
+from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, given_links
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.internode.keyring import Sealed
 from caserver.pki.certificates import describe, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, unexpired
 from caserver.providers.ports import Prepared
-from caserver.state.commands import ActivateRoot, SetIntermediate
+from caserver.state.chains import cross_signed, usable_until
+from caserver.state.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, CAState, Change, RootID
 from caserver.state.provider_settings import ProviderSettings
@@ -54,43 +57,52 @@ class Preparation:
         prepared = await provider.prepare(now=self._clock.now(), epoch=change.epoch)
         _require_abilities(configuration.settings, prepared)
         new = NewIssuer(provider, prepared, configuration.settings.signs_here, configuration.effective.leaf_domains)
+        if renewed is None or prepared.chain:  # the provider may have changed since the plan
+            require_not_barred(state, prepared.root_pem, epoch_seconds(self._clock), chain=prepared.chain)
         if renewed is not None:
-            return await self._renewal(state, change, renewed, new)
+            return await self._renewal(state, change, configuration, renewed, new)
         return await self._rotation(state, change, configuration, new)
 
     async def _rotation(
         self, state: CAState, change: Change, configuration: CAConfiguration, new: NewIssuer
     ) -> PreparedChange:
         prepared = new.prepared
-        require_not_barred(
-            state, prepared.root_pem, epoch_seconds(self._clock)
-        )  # the provider may have changed since the plan
         old = self._cross_signer(state, configuration, prepared.root_pem)
-        crossed = None if old is None else await self._cross_sign(state, old, prepared, configuration)
-        chain = await self._proof.of_rotation(state, old, new, crossed)
+        links = given_links(state.active_root, prepared.root_pem, prepared.others, epoch_seconds(self._clock))
+        if links is None and old is not None:
+            links = (await self._cross_sign(state, old, prepared, configuration),)
+        chain = await self._proof.of_rotation(state, old, new, links or ())
         _require_proof(change, chain.failures)
         command = ActivateRoot(
             request_id=change.request_id,
             at=epoch_seconds(self._clock),
             expect_epoch=state.ca_epoch,
-            root=self._new_root(configuration, new, (*prepared.intermediates, *chain.cross_signed)),
+            root=self._new_root(configuration, new, (*new.chain, *chain.cross_signed)),
             cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
         notes = _unreachable_warning(state, chain.unreachable)
         return PreparedChange(command, (*prepared.warnings, *chain.failures, *notes))
 
-    async def _renewal(self, state: CAState, change: Change, root: CARoot, new: NewIssuer) -> PreparedChange:
+    async def _renewal(
+        self, state: CAState, change: Change, configuration: CAConfiguration, root: CARoot, new: NewIssuer
+    ) -> PreparedChange:
         """Keep the root and its cross-signed certificates; replace the intermediate."""
-        prepared = new.prepared
-        if describe(prepared.root_pem).id != root.id or not prepared.intermediates:
+        prepared, is_given = new.prepared, configuration.root_cert is not None
+        if describe(prepared.root_pem).id != root.id or not (prepared.intermediates or is_given):
             raise ProviderRefused(
                 f"the provider has another root than the active root {root.id}; "
                 "write the configuration again to rotate to the provider's root"
             )
-        if root.signs_here and describe(new.pem).signing_key_id != root.signing_key_id:  # no command seals another key
+        if root.signs_here and not is_given and describe(new.pem).signing_key_id != root.signing_key_id:
             raise ProviderRefused("the new intermediate has another key than the one in the cluster")
-        chain = (*prepared.intermediates, *unexpired(cross_signed(root), self._clock.now()))
-        failures = await self._proof.of_renewal(state, new, chain)
+        chain = (*new.chain, *unexpired(cross_signed(root), self._clock.now()))
+        # A given chain may have other limits than the present one, so it must prove itself under the former roots, too.
+        is_tested = (
+            is_given
+            and not configuration.force_without_cross_signing
+            and usable_until(root) > epoch_seconds(self._clock)
+        )
+        failures = await self._proof.of_renewal(state, self._keys.issuer(state) if is_tested else None, new, chain)
         _require_proof(change, failures)
         command = SetIntermediate(
             request_id=change.request_id,
@@ -102,7 +114,15 @@ class Preparation:
             cleanup_not_before=epoch_seconds(self._clock) + CLEANUP_AFTER,
             backend=tuple(sorted(prepared.backend.items())),
         )
+        if is_given and (sealed := self._sealed(prepared, root.id)) is not None:
+            command = SetOwnIntermediate(**asdict(command), sealed_key=sealed)
         return PreparedChange(command, (*prepared.warnings, *failures))
+
+    def _sealed(self, prepared: Prepared, root_id: RootID) -> Sealed | None:
+        if prepared.signing_key is None:
+            return None
+        nonce = self._entropy.bytes(NONCE_BYTES)
+        return seal_root_key(prepared.signing_key, self._keys.keyring, root_id=root_id, nonce=nonce)
 
     def _cross_signer(self, state: CAState, wanted: CAConfiguration, root_pem: str) -> Issuer | None:
         """Return the issuer in force if it must cross-sign the new root; otherwise its provider is not called at all."""
@@ -131,10 +151,6 @@ class Preparation:
         prepared = new.prepared
         facts = describe(prepared.root_pem)
         root_id = RootID(facts.id)
-        sealed = None
-        if prepared.signing_key is not None:
-            nonce = self._entropy.bytes(NONCE_BYTES)
-            sealed = seal_root_key(prepared.signing_key, self._keys.keyring, root_id=root_id, nonce=nonce)
         return CARoot(
             id=root_id,
             name=f"{configuration.provider.capitalize()} CA Root Cert",
@@ -147,7 +163,7 @@ class Preparation:
             signing_key_id=describe(new.pem).signing_key_id,
             provider=configuration.provider,
             intermediates=intermediates,
-            sealed_key=sealed,
+            sealed_key=self._sealed(prepared, root_id),
             backend=tuple(sorted(prepared.backend.items())),
             own=configuration.private_key is not None,
         )

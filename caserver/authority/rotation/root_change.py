@@ -10,13 +10,13 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
-from caserver.authority.ca_keys import cross_signed, issuer_of
 from caserver.operations.ca import RootChange
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, intermediates_for, unexpired
+from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, intermediates_for, same_authority, unexpired
 from caserver.pki.keys import key_info, load_private_key
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes
 from caserver.providers.ports import Inspection
+from caserver.state.chains import above_signer, cross_signed, cross_signer, given_chain, issuer_of, usable_until
 from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import kept_until, reissue_time, reissued_leaves, renew_window
 from caserver.state.model import CARoot, CAState
@@ -31,8 +31,24 @@ def cross_signs(active: CARoot | None, root_id: str | None, wanted: CAConfigurat
         active is not None
         and active.id != root_id
         and not wanted.force_without_cross_signing
-        and active.not_after > now
+        and usable_until(active) > now
     )
+
+
+def given_links(active: CARoot | None, root_pem: str | None, others: Sequence[str], now: int) -> tuple[str, ...] | None:
+    """Return the operator's certificates that lead from a new root to the active one; None if a cross-signature is needed."""
+    if active is None or root_pem is None:
+        return None
+    if given_chain(active) and same_authority(load_certificate(active.pem), load_certificate(root_pem)):
+        return ()
+    return intermediates_for(root_pem, None, [(active.pem, others)], datetime.fromtimestamp(now, UTC)) or None
+
+
+def planned_signer(active: CARoot | None, wanted: CAConfiguration, inspection: Inspection, now: int) -> str | None:
+    """Return the certificate that will cross-sign the root of ``inspection``; None if the cluster signs nothing."""
+    if active is None or not cross_signs(active, inspection.root_id, wanted, now):
+        return None
+    return cross_signer(active) if given_links(active, inspection.root_pem, inspection.others, now) is None else None
 
 
 def cross_signed_ttl(leaf_ttl: int) -> int:
@@ -46,7 +62,7 @@ def cross_signed_until(state: CAState, active: CARoot, wanted: CAConfiguration, 
     The longest leaf lifetime of all listed roots counts: the paths from older roots lead through this certificate.
     """
     leaf_ttl = max(wanted.effective.leaf_ttl, *(root.leaf_ttl_max for root in state.roots))
-    return min(now + cross_signed_ttl(leaf_ttl), active.not_after)
+    return min(now + cross_signed_ttl(leaf_ttl), usable_until(active))
 
 
 def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> RootChange:
@@ -55,13 +71,16 @@ def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: In
     crossed = cross_signs(active, inspection.root_id, wanted, now)
     public_key = root_public_key(wanted, root_pem)
     root_key = _key_type(wanted) if public_key is None else key_info(public_key)
-    carried = _carried(state, root_pem, at, crossed=crossed)
+    carried = _carried(state, inspection, planned_signer(active, wanted, inspection, now), at)
     cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in carried]
     signer, leaves = root_key, reissued_leaves(state)
+    if inspection.chain:
+        signer = key_info(load_certificate(inspection.chain[0]).public_key())
+        sizes += map(der_bytes, inspection.chain)
     if wanted.settings.has_intermediate:
+        sizes.append(ca_bytes(_key_type(wanted), signer))
         signer = _key_type(wanted)
-        sizes.append(ca_bytes(signer, root_key))
     return RootChange(
         from_root_id="" if active is None else active.id,
         to_root_id=inspection.root_id or "",
@@ -99,18 +118,18 @@ def completed_root_change(state: CAState, planned: RootChange | None, now: int) 
     )
 
 
-def path_length_to(former: CARoot, state: CAState, wanted: CAConfiguration, root_pem: str | None, now: int) -> int:
-    """Forecast the number of CA certificates between new leaves and a listed root; 0 if no path will lead there."""
+def planned_path(
+    former: CARoot, state: CAState, inspection: Inspection, signer: str | None, now: int
+) -> tuple[str, ...]:
+    """Forecast the certificates that lead from the new root to a listed one. The one that ``signer`` makes is blank."""
     at, active = datetime.fromtimestamp(now, UTC), state.active_root
-    if active is None or not cross_signs(active, root_pem and describe(root_pem).id, wanted, now):
-        return 0
-    anchor = [(former.pem, [pem for root in state.roots for pem in cross_signed(root)])]
-    if root_pem is not None:
-        length = len(intermediates_for(root_pem, None, anchor, at, planned_issuer=active.pem))
-    else:
-        length = len(intermediates_for(active.pem, None, anchor, at))
-        length += bool(length or former is active)
-    return length and length + wanted.settings.has_intermediate
+    anchor = [(former.pem, [*inspection.others, *(pem for root in state.roots for pem in above_signer(root))])]
+    if inspection.root_pem is not None:
+        return intermediates_for(inspection.root_pem, None, anchor, at, planned_issuer=signer)
+    if active is None or signer is None:
+        return ()
+    rest = intermediates_for(active.pem, None, anchor, at)
+    return ("", *given_chain(active), *rest) if rest or former is active else ()
 
 
 def with_effective(state: CAState, wanted: CAConfiguration) -> CAState:
@@ -132,20 +151,22 @@ def _key_type(wanted: CAConfiguration) -> KeyType:
     return wanted.effective.private_key_type, wanted.effective.private_key_bits
 
 
-def _carried(state: CAState, root_pem: str | None, at: datetime, *, crossed: bool) -> tuple[str, ...]:
+def _carried(state: CAState, inspection: Inspection, signer: str | None, at: datetime) -> tuple[str, ...]:
     """Return the cross-signed certificates that leaves will carry; the one that does not exist yet is blank."""
-    active, paths = state.active_root, [(root.pem, cross_signed(root)) for root in state.roots]
-    if root_pem is not None:
-        planned = active.pem if crossed and active is not None else None
-        return intermediates_for(root_pem, None, paths, at, planned_issuer=planned)
-    if active is None or not crossed:
+    active, paths = state.active_root, [(root.pem, (*inspection.others, *above_signer(root))) for root in state.roots]
+    if inspection.root_pem is not None:
+        return intermediates_for(inspection.root_pem, None, paths, at, planned_issuer=signer)
+    if active is None or signer is None:
         return ()
     # All paths from a root that is still to be generated begin at the active one.
-    return ("", *intermediates_for(active.pem, None, paths, at, at_most=CROSS_SIGNED_MAX - 1))
+    first = ("", *given_chain(active))
+    return (*first, *intermediates_for(active.pem, None, paths, at, at_most=CROSS_SIGNED_MAX - len(first)))
 
 
 def _leads_to(former: CARoot | None, root_pem: str | None, carried: Sequence[str], at: datetime) -> bool:
     """Return whether existing certificates lead from a root to the former one."""
     if former is None or root_pem is None:
         return False
-    return accepts(former.pem, root_pem, [pem for pem in carried if pem.strip()], at)
+    return same_authority(load_certificate(former.pem), load_certificate(root_pem)) or accepts(
+        former.pem, root_pem, [pem for pem in carried if pem.strip()], at
+    )

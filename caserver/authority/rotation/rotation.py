@@ -41,6 +41,7 @@ from caserver.errors import (
 )
 from caserver.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
 from caserver.providers.ports import Inspection
+from caserver.state.chains import given_chain
 from caserver.state.commands import (
     AbortChange,
     ActivateRoot,
@@ -52,7 +53,7 @@ from caserver.state.commands import (
     SetIntermediate,
 )
 from caserver.state.configuration import CAConfiguration, same_meaning, seal
-from caserver.state.levels import require_level
+from caserver.state.levels import require_level_for
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord, StoredConfiguration
 
@@ -162,7 +163,7 @@ class Rotation:
     async def _plan_request(self, state: CAState, request: AnyChange) -> PlannedChange:
         stored = self._stored(state)
         intent = read_intent(request, state, stored=stored, keys=self._keys)
-        require_level(state, self._log.leadership, intent.configuration.settings.level, intent.configuration.provider)
+        require_level_for(state, self._log.leadership, intent.configuration)
         return await self._plan(state, intent, stored)
 
     async def _plan(self, state: CAState, intent: Intent, stored: CAConfiguration) -> PlannedChange:
@@ -177,7 +178,10 @@ class Rotation:
                 like = replace(stored, effective=wanted.effective, force_without_cross_signing=force)
             if active is None or intent.at_least is not Effect.NOTHING or not same_meaning(like, wanted):
                 raise
-            inspection = Inspection(root_id=active.id, root_pem=active.pem, warnings=(exc.detail,))
+            inspection = Inspection(
+                root_id=active.id, root_pem=active.pem, warnings=(exc.detail,), chain=given_chain(active)
+            )
+        require_level_for(state, self._log.leadership, wanted, inspection.chain)
         planned = plan_change(state, intent, stored=stored, inspection=inspection, now=epoch_seconds(self._clock))
         if planned.plan.rotated and cross_signs(active, inspection.root_id, wanted, epoch_seconds(self._clock)):
             await self._require_signer(state, stored)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from caserver.authority.ca_keys import cross_signed, issuer_of
 from caserver.authority.rotation.root_change import cross_signed_ttl
 from caserver.authority.upkeep.maintenance import Failures, renewal_at
 from caserver.fields import ROOT_ID_SHOWN
@@ -16,11 +15,13 @@ from caserver.internode import https_ca
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
+from caserver.state.chains import cross_signed, given_chain, issuer_of, usable_until
 from caserver.state.lifecycle import is_replaceable, listed_until, rotation_at
 from caserver.state.model import CARoot, CAState
 
 _DAY = 24 * 3600
 NOTICES = (1 * _DAY, 7 * _DAY, 30 * _DAY, 90 * _DAY)  # seconds before a person must have acted
+EXTERNAL_LEAD = 60 * _DAY  # seconds before the end of a chain; its owner may need weeks to sign
 
 
 def forecast(state: CAState, now: int, *, health: Health, failures: Failures) -> tuple[Expiry, ...]:
@@ -34,7 +35,10 @@ def forecast(state: CAState, now: int, *, health: Health, failures: Failures) ->
     leaf_ttl = configuration.stored.effective.leaf_ttl
     issuer_ends, renewal = describe(issuer_of(active)).not_after, renewal_at(active, leaf_ttl)
     # An intermediate that cannot be renewed ends with its root, perhaps a little earlier.
-    found = [_active_root(state, active, active.not_after if renewal else issuer_ends, failures.rotation)]
+    ends = usable_until(active) if renewal else min(issuer_ends, usable_until(active))
+    found = (
+        [*_external(active, ends)] if given_chain(active) else [_active_root(state, active, ends, failures.rotation)]
+    )
     found += [_former_root(root, kept) for root in state.roots if (kept := listed_until(state, root)) is not None]
     found += _cross_signed(state, active, now)
     if renewal is not None:
@@ -100,6 +104,25 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str) -> Ex
     latest = expires - min(cross_signed_ttl(root.leaf_ttl_max), (root.not_after - root.not_before) // 3)
     notice_from = _last_third(root.not_before, root.not_after)
     return Expiry(subject, action, latest, expires, automatic=False, notice_from=notice_from)
+
+
+def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
+    """Yield an external root, and the chain below it unless that ends with the root."""
+
+    def expiry(subject: str, below: str, starts: int, ends: int) -> Expiry:
+        action = f"Have the output of `caserver connect ca csr` signed{below}, then run: caserver connect ca install-chain FILE"
+        if root.backend:
+            command = "rotate" if below else "renew-intermediate"
+            action = f"Have a new default issuer at RootPKIPath signed{below}, then run: caserver connect ca {command}"
+        act_at = ends - min(max(EXTERNAL_LEAD, cross_signed_ttl(root.leaf_ttl_max)), (ends - starts) // 4)
+        return Expiry(subject, action, act_at, ends, automatic=False, notice_from=starts + (ends - starts) // 2)
+
+    if usable_until(root) < root.not_after:
+        yield expiry(
+            f"Intermediate below root {_shown(root)}", "", describe(given_chain(root)[0]).not_before, chain_ends
+        )
+        chain_ends = root.not_after
+    yield expiry(f"Root {_shown(root)}", " below a new root", root.not_before, chain_ends)
 
 
 def _former_root(root: CARoot, kept: int) -> Expiry:

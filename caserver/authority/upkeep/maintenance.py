@@ -13,7 +13,7 @@ from typing import assert_never
 import structlog
 from msgspec import Struct, structs
 
-from caserver.authority.ca_keys import CAKeys, issuer_of
+from caserver.authority.ca_keys import CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.rotation import Rotation
@@ -26,6 +26,7 @@ from caserver.errors import CaserverError, Corrupt
 from caserver.operations.ca import RenewIntermediate, RotateRoot
 from caserver.pki.certificates import describe, format_time
 from caserver.raft.ports import Leadership
+from caserver.state.chains import cross_signer, issuer_of, usable_until
 from caserver.state.commands import ExpireLeaves, PruneRoots, RestoreAbort
 from caserver.state.lifecycle import CleanUp, Due, Expire, GiveUpRestore, Prune, due, next_due, rotation_at
 from caserver.state.log import Log, commit
@@ -59,12 +60,12 @@ def renewal_at(root: CARoot, leaf_ttl: int) -> int | None:
     """Return when to renew the intermediate of the active root; None if it needs no renewal.
 
     That is after half of its lifetime, or earlier if it would not outlive a new leaf by a quarter. It is never before a third
-    of its lifetime, so that a short lifetime cannot cause a loop. The root itself is rotated, not renewed. An intermediate
-    that ends with its root is not renewed either: the new one could not end later.
+    of its lifetime, so that a short lifetime cannot cause a loop. The root itself is rotated, not renewed, and only its
+    owner renews a given chain. An intermediate that ends with them is not renewed either: the new one could not end later.
     """
     pem = issuer_of(root)
     issuer = describe(pem)
-    if pem == root.pem or issuer.not_after >= root.not_after - _ENDS_WITH_ROOT:
+    if pem == cross_signer(root) or issuer.not_after >= usable_until(root) - _ENDS_WITH_ROOT:
         return None
     lifetime = issuer.not_after - issuer.not_before
     latest = lifetime - leaf_ttl - leaf_ttl // 4

@@ -17,7 +17,7 @@ from caserver.state.configuration import secret_purpose
 from caserver.state.key_change import resealing_obstacle
 from caserver.state.log import Log, commit
 from caserver.state.model import CAState
-from caserver.state.sealing import sealed_values
+from caserver.state.sealing import PENDING_KEY_PURPOSE, sealed_values
 
 _BYTES_MAX = 128 << 10  # in one command, far below the limit of the log; later commands take the rest
 _log = structlog.get_logger("caserver.authority.resealing")
@@ -73,6 +73,8 @@ def purpose_of(name: str) -> str:
     match kind:
         case "hmac":
             return HMAC_KEY_PURPOSE
+        case "csr":
+            return PENDING_KEY_PURPOSE
         case "root":
             return root_key_purpose(rest)
         case _:

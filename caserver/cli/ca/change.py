@@ -53,6 +53,27 @@ def _update(parsed: Parsed, environ: Mapping[str, str]) -> int:
     return _report(parsed, answer, "Configuration updated!", dry_run=dry_run)
 
 
+def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    query = {"discard": "true"} if parsed.switch("discard") else {}
+    answer = API(parsed, environ).call("Error with the CSR", "PUT", "/v1/connect/ca/csr", query=query)
+    say(answer.json()["CSR"].rstrip() or "CSR discarded!")
+    return 0
+
+
+def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    from caserver.pki.given_chain import read_chain  # noqa: PLC0415 - slow to load
+
+    if not parsed.arguments:
+        raise UsageError("name the file with the certificates: caserver connect ca install-chain chain.pem")
+    chain: list[str] = []
+    for name in parsed.arguments:
+        try:
+            chain += read_chain(text_of(name, "chain", may_be_der=True))  # a key in the file stays on this machine
+        except ValueError as exc:
+            raise CommandFailed(f"Error parsing {name}: {exc}; give certificates as PEM, DER or PKCS#7") from exc
+    return _change(Parsed(parsed.given, ()), environ, "install-chain", "Chain installed!", body="".join(chain).encode())
+
+
 def _distrust(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if len(parsed.arguments) > 1:
         raise UsageError("name one root, or none for the active root")
@@ -68,15 +89,15 @@ def _withdraw(parsed: Parsed, environ: Mapping[str, str]) -> int:
     return _change(parsed, environ, "withdraw", "Root withdrawn!")
 
 
-def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str) -> int:
-    """Do a change that needs no body; an argument is a root."""
+def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, body: bytes | None = None) -> int:
+    """Do a change other than of settings; an argument is a root."""
     dry_run = parsed.switch(DRY_RUN.name)
     query = {"plan": "true"} if dry_run else {}
     if parsed.switch(_FORCE_FLAG.name):
         query["without-cross-signing"] = "true"
     if parsed.arguments:
         query["root"] = parsed.arguments[0]
-    answer = API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query)
+    answer = API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query, body=body)
     return _report(parsed, answer, done, dry_run=dry_run)
 
 
@@ -212,6 +233,25 @@ COMMANDS = (
         example="caserver connect ca rotate -dry-run",
         flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
         run=partial(_change, verb="rotate", done="Root rotated!"),
+    ),
+    Command(
+        words="connect ca csr",
+        description="Print the CSR for an intermediate below your company's root. Its key stays sealed in the cluster. The "
+        "CSR stays the same until install-chain has used it.",
+        example="caserver connect ca csr > mesh.csr",
+        flags=api_flags(
+            Flag("discard", "Erase the key instead; a certificate for it becomes useless.", takes=Takes.NOTHING)
+        ),
+        run=_csr,
+    ),
+    Command(
+        words="connect ca install-chain",
+        usage="[options] <file>...",
+        description="Sign leaves with the intermediate that your company has made of the CSR. The files also hold every CA "
+        "above it and the root, in any order, as PEM, DER or PKCS#7. Below the same root, the trust bundle stays.",
+        example="caserver connect ca install-chain -dry-run mesh.crt company.crt",
+        flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
+        run=_install_chain,
     ),
     Command(
         words="connect ca renew-intermediate",

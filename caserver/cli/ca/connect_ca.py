@@ -33,10 +33,10 @@ def _get_config(parsed: Parsed, environ: Mapping[str, str]) -> None:
     say(as_json({key: document.get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
 
 
-def text_of(name: str, what: str) -> str:
+def text_of(name: str, what: str, *, may_be_der: bool = False) -> str:
     """Return the text of the file that a flag or argument names."""
     try:
-        return read_text(Path(name))
+        return read_text(Path(name), may_be_der=may_be_der)
     except Unreadable as exc:
         if exc.errno is None:
             raise CommandFailed(f"Error parsing {what}: {exc}") from exc

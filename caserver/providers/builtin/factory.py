@@ -9,11 +9,19 @@ from datetime import datetime
 from caserver import pem
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import InvalidConfig
-from caserver.fields import REDACTED, Fault, Secret
+from caserver.fields import REDACTED, Fault, Fields, Secret
+from caserver.pki.given_chain import read_chain, with_key
 from caserver.pki.keys import load_private_key
-from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults, operator_root_faults
+from caserver.pki.operator_root import (
+    WITHOUT_URI,
+    cluster_id_of_root,
+    dns_name_faults,
+    operator_chain,
+    operator_root_faults,
+)
 from caserver.providers.builtin.provider import BuiltinProvider, Root
 from caserver.providers.ports import Provider, ProviderFactory
+from caserver.state.chains import issuer_of
 from caserver.state.config_reader import ConfigReader
 from caserver.state.configuration import OWN_ROOT_KEYS, CAConfiguration, Reading, same_pem
 from caserver.state.model import CARoot
@@ -22,10 +30,20 @@ from caserver.state.provider_settings import ProviderSettings
 _OwnRoot = tuple[Secret | None, str | None]  # PrivateKey and RootCert
 
 
+class _WithoutURI(ProviderSettings, frozen=True):
+    """The settings if RootCert need not name the trust domain."""
+
+    level = 2
+
+    @property
+    def values(self) -> Mapping[str, object]:
+        return {WITHOUT_URI: True}
+
+
 class BuiltinFactory(ProviderFactory):
     """The provider ``consul``."""
 
-    keys = OWN_ROOT_KEYS
+    keys = (*OWN_ROOT_KEYS, WITHOUT_URI)
 
     def __init__(self, clock: Clock, entropy: Entropy, workers: Workers) -> None:
         self._clock = clock
@@ -35,7 +53,7 @@ class BuiltinFactory(ProviderFactory):
     def read(self, reading: Reading) -> CAConfiguration:
         """Read the operator's own root, if there is one."""
         reader, former = reading.reader, reading.stored
-        effective = reader.decode(lambda fields: (fields.text("RootCert"), fields.secret("PrivateKey")))
+        effective = reader.decode(lambda got: (got.text("RootCert"), got.secret("PrivateKey"), got.flag(WITHOUT_URI)))
         stored = (None, None) if former is None else (former.private_key, former.root_cert)
         private_key, root_cert = _own_root(reader, stored, keep=reading.in_force)
         given = dict(reading.config)
@@ -43,11 +61,15 @@ class BuiltinFactory(ProviderFactory):
             given[reader.fields.spelling("PrivateKey") or "PrivateKey"] = REDACTED
         if root_cert is not None:
             given[reader.fields.spelling("RootCert") or "RootCert"] = root_cert
-        return CAConfiguration(reading.provider, given, effective, private_key=private_key, root_cert=root_cert)
+        settings, is_kept = self.opened(given, {}), reading.in_force and same_pem(root_cert, stored[1])
+        needs_uri = not (root_cert is None or is_kept or isinstance(settings, _WithoutURI))
+        return CAConfiguration(
+            reading.provider, given, effective, private_key, root_cert, settings=settings, needs_uri=needs_uri
+        )
 
     def opened(self, given: Mapping[str, object], secrets: Mapping[str, str]) -> ProviderSettings:
-        """Return the default abilities: this provider has no further settings."""
-        return ProviderSettings()
+        """Return the default abilities."""
+        return _WithoutURI() if Fields(given).flag(WITHOUT_URI) else ProviderSettings()
 
     def build(
         self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
@@ -55,7 +77,7 @@ class BuiltinFactory(ProviderFactory):
         """Build the provider."""
         known = None
         if root is not None and signing_key is not None:
-            known = Root(root.pem, load_private_key(signing_key, trusted=True))
+            known = Root(issuer_of(root), load_private_key(signing_key, trusted=True))
         clock, entropy, workers = self._clock, self._entropy, self._workers
         return BuiltinProvider(
             configuration, trust_domain=trust_domain, clock=clock, entropy=entropy, workers=workers, root=known
@@ -65,7 +87,7 @@ class BuiltinFactory(ProviderFactory):
 def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot:
     """Return PrivateKey and RootCert of the operator's own root.
 
-    A redacted or absent PrivateKey keeps the stored one, beside an unchanged or absent RootCert. With ``keep``, the stored
+    A redacted or absent PrivateKey keeps the stored one, beside an absent RootCert or one for that key. With ``keep``, the stored
     root stays, too, if RootCert is absent and the key is not another one.
     """
     if not reader.decoded(*OWN_ROOT_KEYS):
@@ -84,20 +106,34 @@ def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot
         return given, root_cert
     if stored_key is not None and root_cert is None and (keep or redacted):
         return stored_key, stored_cert if keep else None
-    if stored_key is not None and root_cert is not None and same_pem(root_cert, stored_cert):
+    if (
+        stored_key is not None
+        and root_cert is not None
+        and (same_pem(root_cert, stored_cert) or _fits(root_cert, stored_key))
+    ):
         return stored_key, root_cert
     if redacted:
-        why = "and no key is stored to keep" if stored_key is None else "but RootCert is not the stored one"
-        reader.fault("PrivateKey", f"is {REDACTED} {why}", "give the key itself")
+        why = "and no key is stored to keep" if stored_key is None else "but RootCert is not for the stored key"
+        reader.fault("PrivateKey", f"is {REDACTED} {why}", "give the key itself: PrivateKey=@FILE")
     elif root_cert is not None:
         heading = "must provide a private key when providing a root cert"
         reader.fault("PrivateKey", "is missing beside RootCert", "give the key of that certificate", heading)
     return None, root_cert
 
 
+def _fits(root_cert: str, key: Secret) -> bool:
+    try:
+        return bool(with_key(read_chain(root_cert), load_private_key(key, trusted=True).public_key()))
+    except (ValueError, InvalidConfig):
+        return False
+
+
 def _root_cert(reader: ConfigReader) -> str | None:
     """Return only the certificates of RootCert: it is public, and proxies read no more."""
     text = reader.fields.text("RootCert") or ""
+    with suppress(ValueError):
+        clean = "".join(read_chain(text))
+        return text if text.strip() == clean.strip() else clean
     if not pem.has_certificate(text):
         return text or None  # the provider refuses it with Consul's text
     try:
@@ -123,7 +159,7 @@ def initial_root_faults(
     if configuration.root_cert is None:
         return []
     cluster_id, faults = configuration.cluster_id or cluster_id_of_root(configuration.root_cert), []
-    if cluster_id is None:
+    if cluster_id is None and configuration.needs_uri:
         remedy = f'set ClusterID = "{spare_id}" (or another UUID), and create a root that contains it'
         faults.append(Fault("RootCert", "contains no cluster ID, and ClusterID is not set", remedy))
     faults += operator_root_faults(
@@ -132,5 +168,9 @@ def initial_root_faults(
         trust_domain=f"{cluster_id or spare_id}.consul",
         now=now,
         leaf_ttl=configuration.effective.leaf_ttl if check_validity else None,
+        needs_uri=configuration.needs_uri,
     )
-    return faults or dns_name_faults(configuration.root_cert, configuration.effective.leaf_domains)
+    if faults:
+        return faults
+    chain, domains = operator_chain(configuration.root_cert, key), configuration.effective.leaf_domains
+    return [fault for each in (*chain.intermediates, chain.root) for fault in dns_name_faults(each, domains)]

@@ -3,7 +3,7 @@
 Step 9 of a leaf: sign the leaves.
 
 The root is generated, created for the operator's ``PrivateKey``, or the operator's own ``RootCert`` with its key. It signs
-leaves directly, without an intermediate.
+leaves directly. Below an external root, ``RootCert`` is a chain, and the intermediate of the key takes the root's place.
 """
 
 from __future__ import annotations
@@ -28,9 +28,10 @@ from caserver.pki.certificates import (
     root_common_name,
     serial_from,
 )
+from caserver.pki.given_chain import GivenChain
 from caserver.pki.keys import key_info, load_private_key, pkcs8_pem
 from caserver.pki.leaf_der import Issuer
-from caserver.pki.operator_root import operator_root_faults
+from caserver.pki.operator_root import operator_chain, operator_root_faults
 from caserver.providers.ports import (
     Health,
     Inspection,
@@ -50,7 +51,7 @@ T = TypeVar("T")
 
 
 class Root(Struct, frozen=True):
-    """A root certificate with its open key."""
+    """The certificate that signs, with its open key."""
 
     pem: str
     key: PrivateKey
@@ -89,26 +90,32 @@ class BuiltinProvider:
         root_cert = self._configuration.root_cert
         if root_cert is not None:
             self._check_operator_root(root_cert, key)
+            chain = operator_chain(root_cert, key)
         elif self._root is not None:
-            root_cert = self._root.pem
+            chain = GivenChain(self._root.pem)
         else:
             key_type, bits = self._generated_key_type() if key is None else key_info(key.public_key())
             return Inspection(root_id=None, root_pem=None, warnings=_weak_key_warnings(key_type, bits))
-        facts = describe(root_cert)
+        facts = describe(chain.signer)
         warnings = _weak_key_warnings(facts.key_type, facts.key_bits)
-        return Inspection(root_id=RootID(facts.id), root_pem=root_cert, warnings=warnings)
+        root_id = RootID(describe(chain.root).id)
+        return Inspection(root_id, chain.root, warnings, chain=chain.intermediates, others=chain.others)
 
     async def prepare(self, *, now: datetime, epoch: int) -> Prepared:
         """Return the root and its key; the first call generates what the configuration does not contain."""
         inspection = await self.inspect()
-        if self._root is None:
+        if self._configuration.root_cert is not None and self._operator_key is not None and inspection.root_pem:
+            self._root = Root((*inspection.chain, inspection.root_pem)[0], self._operator_key)
+        elif self._root is None:
             self._root = await self._create_root(now)
         root = self._root
         return Prepared(
-            root_pem=root.pem,
+            root_pem=inspection.root_pem or root.pem,
             signing_key=pkcs8_pem(root.key),
             warnings=inspection.warnings,
-            root_csr=await self._sign(make_root_csr, root.pem, root.key),
+            root_csr=None if inspection.chain else await self._sign(make_root_csr, root.pem, root.key),
+            chain=inspection.chain,
+            others=inspection.others,
         )
 
     async def sign_leaves(self, orders: Sequence[SigningOrder]) -> Sequence[SignedLeaf | CaserverError]:
@@ -173,6 +180,7 @@ class BuiltinProvider:
             trust_domain=self._trust_domain,
             now=self._clock.now(),
             leaf_ttl=self._configuration.effective.leaf_ttl,
+            needs_uri=self._configuration.needs_uri,
         )
         if faults:
             raise InvalidConfig(fault_text(faults))
@@ -185,8 +193,6 @@ class BuiltinProvider:
         key = self._operator_key
         if key is None:
             key = await self._workers.run(self._entropy.private_key, *self._generated_key_type())
-        if self._configuration.root_cert is not None:
-            return Root(self._configuration.root_cert, key)
         not_before = now.replace(microsecond=0) - timedelta(seconds=ROOT_BACKDATED)
         make = partial(
             make_root,

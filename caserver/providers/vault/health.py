@@ -10,6 +10,7 @@ import structlog
 from caserver.environment import Clock
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe, format_time
+from caserver.pki.given_chain import GivenChain
 from caserver.providers.ports import Health, Problem
 from caserver.providers.vault.pki_engine import PKIEngine, Presence
 from caserver.providers.vault.session import Lease, VaultSession
@@ -28,7 +29,7 @@ class HealthCheck:
     session: VaultSession
     clock: Clock
     root: PKIEngine
-    root_pem: str
+    chain: GivenChain
     intermediate: PKIEngine
     issuer_id: str
     intermediate_pem: str
@@ -132,9 +133,15 @@ class HealthCheck:
             pem = await self.root.default_pem()
         except ProviderRefused as exc:
             pem, refused = None, exc
-        if pem is not None and pem.split() == self.root_pem.split():
+        if pem is not None and pem.split() == self.chain.signer.split():
             return []
-        active = describe(self.root_pem).id
+        active = describe(self.chain.root).id
+        if pem is not None and self.chain.intermediates:
+            reason = (
+                f"the default issuer of {path} is not the one in use: run `caserver connect ca renew-intermediate` if it is "
+                f"below the active root {active}, otherwise `caserver connect ca rotate`"
+            )
+            return [("VaultRootChanged", reason)]
         if pem is not None:
             reason = (
                 f"the default issuer of {path} is not the active root {active}: run `caserver connect ca rotate` to use the "

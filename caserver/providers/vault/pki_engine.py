@@ -135,6 +135,10 @@ class PKIEngine:
         self._require(answer, "get", path)
         return answer.text.strip() + "\n" if "BEGIN CERTIFICATE" in answer.text else None
 
+    async def default_chain(self) -> str:
+        """Return the default issuer and the certificates above it that the engine has (PEM)."""
+        return (await self._do("get", f"{self.path}/ca_chain")).text
+
     async def issuers(self) -> tuple[Issuer, ...]:
         """Return all issuers."""
         listed = await self._list("issuers")

@@ -2,7 +2,7 @@
 
 Step 9 of a leaf: sign the leaves.
 
-At ``RootPKIPath``, an existing root is used, or one is generated; caserver never replaces it. At ``IntermediatePKIPath``, caserver
+At ``RootPKIPath``, an existing root or intermediate is used, or a root is generated; caserver never replaces it. At ``IntermediatePKIPath``, caserver
 creates its own issuer for each epoch and signs leaves with it, so other issuers and roles can share the engine. Each step first
 looks for the result of an earlier attempt, because the leader can change at any time.
 """
@@ -30,15 +30,17 @@ from caserver.pki.certificates import (
     read_first,
     root_common_name,
 )
+from caserver.pki.given_chain import GivenChain
 from caserver.pki.spiffe import signing_uri
 from caserver.providers.ports import Backend, Health, Inspection, Prepared, SignedLeaf, SigningOrder
 from caserver.providers.vault import naming, permissions
 from caserver.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
 from caserver.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
 from caserver.providers.vault.pki_engine import Issuer, Mount, PKIEngine, Presence, intermediate_engine, root_engine
-from caserver.providers.vault.root_checks import expiry_warnings, root_faults
+from caserver.providers.vault.root_checks import default_chain, expiry_warnings
 from caserver.providers.vault.session import HEALTH_PATH, Sessions, VaultSession
 from caserver.providers.vault.settings import VaultConfiguration
+from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, RootID
 
@@ -47,9 +49,9 @@ SIGNING_DEADLINE = 4.5  # seconds; the authority drops a leaf that takes longer
 
 @dataclass(frozen=True, slots=True)
 class _Issuers:
-    """The root and the intermediate in use, with their IDs in Vault."""
+    """The CA at ``RootPKIPath`` and the intermediate in use, with their IDs in Vault."""
 
-    root_pem: str
+    chain: GivenChain
     intermediate_pem: str = field(repr=False)
     root_issuer: str
     issuer: str
@@ -58,11 +60,11 @@ class _Issuers:
 
 
 class _Survey(Struct, frozen=True):
-    """Mounts at both paths, and the existing root."""
+    """Mounts at both paths, and the existing CA to use."""
 
     root: Mount
     intermediate: Mount
-    root_pem: str | None
+    chain: GivenChain | None
 
 
 class VaultProvider:
@@ -92,14 +94,16 @@ class VaultProvider:
         """Find the root, and check token, paths and permissions without writing anything."""
         await permissions.check_token(self._session)
         survey = await self._survey()
-        pem = survey.root_pem if self._issuers is None else self._issuers.root_pem
+        chain = survey.chain
+        pem = None if chain is None else chain.root
         needed = self._permissions(survey, generate=pem is None)
         await permissions.require(self._session, needed)
         keys = await self._intermediate_engine.keys() if survey.intermediate.is_pki else {}
         return Inspection(
             root_id=None if pem is None else RootID(describe(pem).id),
             root_pem=pem,
-            warnings=(*self._token_warnings(), *(() if pem is None else self._expiry_warnings(pem, self._clock.now()))),
+            warnings=(*self._token_warnings(), *(self._expiry_warnings(chain, self._clock.now()) if chain else ())),
+            chain=chain.intermediates if chain else (),
             needs=tuple(each.policy_line for each in needed),
             own_keys=tuple(name for name in keys if name.startswith(naming.cluster_prefix(self._trust_domain))),
         )
@@ -107,7 +111,8 @@ class VaultProvider:
     async def prepare(self, *, now: datetime, epoch: int) -> Prepared:
         """Create the root if there is none, and the intermediate for ``epoch``."""
         survey = await self._survey()
-        root_pem = await self._find_or_create_root(survey, epoch)
+        chain = survey.chain or GivenChain(await self._create_root(survey, epoch))
+        root_pem = chain.signer
         root = await self._root_engine.issuer_of(root_pem)
         if root is None:
             raise ProviderRefused(f"the root was deleted from {_shown(self._root_engine)}")
@@ -120,14 +125,17 @@ class VaultProvider:
             issuer_age=now.timestamp() - describe(pem).not_before,
         )
         is_new = self._issuers is None
-        self._issuers = _Issuers(root_pem, pem, root.id, issuer.id, issuer.key_id, role)
+        self._issuers = _Issuers(chain, pem, root.id, issuer.id, issuer.key_id, role)
         return Prepared(
-            root_pem=root_pem,
+            root_pem=chain.root,
+            chain=chain.intermediates,
             signing_key=None,
             intermediates=(pem,),
-            warnings=self._expiry_warnings(root_pem, now),
+            warnings=self._expiry_warnings(chain, now),
             backend=self._backend(self._issuers),
-            root_csr=await make_root_csr(self._root_engine, root, root_pem) if is_new else None,
+            root_csr=await make_root_csr(self._root_engine, root, root_pem)
+            if is_new and not chain.intermediates
+            else None,
         )
 
     async def sign_leaves(self, orders: Sequence[SigningOrder]) -> Sequence[SignedLeaf | CaserverError]:
@@ -139,10 +147,10 @@ class VaultProvider:
     ) -> str:
         """Sign another root with the key of this root; for a CSR, Vault chooses serial number and start."""
         issuers = self._require_issuers()
-        issuer = load_certificate(issuers.root_pem)
+        issuer = load_certificate(issuers.chain.signer)
         starts, ends = max(not_before, issuer.not_valid_before_utc), min(not_after, issuer.not_valid_after_utc)
         template = await self._workers.run(make_template, certificate_pem, self._entropy, serial, starts, ends)
-        return await cross_sign(self._root_engine, issuers.root_issuer, issuers.root_pem, template, csr_pem=csr_pem)
+        return await cross_sign(self._root_engine, issuers.root_issuer, issuers.chain.signer, template, csr_pem=csr_pem)
 
     async def check_health(self, now: datetime) -> Health:
         """Renew the token if necessary, and check that root and intermediate still exist."""
@@ -156,7 +164,7 @@ class VaultProvider:
                 session,
                 clock=self._clock,
                 root=self._root_engine,
-                root_pem=issuers.root_pem,
+                chain=issuers.chain,
                 intermediate=self._intermediate_engine,
                 issuer_id=issuers.issuer,
                 intermediate_pem=issuers.intermediate_pem,
@@ -218,21 +226,28 @@ class VaultProvider:
         if root.full_path == intermediate.full_path or (ignores_namespaces and root.path == intermediate.path):
             # Cleaning up an intermediate there would delete the key of the root.
             faults.append(Fault("IntermediatePKIPath", "is the same engine as RootPKIPath", "set another path"))
-        pem = await root.default_pem() if root_mount.is_pki else None
-        if root_mount.is_pki and self._issuers is None:  # a root in use stays; check_health reports changes
-            faults += await self._root_faults(pem)
-        if faults:
-            raise InvalidConfig(fault_text(faults))
-        return _Survey(root_mount, intermediate_mount, pem)
+        chain, root_faults = await self._default() if root_mount.is_pki else (None, [])
+        if self._issuers is not None:  # a root in use stays; check_health reports changes
+            held, root_faults = self._issuers.chain, []
+            is_successor = chain and held.intermediates and describe(chain.root).id == describe(held.root).id
+            chain = chain if is_successor else held
+        if faults or root_faults:
+            raise InvalidConfig(fault_text([*faults, *root_faults]))
+        return _Survey(root_mount, intermediate_mount, chain)
 
-    async def _root_faults(self, pem: str | None) -> list[Fault]:
-        where = _shown(self._root_engine)
-        if pem is not None:
-            effective, now = self._configuration.effective, self._clock.now()
-            return root_faults(pem, where=where, trust_domain=self._trust_domain, effective=effective, now=now)
-        if await self._root_engine.issuers() and await self._root_engine.default_pem() is None:
-            return [Fault("RootPKIPath", f"{where} has issuers but no default", "set the default, or another path")]
-        return []
+    async def _default(self) -> tuple[GivenChain | None, list[Fault]]:
+        """Return the chain of the default issuer at ``RootPKIPath``, or its faults; neither for an empty engine."""
+        engine, effective, now = self._root_engine, self._configuration.effective, self._clock.now()
+        where = _shown(engine)
+        if (pem := await engine.default_pem()) is not None:
+            return await default_chain(
+                engine, pem, where=where, trust_domain=self._trust_domain, effective=effective, now=now
+            )
+        if self._issuers is None and await engine.issuers() and await engine.default_pem() is None:
+            return None, [
+                Fault("RootPKIPath", f"{where} has issuers but no default", "set the default, or another path")
+            ]
+        return None, []
 
     def _permissions(self, survey: _Survey, *, generate: bool) -> list[permissions.Permission]:
         lease, root, intermediate = self._session.lease, self._root_engine, self._intermediate_engine
@@ -261,15 +276,11 @@ class VaultProvider:
         expires = format_time(self._clock.now() + timedelta(seconds=lease.ttl))
         return (f"the Vault token cannot be renewed; no leaf can be signed after {expires}",)
 
-    def _expiry_warnings(self, root_pem: str, now: datetime) -> tuple[str, ...]:
+    def _expiry_warnings(self, chain: GivenChain, now: datetime) -> tuple[str, ...]:
         where = _shown(self._root_engine)
-        return expiry_warnings(root_pem, where=where, effective=self._configuration.effective, now=now)
+        return expiry_warnings(chain, where=where, effective=self._configuration.effective, now=now)
 
-    async def _find_or_create_root(self, survey: _Survey, epoch: int) -> str:
-        if self._issuers is not None:
-            return self._issuers.root_pem
-        if survey.root_pem is not None:
-            return survey.root_pem
+    async def _create_root(self, survey: _Survey, epoch: int) -> str:
         engine, effective = self._root_engine, self._configuration.effective
         if survey.root.presence is Presence.FREE:
             await engine.create(naming.root_engine_description(self._trust_domain))
@@ -359,7 +370,8 @@ def _issuers_of(root: CARoot) -> _Issuers | None:
         return None
     pems = (pem for pem in root.intermediates if describe(pem).signing_key_id == root.signing_key_id)
     intermediate = next(pems, root.pem)
-    return _Issuers(root.pem, intermediate, backend["root_issuer"], backend["issuer"], backend["key"], backend["role"])
+    chain = GivenChain(root.pem, given_chain(root))
+    return _Issuers(chain, intermediate, backend["root_issuer"], backend["issuer"], backend["key"], backend["role"])
 
 
 def _require_version(version: str, address: str) -> None:

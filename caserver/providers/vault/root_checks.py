@@ -1,57 +1,50 @@
-"""Check whether an existing root at ``RootPKIPath`` can be the root of this cluster."""
+"""Check whether the default issuer at ``RootPKIPath``, a root or an intermediate, can sign for this cluster."""
 
 from __future__ import annotations
 
 from datetime import datetime
 
-from cryptography import x509
-
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, format_go_duration
-from caserver.pki.certificates import describe, extension, format_time, is_issued_by, load_certificate
-from caserver.pki.name_constraints import permits
-from caserver.pki.operator_root import validity_faults
-from caserver.pki.spiffe import signing_uri
+from caserver.pki.certificates import describe, format_time, load_certificate
+from caserver.pki.given_chain import GivenChain, chain_problems, in_order, is_root, read_chain, with_key
+from caserver.providers.vault.pki_engine import PKIEngine
 from caserver.state.model import Effective
 
 _OTHER_ROOT = "set a path with another root, or an empty path to have a root generated"
 
 
-def root_faults(pem: str, *, where: str, trust_domain: str, effective: Effective, now: datetime) -> list[Fault]:
-    """Return every reason why leaves under the root at the path ``where`` would not verify."""
+async def default_chain(
+    engine: PKIEngine, pem: str, *, where: str, trust_domain: str, effective: Effective, now: datetime
+) -> tuple[GivenChain | None, list[Fault]]:
+    """Return the chain of the default issuer ``pem``, or every reason why leaves under it would not verify."""
     try:
         describe(pem)
+        chain = GivenChain(pem)
+        if not is_root(certificate := load_certificate(pem)):
+            above = (
+                each
+                for each in read_chain(await engine.default_chain())
+                if not with_key([each], certificate.public_key())
+            )
+            chain = in_order([pem, *above], certificate.public_key())
     except InvalidConfig as exc:
         problems = [f"the certificate is not supported ({exc.detail})"]
+    except ValueError as exc:
+        remedy = (
+            f"import every CA above it and the root: vault write {engine.path}/issuers/import/cert pem_bundle=@FILE"
+        )
+        return None, [Fault("RootPKIPath", f"{where} has an intermediate, but {exc}", remedy)]
     else:
-        certificate = load_certificate(pem)
-        validity = [fault.problem for fault in validity_faults(certificate, now, effective.leaf_ttl)]
-        problems = [*_ca_problems(certificate, trust_domain), *validity]
-    return [Fault("RootPKIPath", f"{where} cannot be the root: {problem}", _OTHER_ROOT) for problem in problems]
+        problems = chain_problems(chain, trust_domain=trust_domain, now=now, leaf_ttl=effective.leaf_ttl, below=1)
+    faults = [Fault("RootPKIPath", f"{where} cannot be the root: {problem}", _OTHER_ROOT) for problem in problems]
+    return None if faults else chain, faults
 
 
-def _ca_problems(certificate: x509.Certificate, trust_domain: str) -> list[str]:
-    constraints = extension(certificate, x509.BasicConstraints)
-    usage = extension(certificate, x509.KeyUsage)
-    if constraints is None or not constraints.ca:
-        return ["the certificate is not a CA"]
-    problems = []
-    if not is_issued_by(certificate, certificate):
-        problems.append(f"it is an intermediate CA issued by {certificate.issuer.rfc4514_string()}")
-    if constraints.path_length == 0:
-        problems.append("it cannot sign an intermediate (path length 0)")
-    if usage is not None and not usage.key_cert_sign:
-        problems.append("its Key Usage lacks keyCertSign")
-    limits = extension(certificate, x509.NameConstraints)
-    if limits is not None and not permits(limits, signing_uri(trust_domain)):
-        problems.append("its Name Constraints exclude the leaves of this cluster")
-    return problems
-
-
-def expiry_warnings(pem: str, *, where: str, effective: Effective, now: datetime) -> tuple[str, ...]:
+def expiry_warnings(chain: GivenChain, *, where: str, effective: Effective, now: datetime) -> tuple[str, ...]:
     """Warn if the root expires before an intermediate with the configured validity."""
-    ends = load_certificate(pem).not_valid_after_utc
-    if (ends - now).total_seconds() >= effective.intermediate_ttl:
+    ends = describe(chain.signer).not_after
+    if ends - now.timestamp() >= effective.intermediate_ttl:
         return ()
-    ttl = format_go_duration(effective.intermediate_ttl)
-    return (f"the root at {where} expires at {format_time(ends)}, so intermediates live shorter than {ttl}",)
+    ttl, kind = format_go_duration(effective.intermediate_ttl), "CA" if chain.intermediates else "root"
+    return (f"the {kind} at {where} expires at {format_time(ends)}, so intermediates live shorter than {ttl}",)

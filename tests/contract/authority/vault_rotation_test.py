@@ -19,7 +19,7 @@ from caserver.acl.permissions import Caller
 from caserver.authority.authority import Authority
 from caserver.environment import InlineWorkers, SystemEntropy
 from caserver.fields import Secret
-from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, SignLeaves
+from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, PlannedRequest, SignLeaves
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
@@ -77,6 +77,9 @@ class Leader:
         )
         assert isinstance(answer, Plan)
         return answer
+
+    async def change(self, request: PlannedRequest) -> Plan:
+        return await self.authority.handlers[type(request)](Caller(request_id=token_hex()), request)
 
     async def sign(self, service: str = "web") -> IssuedLeaf:
         answer = await self.authority.handlers[SignLeaves](Caller(), SignLeaves((csr_for(service),)))

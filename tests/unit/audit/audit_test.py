@@ -234,6 +234,8 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "SetDenied",
         "SetHost",
         "SetIntermediate",
+        "SetOwnIntermediate",
+        "SetPendingKey",
         "SetPolicy",
         "SetToken",
     }

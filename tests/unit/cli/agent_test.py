@@ -92,7 +92,7 @@ def seeded(directory: Path, ca_config: Mapping[str, object]) -> str:
             "PrivateKey: does not belong to RootCert; ",
         ),
         ({**SOUND, "RootCert": "x"}, "RootCert: is not a readable certificate; "),
-        ({**SOUND, "ClusterID": "11111111-2222-4333-8444-555555555555"}, "RootCert: its URI names are "),
+        ({**SOUND, "ClusterID": "11111111-2222-4333-8444-555555555555"}, "RootCert: names another trust domain"),
         (
             {**operator_root("ec-256", days=20_000, permitted="a"), "LeafDNSNames": ["{service}.a", "{service}.b"]},
             "LeafDNSNames: the Name Constraints of the root ",

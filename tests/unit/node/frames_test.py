@@ -63,6 +63,8 @@ REQUESTS: list[Request[Any]] = [
     ca.RotateRoot(without_cross_signing=True, cas=7),
     ca.RenewIntermediate(dry_run=True),
     ca.UndoRotation(),
+    ca.MakeCSR(discard=True),
+    ca.InstallChain("pem"),
     ca.DistrustRoot(root_id="aa"),
     ca.WithdrawRoot("aa", dry_run=True),
     ca.ChangeDenial("web", denied=True),
@@ -123,6 +125,7 @@ ANSWERS: list[Answer] = [
     login.AuthMethodWritten(METHOD),
     login.BindingRuleWritten(RULE),
     login.HostWritten(acl_states.host()),
+    ca.CSRMade("pem"),
     ca.Removed(5),
 ]
 

@@ -140,14 +140,12 @@ FAULTY: dict[str, tuple[Callable[[Builder], object], str]] = {
     "no certSign": (with_extension("usage", usage_without_signing(), critical=True), "lacks keyCertSign"),
     "no SKI": (lambda b: b.extensions.pop("key id"), "has no Subject Key Identifier"),
     "no SAN": (lambda b: b.extensions.pop("names"), f"does not carry the URI of this cluster, {URI}"),
-    "no URI": (with_names(x509.DNSName("ca.example")), "its URI names are none"),
+    "no URI": (with_names(x509.DNSName("ca.example")), "does not carry the URI"),
     "other domain": (with_names(uri("spiffe://22222222-2222-3333-4444-555555555555.consul")), "22222222"),
-    "http": (with_names(uri(f"http://{TRUST_DOMAIN}")), f"the only one must be {URI}"),
-    "path": (with_names(uri(f"{URI}/ns/default")), f"the only one must be {URI}"),
-    "upper case": (with_names(uri(f"spiffe://{TRUST_DOMAIN.upper()}X")), f"the only one must be {URI}"),
-    "two URIs": (with_names(uri(URI), uri("spiffe://x.consul")), f"the only one must be {URI}"),
-    "DNS name": (with_names(uri(URI), x509.DNSName("ca.example")), "has other names than the URI of the cluster"),
-    "not self-signed": (not_self_signed, "is not self-signed"),
+    "http": (with_names(uri(f"http://{TRUST_DOMAIN}")), "does not carry the URI"),
+    "path": (with_names(uri(f"{URI}/ns/default")), "does not carry the URI"),
+    "upper case": (with_names(uri(f"spiffe://{TRUST_DOMAIN.upper()}X")), "names another trust domain"),
+    "two URIs": (with_names(uri(URI), uri("spiffe://x.consul")), "names another trust domain"),
     "empty subject": (
         without_name,
         "subject is empty",
@@ -194,6 +192,18 @@ def test_a_root_that_proxies_would_reject_is_refused(change: Callable[[Builder],
 
     assert text in refusal
     assert refusal.count("openssl req -x509") == 1
+
+
+def test_further_names_and_a_path_length_are_accepted():
+    assert faults_of(changed(with_names(x509.DNSName("ca.example"), uri(URI), uri("https://ca.example")))) == ""
+    assert (
+        faults_of(changed(with_extension("constraints", x509.BasicConstraints(ca=True, path_length=2), critical=True)))
+        == ""
+    )
+
+
+def test_an_intermediate_needs_its_chain():
+    assert "is not self-signed: its issuer CN=another is missing" in faults_of(changed(not_self_signed))
 
 
 def test_name_constraints_may_permit_the_trust_domain():
@@ -247,12 +257,12 @@ def test_an_unreadable_certificate_is_refused_with_consuls_text(pem: str, first_
     assert refused.value.detail == first_line
 
 
-def test_only_one_pem_block_is_accepted():
-    pem = Builder().pem()
+def test_the_key_chooses_among_several_certificates():
+    pem = mesh.root("ec-384") + Builder().pem()
 
-    assert "RootCert: holds 2 PEM blocks" in faults_of(pem + mesh.root("ec-384"))
-    assert "RootCert: holds 2 PEM blocks" in faults_of(pem + key_pem("ec-256"))
-    assert "RootCert: holds 0 PEM blocks" in faults_of("# " + pem)
+    assert faults_of(pem) == ""
+    assert "no certificate belongs to PrivateKey" in faults_of(pem, key_name="rsa-2048")
+    assert "RootCert: no PEM-encoded data found" in faults_of("# " + Builder().pem())
 
 
 def test_the_cluster_id_is_read_from_the_uri_of_a_root():

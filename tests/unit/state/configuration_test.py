@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt, InvalidConfig
@@ -123,7 +124,7 @@ class TestSecrets:
 
         assert "c2VjcmV0" not in repr(sealed)
         assert [key for key, _ in sealed.secrets] == ["PrivateKey"]
-        assert open_stored(sealed, KEYRING) == OWN_ROOT
+        assert open_stored(sealed, KEYRING) == structs.replace(OWN_ROOT, needs_uri=False)
 
     def test_need_their_key(self):
         with pytest.raises(Corrupt, match="cluster_secret"):
@@ -157,7 +158,7 @@ class TestSecrets:
             return parse_update(body, stored=OWN_ROOT, in_force=False).configuration
 
         assert read({}) == GENERATED
-        assert read({"RootCert": CERT}) == OWN_ROOT
+        assert read({"RootCert": CERT}) == structs.replace(OWN_ROOT, needs_uri=True)
 
     @pytest.mark.parametrize("stored", [OWN_ROOT, KEY_ALONE, GENERATED, None])
     def test_certificate_without_its_key_is_refused(self, stored: CAConfiguration | None):
@@ -168,7 +169,7 @@ class TestSecrets:
 
     def test_redacted_with_nothing_to_keep_is_refused(self):
         assert "no key is stored" in config_refusal({"PrivateKey": REDACTED}, GENERATED)
-        assert "RootCert is not the stored one" in config_refusal(
+        assert "RootCert is not for the stored key" in config_refusal(
             {"PrivateKey": REDACTED, "RootCert": OTHER_CERT}, OWN_ROOT
         )
 
@@ -417,7 +418,7 @@ class TestConfigFaults:
             "Config.rotation_period: 0s is out of range; use at least 1h",
             "Config.PrivateKeyBits: 7 does not fit an EC key; use 224, 256, 384 or 521",
             (
-                "Config.Leaf: unknown key; known keys are AutoRotate, CSRMaxConcurrent, CSRMaxPerSecond, ClusterID, IntermediateCertTTL, "
+                "Config.Leaf: unknown key; known keys are AllowRootCertWithoutURI, AutoRotate, CSRMaxConcurrent, CSRMaxPerSecond, ClusterID, IntermediateCertTTL, "
                 "LeafCertTTL, LeafDNSNames, PrivateKey, PrivateKeyBits, PrivateKeyType, RootCert, RootCertTTL, RotationPeriod, "
                 "SkipValidate"
             ),
@@ -494,7 +495,9 @@ class TestBootstrap:
         assert configuration.private_key == Secret(KEY)
         assert configuration.given["PrivateKey"] == REDACTED
         assert configuration.cluster_id == CLUSTER_ID
-        assert open_stored(seal(configuration, KEYRING, NONCE), KEYRING) == configuration
+        assert open_stored(seal(configuration, KEYRING, NONCE), KEYRING) == structs.replace(
+            configuration, needs_uri=False
+        )
 
     @pytest.mark.parametrize(
         ("provider", "ca_config", "text"),

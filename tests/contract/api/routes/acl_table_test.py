@@ -53,6 +53,8 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/connect/ca/cleanup"): Line("operator:read"),
     ("PUT", "/v1/connect/ca/cleanup/forget"): Line("operator:write", "/v1/connect/ca/cleanup/forget?id=1"),
     ("PUT", "/v1/connect/ca/renew-intermediate"): Line("operator:write"),
+    ("PUT", "/v1/connect/ca/csr"): Line("operator:write"),
+    ("PUT", "/v1/connect/ca/install-chain"): Line("operator:write"),
     ("PUT", "/v1/connect/ca/undo"): Line("operator:write"),
     ("PUT", "/v1/connect/ca/distrust"): Line("operator:write", "/v1/connect/ca/distrust?root=aa"),
     ("PUT", "/v1/connect/ca/withdraw"): Line("operator:write", "/v1/connect/ca/withdraw?root=aa"),

@@ -87,7 +87,7 @@ async def test_a_root_that_expires_early_shortens_intermediates_with_a_warning(v
         ({"begins": -30 * DAY, "ends": -DAY}, "expired at"),
         ({"begins": DAY}, "is not valid before"),
         ({"ends": 2 * DAY}, "before a leaf of 72h0m0s"),
-        ({"path_length": 0}, "cannot sign an intermediate (path length 0)"),
+        ({"path_length": 0}, "limits the path length to 0"),
     ],
     ids=["expired", "not yet", "ends before leaves", "path length 0"],
 )
@@ -100,12 +100,12 @@ async def test_a_root_that_verifiers_would_reject_is_refused(
     assert problem in detail
 
 
-async def test_a_root_path_with_an_intermediate_ca_is_refused(vault: VaultLab) -> None:
+async def test_a_root_path_with_an_intermediate_but_no_chain_is_refused(vault: VaultLab) -> None:
     configuration = vault.configuration()
     await prepared_on(vault, configuration)
     _, intermediate = path_of(configuration)
     detail = await refusal(vault, vault.configuration(root=intermediate))
-    assert f"{intermediate} cannot be the root: it is an intermediate CA issued by CN=pri-" in detail
+    assert f"{intermediate} has an intermediate, but the chain ends at certificate CN=pri-" in detail
 
 
 async def test_issuers_without_a_default_are_refused(vault: VaultLab) -> None:

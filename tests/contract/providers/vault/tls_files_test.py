@@ -16,6 +16,7 @@ import pytest
 from caserver.environment import SystemClock, ThreadWorkers
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
+from caserver.pki.given_chain import GivenChain
 from caserver.providers.vault.endpoint import Endpoint, resolve
 from caserver.providers.vault.health import HealthCheck
 from caserver.providers.vault.lockout import Lockout
@@ -151,7 +152,7 @@ async def test_the_health_check_reloads_files_and_reports_unusable_ones(verifyin
             opened,
             clock=SystemClock(),
             root=PKIEngine(opened, "", "root"),
-            root_pem=root,
+            chain=GivenChain(root),
             intermediate=PKIEngine(opened, "", "intermediate"),
             issuer_id="an-issuer",
             intermediate_pem=root,

@@ -1,0 +1,100 @@
+"""Step 1 of a rotation: plan the change. This part finds limits of listed roots that the new chain would break.
+
+The handshakes of step 3 find them, too, but only after the provider has created something, and without a remedy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+from caserver.authority.rotation.root_change import cross_signs, planned_path, planned_signer
+from caserver.errors import InvalidConfig
+from caserver.pki.certificates import load_certificate, path_length_limit
+from caserver.pki.chain import named, unexpired
+from caserver.pki.given_chain import names_issuer_serial
+from caserver.providers.ports import Inspection
+from caserver.state.chains import cross_signed, given_chain
+from caserver.state.configuration import CAConfiguration
+from caserver.state.model import CARoot, CAState
+
+_FORCE = "accept that with ForceWithoutCrossSigning = true"
+
+
+def too_short(path: Sequence[str], below: int) -> tuple[str, int] | None:
+    """Return the first certificate of ``path`` that allows too few CAs below it, and their number. Blank ones allow any."""
+    for length, pem in enumerate(path, below):
+        if pem.strip() and (limit := path_length_limit(pem)) is not None and limit < length:
+            return pem, length
+    return None
+
+
+def can_cross_sign(root: CARoot) -> bool:
+    """Return whether the chain below an external root has room for one more CA."""
+    return too_short((*given_chain(root), root.pem), 1) is None
+
+
+def require_paths(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:
+    """Refuse a chain that proxies would reject if they know only a listed root."""
+    active = state.active_root
+    if active is None or wanted.force_without_cross_signing:
+        return
+    is_crossed = cross_signs(active, inspection.root_id, wanted, now)
+    needs_copy = is_crossed or unexpired(cross_signed(active), datetime.fromtimestamp(now, UTC))
+    if needs_copy and inspection.chain and names_issuer_serial(inspection.chain[-1]):
+        raise InvalidConfig(
+            f"{named(load_certificate(inspection.chain[-1]))} names the serial number of its issuer, so proxies that know "
+            "only a former root would reject new leaves; have it signed with authorityKeyIdentifier=keyid and without "
+            f"issuer:always, or {_FORCE}"
+        )
+    signer, below = (
+        planned_signer(active, wanted, inspection, now),
+        len(inspection.chain) + wanted.settings.has_intermediate,
+    )
+    for root in sorted(state.roots, key=lambda each: not each.active) if is_crossed else ():
+        path = planned_path(root, state, inspection, signer, now)
+        if path and (found := too_short((*path, root.pem), below)):
+            raise InvalidConfig(_refusal(root, inspection, *found))
+
+
+def _refusal(root: CARoot, inspection: Inspection, pem: str, length: int) -> str:
+    name = f"the root {root.id}" if pem == root.pem else f"{named(load_certificate(pem))} below the root {root.id}"
+    remedy = "wait until that root is removed"
+    if root.active and given_chain(root):
+        remedies = []
+        if pem == given_chain(root)[0]:
+            remedies.append(f"first install an intermediate that its owner has signed with pathlen:{length} or more")
+        if inspection.root_pem is not None:
+            remedies.append(
+                "have the owner of that root cross-sign the new root, and add that certificate to the new ones"
+            )
+        remedy = (
+            ", or ".join(remedies)
+            or "give a root of your own, with a certificate for it that the owner of that root has signed"
+        )
+    elif root.active and path_length_limit(pem):
+        remedy = f"rotate to a root of the provider consul first, and {remedy}"
+    return (
+        f"{name} limits the path length to {path_length_limit(pem)}, but new leaves would need {length}, so proxies that "
+        f"know only this root would reject them; {remedy}, or {_FORCE}"
+    )
+
+
+def limit_warnings(inspection: Inspection) -> tuple[str, ...]:
+    """Warn of a new root or chain that will restrict later rotations."""
+    if inspection.root_pem is None:
+        return ()
+    if inspection.chain:
+        found = too_short((*inspection.chain, inspection.root_pem), 1)
+        warning = (
+            "so this cluster cannot cross-sign another root: `rotate` will need -force-without-cross-signing, and so will "
+            "the answer to a stolen key; to avoid that, ask for a path length that is one greater"
+        )
+        return () if found is None else (f"{named(load_certificate(found[0]))} limits the path length, {warning}",)
+    if (limit := path_length_limit(inspection.root_pem)) is None:
+        return ()
+    warning = (
+        f"the new root limits the path length to {limit}; each later rotation needs one CA certificate below it, and an "
+        "intermediate one more, so a later rotation may be refused while this root is listed"
+    )
+    return (warning,)

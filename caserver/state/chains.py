@@ -1,0 +1,49 @@
+"""The roles of the certificates of a listed root. Pure functions; certificates are PEM.
+
+From a leaf upwards, ``intermediates`` has the intermediate of a provider, the chain that an operator gave below an external
+root, and the certificates that lead to other roots. Each part may be absent.
+"""
+
+from __future__ import annotations
+
+from caserver.errors import NotInitialized
+from caserver.pki.certificates import describe
+from caserver.pki.chain import path_between
+from caserver.state.model import CARoot
+
+
+def issuer_of(root: CARoot) -> str:
+    """Return the issuing certificate: an intermediate, or the root itself."""
+    # A cross-signed copy of the root has the same key ID, so the root itself comes first.
+    for pem in (root.pem, *root.intermediates):
+        if describe(pem).signing_key_id == root.signing_key_id:
+            return pem
+    raise NotInitialized(f"no certificate of root {root.id} has the signing key id {root.signing_key_id}")
+
+
+def given_chain(root: CARoot) -> tuple[str, ...]:
+    """Return the chain from the provider's highest certificate up to an external root; empty for any other root."""
+    issuer = issuer_of(root)
+    path = () if issuer == root.pem else path_between(issuer, root.pem, root.intermediates)
+    return path if root.own and not root.backend else path[1:]
+
+
+def cross_signer(root: CARoot) -> str:
+    """Return the highest certificate whose key the provider has."""
+    return (*given_chain(root), root.pem)[0]
+
+
+def cross_signed(root: CARoot) -> tuple[str, ...]:
+    """Return the certificates that lead from ``root`` to other roots."""
+    own = (issuer_of(root), *given_chain(root))
+    return tuple(pem for pem in root.intermediates if pem not in own)
+
+
+def above_signer(root: CARoot) -> tuple[str, ...]:
+    """Return the certificates that follow a root which ``root`` has cross-signed."""
+    return (*given_chain(root), *cross_signed(root))
+
+
+def usable_until(root: CARoot) -> int:
+    """Return when the root or a certificate of its given chain expires. No leaf lives longer."""
+    return min([root.not_after, *(describe(pem).not_after for pem in given_chain(root))])

@@ -1,0 +1,85 @@
+"""An intermediate of a company at RootPKIPath."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from caserver.errors import InvalidConfig
+from caserver.operations.ca import DistrustRoot, Effect, InstallChain, MakeCSR, RenewIntermediate, RotateRoot
+from tests.contract.authority.vault_rotation_test import leading
+from tests.testkit.company import Company
+from tests.testkit.nodes import why_not
+from tests.testkit.openbao import unique
+from tests.testkit.vault_programs import both_programs
+
+
+def sign_into(server, path, company, *above, **terms):
+    """Create an intermediate in Vault, and make it the default issuer."""
+    csr = server.ask(
+        "POST", f"{path}/intermediate/generate/internal", {"common_name": unique("Mesh"), "key_type": "ec"}
+    )["csr"]
+    signed = company.sign(csr, **terms)
+    answer = server.ask("POST", f"{path}/intermediate/set-signed", {"certificate": "".join((signed, *above))})
+    (issuer,) = (issuer for issuer, key in answer["mapping"].items() if key)
+    server.ask("POST", f"{path}/config/issuers", {"default": issuer})
+    return signed
+
+
+async def refusals(leader):
+    leaf, now = await leader.sign(), datetime.now(UTC)
+    return [why for root in leader.log.state.roots if (why := why_not(leaf, root.pem, now))]
+
+
+@both_programs
+async def test_to_the_company_root_through_a_renewal_and_back(vault):
+    server, path, company = vault.server, unique("company"), Company.root(datetime.now(UTC))
+    issuing = company.below()
+    server.mount(path)
+    config = {
+        "Address": server.address,
+        "Token": server.token,
+        "RootPKIPath": path,
+        "IntermediatePKIPath": unique("inter"),
+    }
+    async with leading(vault) as leader:
+        sign_into(server, path, issuing, pathlen=0)
+        with pytest.raises(InvalidConfig, match=r"issuer CN=Issuing,O=Example is missing.*issuers/import/cert"):
+            await leader.put(config)
+        server.ask("POST", f"{path}/issuers/import/cert", {"pem_bundle": issuing.pem + company.pem})
+        with pytest.raises(InvalidConfig, match="limits the path length to 0"):
+            await leader.put(config)
+
+        first = sign_into(server, path, issuing, pathlen=1)
+        assert any("every other CA" in each for each in (await leader.put(config)).warnings)
+        assert (leader.active.pem, leader.active.intermediates[1:3]) == (company.pem, (first, issuing.pem))
+        assert await refusals(leader) == []
+
+        second = sign_into(server, path, issuing, pathlen=1, days=700)
+        assert (await leader.put({**config, "LeafCertTTL": "24h"})).effect is Effect.STORE
+        for request in (RotateRoot(), DistrustRoot()):
+            with pytest.raises(InvalidConfig, match="renew-intermediate"):
+                await leader.change(request)
+        await leader.change(RenewIntermediate())
+        assert (leader.active.pem, leader.active.intermediates[1]) == (company.pem, second)
+        assert await refusals(leader) == []
+
+        await leader.put({})
+        assert (leader.active.provider, await refusals(leader)) == ("consul", [])
+
+
+@both_programs
+async def test_a_root_in_vault_cross_signs_a_company_root(vault):
+    company, server = Company.root(datetime.now(UTC)), vault.server
+    config = {
+        "Address": server.address,
+        "Token": server.token,
+        "RootPKIPath": unique("root"),
+        "IntermediatePKIPath": unique("inter"),
+    }
+    async with leading(vault) as leader:
+        await leader.put(config)
+        csr = (await leader.change(MakeCSR())).csr
+
+        await leader.change(InstallChain(company.sign(csr) + company.pem))
+
+        assert (leader.active.provider, leader.active.pem, await refusals(leader)) == ("consul", company.pem, [])
