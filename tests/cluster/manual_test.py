@@ -116,3 +116,27 @@ def test_getting_started_leads_from_one_server_to_a_rotation(tmp_path: Path) -> 
         ("true", "384", "1"),
         ("false", "256", "0"),
     ]
+
+
+@pytest.mark.parametrize("digest", ["sha256", "sha1"])
+def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -> None:
+    steps = "".join(f"{line}\n" for block in blocks("external-root.md#install-a-chain") for line in block)
+    script = f"""
+        openssl req -x509 -newkey rsa:2048 -nodes -{digest} -keyout company.key -out company.crt -days 900 -subj /CN=Company
+        {steps}
+        caserver connect ca roots -format=pem > before.pem
+        {steps[: steps.index("caserver connect ca install-chain")]}
+        openssl crl2pkcs7 -nocrl -certfile company.crt -certfile mesh.crt -outform DER -out chain.p7b
+        caserver connect ca install-chain chain.p7b
+        caserver connect ca roots -format=pem | cmp - before.pem
+        caserver connect ca leaf -cert-out=web.crt -key-out=web.key web
+        openssl verify -CAfile company.crt -untrusted web.crt web.crt
+        caserver connect ca doctor
+        caserver connect ca forecast
+    """
+    with Cluster(tmp_path / "cluster", ("n1",)).start_ready() as cluster:
+        printed = run(script, tmp_path, CONSUL_HTTP_ADDR=cluster.nodes[0].url)
+
+    assert "every other CA below the root CN=Company" in printed
+    assert "The root stays; its intermediate is renewed" in printed
+    assert re.search(r"you +Intermediate below root .+ connect ca csr", printed)
