@@ -51,7 +51,8 @@ _SKIPPED = {  # by the type of a record; the others describe only Consul's own w
 }
 _ROOTS_MAX = 100  # certificates; the search for paths between them is quadratic
 _INDEX_MAX = 1 << 62
-_OTHER_WAY = "start a new cluster with that CA in ca_config instead: caserver help providers"
+_OTHER_WAY = "rotate to a self-signed root in Consul, save again, and later see: caserver help external-root"
+_MOVE_MAX = 90 * 24 * 3600  # seconds in which Consul may go on issuing leaves below an intermediate
 
 
 class Takeover:
@@ -74,6 +75,7 @@ class Takeover:
                 _root(each, epoch, leaf_ttl, saved_at) for epoch, each in enumerate(ordered, 1)
             ]  # active: last
             _require_issuer(ordered[-1], found, saved_at)
+            self.roots = _with_chains(self.roots, saved_at)
         except (InvalidConfig, ValueError) as exc:
             reason = f"the cluster ID or a certificate in the snapshot is not usable ({exc})"
             raise InvalidArchive(f"{reason}; rotate to another root in Consul, and save again") from exc
@@ -202,9 +204,15 @@ def _require_issuer(root: records.Root, found: records.Records, saved_at: int) -
     states = (each for each in found.of(records.ProviderState) if each.root_cert.strip() == root.root_cert.strip())
     if in_vault or any(each.intermediate_cert for each in states):
         raise InvalidArchive("this is a snapshot of a secondary datacenter, which has no root; save one of the primary")
-    certificate, facts = load_certificate(root.root_cert), describe(root.root_cert)
-    if certificate.issuer != certificate.subject:
+    facts, (configuration,) = describe(root.root_cert), found.of(records.Configuration)
+    if facts.issuer != facts.subject and configuration.provider == DEFAULT_PROVIDER:
         raise InvalidArchive(f"Consul's active root {root.id} is an intermediate CA; {_OTHER_WAY}")
+    if (
+        facts.issuer != facts.subject and len(found.of(records.Root)) > 1
+    ):  # nothing would link them to the external root
+        raise InvalidArchive(
+            f"Consul's active root {root.id} is an intermediate CA; save again when Consul lists no other root"
+        )
     if facts.not_after <= saved_at:
         raise InvalidConfig(f"the active root expired at {format_time(facts.not_after)}")
 
@@ -236,6 +244,26 @@ def _root(given: records.Root, epoch: int, leaf_ttl: int, saved_at: int) -> CARo
         create_index=Index(1),
         epoch=epoch,
     )
+
+
+def _with_chains(roots: list[CARoot], saved_at: int) -> list[CARoot]:
+    """List an intermediate that Consul uses as a root, and each CA above it, as roots of their own.
+
+    Consul's leaves do not carry these certificates, so the trust bundle must have them while Consul signs.
+    """
+    found: dict[str, CARoot] = {}
+    for root in roots:
+        facts = describe(root.pem)
+        if facts.issuer == facts.subject:
+            found[root.id] = root
+            continue
+        until = min(root.not_after, saved_at + _MOVE_MAX) if root.active else 0
+        first, *above = pem.certificates(root.pem)
+        for each in above:
+            given = records.Root(describe(each).id, root.name, each, active=False, rotated_out_at=root.rotated_out_at)
+            found.setdefault(given.id, replace(_root(given, 0, root.leaf_ttl_max, saved_at), leaf_not_after_max=until))
+        found[root.id] = replace(root, pem=first, leaf_not_after_max=until)
+    return sorted(found.values(), key=lambda root: root.epoch)
 
 
 def _fits(key: str, root: CARoot) -> bool:

@@ -443,7 +443,7 @@ def _with_active(state: CAState, command: ActivateRoot, change: Change, index: I
         replace(
             root,
             active=False,
-            rotated_out_at=command.at if root.active else root.rotated_out_at,
+            rotated_out_at=command.at if root.rotated_out_at is None else root.rotated_out_at,
             modify_index=index,
         )
         for root in listed

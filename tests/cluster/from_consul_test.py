@@ -2,10 +2,13 @@
 
 import json
 from contextlib import contextmanager
+from datetime import UTC, datetime
 
 import pytest
 
-from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, ROOT, Cluster
+from tests.contract.authority.vault_intermediate_test import sign_into
+from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, ROOT, Cluster, run_cli
+from tests.testkit.company import Company
 from tests.testkit.consul import ConsulCluster, find_program
 from tests.testkit.invariants import verifies
 from tests.testkit.openbao import unique
@@ -20,11 +23,12 @@ pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Consul 1.8; run s
 
 
 @contextmanager
-def consul_server(directory, default_policy="deny"):
+def consul_server(directory, default_policy="deny", **connect):
     with ConsulCluster(directory / "consul", PROGRAM, ("n1",)) as cluster:
         (node,) = cluster.nodes
         config = json.loads(node.config_file.read_text())
         config["acl"]["default_policy"] = default_policy
+        config["connect"] |= connect
         node.config_file.write_text(json.dumps(config))
         cluster.start_ready()
         assert node.get("/v1/catalog/service/consul?index=1&wait=20s", token=MANAGEMENT).json()
@@ -110,6 +114,36 @@ def test_vault_keeps_its_root_and_another_root_is_refused(tmp_path, openbao):
             cluster.wait_ready()
             assert_each_root_accepts_both(consul, node)
             assert openbao.token not in cluster.logs()
+
+
+def test_an_intermediate_in_vault_stays_in_the_bundle_for_the_leaves_of_consul(tmp_path, openbao):
+    company, path = Company.root(datetime.now(UTC)), unique("company")
+    openbao.mount(path)
+    signed = sign_into(openbao, path, company, company.pem, days=3000, pathlen=1)
+    vault = {
+        "address": openbao.address,
+        "token": openbao.token,
+        "root_pki_path": path,
+        "intermediate_pki_path": unique("consul"),
+    }
+    own = {"ca_provider": "vault", "ca_config": {**vault, "intermediate_pki_path": unique("own")}}
+    with (
+        consul_server(tmp_path, ca_provider="vault", ca_config=vault) as consul,
+        successor(tmp_path, consul, connect=own).start_ready() as cluster,
+    ):
+        (node,) = cluster
+        theirs, ours = (each.get(f"{LEAF}/web", token=MANAGEMENT).json() for each in (consul, node))
+        roots = {f"{pem}\n" for pem in bundle(node)[2].values()}
+
+        assert (ours["ServiceURI"], roots) == (theirs["ServiceURI"], {company.pem, signed})
+        assert verifies(theirs["CertPEM"], roots)
+        assert not verifies(theirs["CertPEM"], {company.pem})
+        assert all(verifies(ours["CertPEM"], {each}) for each in roots)
+        assert run_cli("connect", "ca", "doctor", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode == 0
+        assert node.get(f"{CA}/status", token=MANAGEMENT).json()["Rotation"]["CrossSigned"]
+        forecast = node.get(f"{CA}/forecast", token=MANAGEMENT).json()["Events"]
+        (removal,) = (each["ActAt"] for each in forecast if each["Subject"].startswith("Former root"))
+        assert (datetime.fromisoformat(removal) - datetime.now(UTC)).days in {89, 90}
 
 
 RULES = {

@@ -185,8 +185,8 @@ def _sub_ca(server: Server) -> str:
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (lambda server: imported(server, own_root(path_length=0)), "cannot sign an intermediate"),
-        (_sub_ca, "is an intermediate CA"),
+        (lambda server: imported(server, own_root(path_length=0)), "limits the path length to 0"),
+        (_sub_ca, "has an intermediate, but"),
     ],
     ids=["path length 0", "an intermediate CA"],
 )

@@ -24,6 +24,7 @@ from caserver.fields import go_duration
 from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
+from caserver.state.chains import issuer_of
 from caserver.state.holders import Census
 from caserver.state.lifecycle import kept_because, kept_until, listed_until, renew_at, urgent_facts
 from caserver.state.live_services import ServiceLeaves
@@ -124,7 +125,7 @@ class RotationStatus(Document, frozen=True):
         return cls(
             from_root_id=former.id,
             to_root_id=active.id,
-            cross_signed=accepts(former.pem, active.pem, active.intermediates, instant(now)),
+            cross_signed=accepts(former.pem, issuer_of(active), active.intermediates, instant(now)),
             started_at=instant(found.started_at),
             services=found.services,
             moved=found.moved,

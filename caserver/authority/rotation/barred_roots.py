@@ -27,9 +27,14 @@ def require_not_barred(
         raise InvalidConfig(f"{fault}; use {'a new key below another root' if chain else 'another key'}")
     # A root from a snapshot of Consul waits for its provider. No key here could cross-sign another one.
     for root in (each for each in state.roots if not each.active and each.rotated_out_at is None):
-        if root_pem is None or describe(root_pem).id != root.id:
+        if root_pem is None or describe((*chain, root_pem)[0]).id != root.id:
             remedy = "set the configuration of the provider that has it with `caserver connect ca set-config`"
             raise InvalidConfig(f"the provider does not have Consul's root {root.id} as its default; {remedy}")
+        if not all(state.root(describe(each).id) for each in chain):  # OpenSSL would not get beyond Consul's root
+            remedy = "start again from a snapshot of Consul 1.12 or later"
+            raise InvalidConfig(
+                f"the snapshot lacks a CA between Consul's root {root.id} and the external root; {remedy}"
+            )
 
 
 def checked_restore(state: CAState, snapshot: CAState, leadership: Leadership, now: int) -> CAState:

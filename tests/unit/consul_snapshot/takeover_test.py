@@ -6,15 +6,17 @@ import io
 import json
 import tarfile
 import tracemalloc
+from datetime import UTC, datetime
 
 import msgpack
 import pytest
 
 from caserver.acl.gate import TokenHasher
+from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.cli import main
 from caserver.consul_snapshot.records import RECORD_MAX, VALUE_MAX, Records
 from caserver.consul_snapshot.takeover import Takeover
-from caserver.errors import InvalidArchive
+from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.node import archive
@@ -25,6 +27,7 @@ from caserver.state.codec import encode_state
 from caserver.state.lifecycle import kept_until
 from caserver.state.sealing import sealed_values
 from tests.testkit.cluster import ROOT, Cluster, run_cli
+from tests.testkit.company import Company
 from tests.testkit.vault import own_root
 
 REAL = ROOT / "tests/contract/data/consul-snapshot.tgz"
@@ -98,6 +101,29 @@ def test_every_server_computes_the_same_state_without_a_secret_in_it():
     assert b"PRIVATE" not in one
     assert state.acl.token_of(TokenHasher(KEYRING).hash(state, Secret(SECRET))).accessor_id == "added"
     assert (state.active_root.id, state.active_root.own, state.acl.mode) == (real(CA_ROOT)["ID"], False, None)
+
+
+def test_every_ca_above_an_intermediate_in_vault_must_be_listed():
+    company = Company.root(datetime.fromtimestamp(META.saved_at, UTC))
+    issuing = company.below()
+    mesh = issuing.below("Mesh")
+    chain, vault = (mesh.pem, issuing.pem), {"Provider": "vault", "Config": VAULT}
+
+    def root(*pems):
+        return {"ID": describe(mesh.pem).id, "RootCert": "".join(pems)}
+
+    state = first_state(taken(CONFIG=vault, CA_ROOT=root(*chain, company.pem)))  # as from Consul 1.12 on
+    assert {each.pem for each in state.roots} == {*chain, company.pem}
+    require_not_barred(state, company.pem, META.saved_at, chain=chain)
+
+    with pytest.raises(InvalidConfig, match="lacks a CA between"):
+        require_not_barred(
+            first_state(taken(CONFIG=vault, CA_ROOT=root(mesh.pem))), company.pem, META.saved_at, chain=chain
+        )
+    with pytest.raises(InvalidArchive, match="when Consul lists no other root"):
+        taken((CA_ROOT, real(CA_ROOT) | {"Active": False}), CONFIG=vault, CA_ROOT=root(mesh.pem))
+    with pytest.raises(InvalidArchive, match="rotate to a self-signed root in Consul"):
+        taken(CA_ROOT=root(mesh.pem))
 
 
 def test_no_nonce_repeats_with_another_plaintext():
