@@ -31,6 +31,7 @@ LONGEST = (
     "cluster/workload",
     "cluster/join",
     "e2e/from_consul",
+    "fault/company_root",
     "fault/soak",
     "contract/api/fuzz",
     "cluster/vault_load",

@@ -197,8 +197,11 @@ def hurried(server: Node) -> Iterator[str]:
     def relay(client: socket.socket, _: threading.Event) -> None:
         with socket.create_connection((server.address, server.http_port)) as upstream:
             threading.Thread(target=copy_requests, args=(client, upstream), daemon=True).start()
-            while data := upstream.recv(65536):
-                client.sendall(_WINDOW.sub(rb"\g<1>2", data))
+            try:
+                while data := upstream.recv(65536):
+                    client.sendall(_WINDOW.sub(rb"\g<1>2", data))
+            finally:
+                client.shutdown(socket.SHUT_RDWR)  # closing alone tells the client nothing while the other thread reads
 
     def copy_requests(client: socket.socket, upstream: socket.socket) -> None:
         with contextlib.suppress(OSError):

@@ -2,7 +2,7 @@
 
 On one host, the service ``shop`` connects to the service ``web`` on the other one. Both run as Envoy, as nginx and in Python,
 with the files of ``deploy/examples``, and each client uses all servers. ``tests/fault/mesh_test.py`` runs one rotation,
-``scripts/mesh`` five. ``scripts/drill`` takes the same hosts through incidents.
+``scripts/mesh`` five. ``scripts/drill`` takes the same hosts through incidents. ``WITH_GO`` adds Go on both hosts.
 """
 
 from __future__ import annotations
