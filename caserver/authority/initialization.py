@@ -18,7 +18,7 @@ from caserver.authority.rotation.plan import require_own_path
 from caserver.authority.upgrade import raise_level
 from caserver.environment import Clock, Entropy, epoch_seconds, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
-from caserver.fields import Fault, fault_text
+from caserver.fields import fault_text
 from caserver.operations.ca import ChangeConfiguration
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from
@@ -110,26 +110,30 @@ class Initialization:
         return isinstance(result, Applied)
 
     async def _checked_cluster_id(self, configuration: CAConfiguration, given: str | None) -> str:
-        """Return the ID of the new cluster: that in the URI of an existing root, the given one, or a new one."""
+        """Return the ID of the new cluster: the given one, that in the URI of an existing root, or a new one.
+
+        Clusters may share a root that one of them has generated; that must not give them the same identities.
+        """
         cluster_id = (
             given or cluster_id_of_root(configuration.root_cert or "") or cluster_id_from(self._entropy.bytes(16))
         )
         inspection = await self._inspect(configuration, cluster_id)
         named = cluster_id_of_root("".join((*inspection.chain, inspection.root_pem or ""))) or cluster_id
-        if named != cluster_id:
-            if given:
-                problem = f"is {given}, but the root belongs to {named}.consul"
-                raise InvalidConfig(
-                    str(Fault("ClusterID", problem, "remove it to keep the IDs of services, or use another root"))
-                )
-            inspection = await self._inspect(configuration, named)
+        if named != cluster_id and not given and not (theirs := await self._inspect(configuration, named)).made_root:
+            cluster_id, inspection = named, theirs
+            if not self.is_done:
+                require_own_path(inspection)
+        elif named != cluster_id:
+            _log.warning(
+                "the root names another trust domain; to keep it, start anew with its ClusterID",
+                of_root=named,
+                cluster_id=cluster_id,
+            )
         require_level_for(self._log.state, self._log.leadership, configuration, inspection.chain)
         for pem in filter(None, (*inspection.chain, inspection.root_pem)):
             if faults := dns_name_faults(pem, configuration.effective.leaf_domains):
                 raise InvalidConfig(fault_text(faults))
-        if not self.is_done:
-            require_own_path(inspection)
-        return named
+        return cluster_id
 
     async def _inspect(self, configuration: CAConfiguration, cluster_id: str) -> Inspection:
         provider = self._keys.provider(configuration, None, trust_domain=f"{cluster_id}.consul")

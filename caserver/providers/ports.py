@@ -30,6 +30,7 @@ class Inspection(Struct, frozen=True):
     needs: tuple[str, ...] = ()  # policy lines for the permissions that the change uses
     chain: tuple[str, ...] = ()  # below an external root: from the provider's highest certificate up to the root
     others: tuple[str, ...] = ()  # further certificates of the operator, which may cross-sign the root
+    made_root: bool = False  # a cluster with this ID has generated a root at the external server
     own_keys: tuple[str, ...] = ()  # names of existing keys at an external server that contain this cluster ID
 
 

@@ -55,6 +55,8 @@ PIECES = (
 )
 WAIT = "1ms"  # of blocking queries
 
+schemathesis.serializer.alias("application/pem-certificate-chain", "text/plain")
+
 
 @dataclass(slots=True)
 class Summary:

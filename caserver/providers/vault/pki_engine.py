@@ -79,6 +79,7 @@ class Issuer(Struct, frozen=True):
 
     id: str
     key_id: str
+    name: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +143,9 @@ class PKIEngine:
     async def issuers(self) -> tuple[Issuer, ...]:
         """Return all issuers."""
         listed = await self._list("issuers")
-        return tuple(Issuer(each, str(info.get("key_id") or "")) for each, info in listed.items())
+        return tuple(
+            Issuer(each, str(info.get("key_id") or ""), str(info.get("issuer_name"))) for each, info in listed.items()
+        )
 
     async def issuer_pem(self, issuer_id: str) -> str | None:
         """Return the certificate of an issuer, or None if it does not exist."""

@@ -99,13 +99,16 @@ class VaultProvider:
         needed = self._permissions(survey, generate=pem is None)
         await permissions.require(self._session, needed)
         keys = await self._intermediate_engine.keys() if survey.intermediate.is_pki else {}
+        roots = await self._root_engine.issuers() if chain and not self._issuers else ()
+        prefix = naming.cluster_prefix(self._trust_domain)
         return Inspection(
             root_id=None if pem is None else RootID(describe(pem).id),
             root_pem=pem,
             warnings=(*self._token_warnings(), *(self._expiry_warnings(chain, self._clock.now()) if chain else ())),
             chain=chain.intermediates if chain else (),
             needs=tuple(each.policy_line for each in needed),
-            own_keys=tuple(name for name in keys if name.startswith(naming.cluster_prefix(self._trust_domain))),
+            own_keys=tuple(name for name in keys if name.startswith(prefix)),
+            made_root=any(each.name.startswith(prefix) for each in roots),
         )
 
     async def prepare(self, *, now: datetime, epoch: int) -> Prepared:

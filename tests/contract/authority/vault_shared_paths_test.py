@@ -114,17 +114,21 @@ async def test_a_new_cluster_takes_the_trust_domain_and_leaves_consuls_issuers_a
         assert contents(server, config) == of_consul
 
 
-async def test_a_cluster_id_that_contradicts_the_root_is_refused(vault):
+async def test_clusters_that_share_a_root_of_caserver_keep_their_identities_apart(vault):
     config = new_paths(vault.server)
-    async with started(vault, config) as first:
-        named = first.log.state.cluster_id
-    other = config | {"IntermediatePKIPath": unique("intermediate")}
-    async with started(vault, other | {"ClusterID": CLUSTER_ID}) as refused:
-        assert refused.log.state.cluster_id is None
-        assert f"ClusterID: is {CLUSTER_ID}, but the root belongs to {named}.consul" in str(refused.authority.degraded)
-    assert other["IntermediatePKIPath"] not in vault.server.mounts()
-    async with started(vault, other | {"ClusterID": named.upper()}) as second:
+    async with started(vault, config) as first, started(vault, config) as second:
         assert second.active.id == first.active.id
+        assert second.log.state.cluster_id != first.log.state.cluster_id
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+async def test_a_given_cluster_id_counts(vault, is_known):
+    """As for a server with -dev that starts again."""
+    config = new_paths(vault.server)
+    async with started(vault, config | ({"ClusterID": CLUSTER_ID} if is_known else {})):
+        pass
+    async with started(vault, config | {"ClusterID": CLUSTER_ID}) as again:
+        await again.sign()
 
 
 async def test_a_root_without_a_uri_takes_any_cluster_id(vault):
@@ -138,9 +142,10 @@ async def test_a_root_without_a_uri_takes_any_cluster_id(vault):
         await leader.sign()
 
 
-@pytest.mark.parametrize("given", [{}, {"ClusterID": CLUSTER_ID}])
-async def test_a_second_cluster_needs_an_intermediate_path_of_its_own(vault, given):
-    config = new_paths(vault.server) | given
+async def test_a_second_cluster_needs_an_intermediate_path_of_its_own(vault):
+    config = new_paths(vault.server)
+    root = {"common_name": "Of Consul", "key_type": "ec", "ttl": "50000h", "uri_sans": f"spiffe://{CLUSTER_ID}.consul"}
+    vault.server.ask("POST", f"{vault.server.mount(config['RootPKIPath'])}/root/generate/internal", root)
     async with started(vault, config) as first:
         before = contents(vault.server, config)
         async with started(vault, config) as second:

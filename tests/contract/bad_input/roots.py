@@ -108,8 +108,6 @@ def names(td: str) -> Mapping[str, object]:
         "other-domain": (uri("spiffe://11111111-2222-3333-4444-555555555555.consul"),),
         "no-uri": ((der.DNS_NAME, b"ca.example.com"),),
         "two-uris": (ours, uri("spiffe://other.consul")),
-        "same-twice": (ours, ours),
-        "uri-and-dns": (ours, (der.DNS_NAME, b"ca.example.com")),
         "with-path": (uri(f"spiffe://{td}/ns/default"),),
         "with-slash": (uri(f"spiffe://{td}/"),),
         "http": (uri(f"http://{td}"),),

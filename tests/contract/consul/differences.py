@@ -83,7 +83,9 @@ DIFFERENCES: tuple[Difference, ...] = (
         "{",
     ),
     Difference(("c02-cfg-expired-fresh",), 400, BREAKS, "RootCert: expired at 2026-11-22T11:25:51Z"),
-    Difference(("c02-cfg-wrongtd-fresh",), 400, BREAKS, "RootCert: its URI names are 'spiffe://other.consul'"),
+    Difference(
+        ("c02-cfg-wrongtd-fresh",), 400, BREAKS, "RootCert: names another trust domain, 'spiffe://other.consul'"
+    ),
     Difference(("c02-cfg-skip-validate-leaf-short",), 400, BREAKS, "Config.SkipValidate: would switch the checks"),
     Difference(
         ("c02-cfg-rotation-neg", "c02-cfg-rotation-short", "c02-cfg-rotation-zero"),

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from caserver.errors import Corrupt
 from caserver.state.apply import apply
 from caserver.state.codec import decode_command, encode_command
-from caserver.state.commands import Applied, Command
+from caserver.state.commands import Applied, Command, RaiseLevel
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
 from tests.testkit import states
@@ -30,7 +30,8 @@ def test_apply_never_raises(command: Command):
     for state in (CAState(), full):
         after, result = apply(state, decode_command(encode_command(command)))
 
-        assert after.index == state.index + isinstance(result, Applied)
+        keeps_index = isinstance(command, RaiseLevel) and not state.index
+        assert after.index == state.index + (isinstance(result, Applied) and not keeps_index)
 
 
 def test_a_dump_has_the_state_at_its_start():

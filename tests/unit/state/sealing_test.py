@@ -21,6 +21,8 @@ from caserver.state.commands import (
     Reseal,
     RestoreChunk,
     SetConfiguration,
+    SetOwnIntermediate,
+    SetPendingKey,
 )
 from caserver.state.model import CAState, Index, RootID
 from caserver.state.sealing import erases, keys_in_command
@@ -51,6 +53,10 @@ def test_finds_the_sealing_keys_of_every_command(command: Command) -> None:
             values = [value for _, value in command.configuration.secrets]
         case ActivateRoot():
             values = [value for value in (command.root.sealed_key,) if value is not None]
+        case SetOwnIntermediate():
+            values = [command.sealed_key]
+        case SetPendingKey():
+            values = [command.key.sealed_key] if command.key else []
         case Reseal():
             values = [value for _, value in command.values]
         case _:
