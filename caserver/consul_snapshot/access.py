@@ -12,10 +12,11 @@ from uuid import NAMESPACE_URL, uuid5
 from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.permissions import MANAGEMENT_RULES, parse_rules
 from caserver.consul_snapshot import records
-from caserver.errors import InvalidRequest
+from caserver.errors import InvalidArchive, InvalidRequest
 from caserver.fields import Secret
 from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID, READ, Policy, ServiceIdentity, Token
 
+LINKS_MAX = 500_000  # each token gets a copy of the links of its roles
 _NO_OPERATOR = 'operator = "deny"\n'
 _READS_MORE = "operator:read also shows the CA configuration and all services here"
 _NOTHING = _NO_OPERATOR + "".join(f'{each}_prefix "" {{ policy = "deny" }}\n' for each in ("agent", "node", "service"))
@@ -38,7 +39,16 @@ class Access:
         self._operator: dict[str, set[str]] = {}  # ID of a policy -> its access to ``operator`` in this datacenter
         for policy in found.of(records.Policy):
             self._add_policy(policy)
+        links = 0
         for token in found.of(records.Token):
+            holders = (token, *(self._roles[link.id] for link in token.roles if link.id in self._roles))
+            links += sum(
+                len(each.policies) + len(each.service_identities + each.node_identities + each.templated_policies)
+                for each in holders
+            )
+            if links > LINKS_MAX:
+                problem = f"with their roles, the tokens have more than {LINKS_MAX} policies and identities"
+                raise InvalidArchive(f"{problem}; delete some, and save again")
             self._add_token(token)
 
     def _add_policy(self, given: records.Policy) -> None:

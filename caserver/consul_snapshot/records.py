@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from caserver.errors import InvalidArchive
+from caserver.node.archive import Undecodable
 
 VALUE_MAX = 64 << 20  # bytes of one skipped value
 RECORD_MAX = 1 << 20  # bytes of one decoded record
@@ -172,7 +173,7 @@ class Records:
     def _record(self, kind: int, unpacker: Any) -> None:
         self.counts[kind] += 1
         if kind >= _ENTERPRISE:
-            raise InvalidArchive(
+            raise Undecodable(
                 f"the snapshot has a record of type {kind}, which belongs to Consul Enterprise and may limit tokens; "
                 "start a new cluster with Consul's root in ca_config instead: caserver help consul"
             )
@@ -228,5 +229,7 @@ def _instant(value: object) -> object:
     return None if value is None else str(type(value))
 
 
-def _unreadable(reason: str, remedy: str = "if it is not damaged, upgrade caserver") -> InvalidArchive:
-    return InvalidArchive(f"Consul's snapshot cannot be read: {reason}; {remedy}")
+def _unreadable(reason: str, remedy: str = "") -> InvalidArchive:
+    """Return the error for a limit, which has a remedy, or for an unknown layout."""
+    kind = InvalidArchive if remedy else Undecodable
+    return kind(f"Consul's snapshot cannot be read: {reason}; {remedy or 'upgrade caserver'}")

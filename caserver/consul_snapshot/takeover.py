@@ -140,6 +140,8 @@ class Takeover:
     def _known(self, config: Mapping[str, object]) -> dict[str, object]:
         """Return the settings that Consul reads: it ignores the case of a key, but prefers its own spelling."""
         names = {key.lower(): key for key in (*_SHARED, *_KEY_TYPE, *_OF_PROVIDER[self.provider])}
+        if "authmethod" in names:  # Consul translates the other keys of its file before it stores them
+            names["auth_method"] = "AuthMethod"
         given = sorted(
             (key for key, value in config.items() if value != ""), key=lambda key: (key in names.values(), key)
         )

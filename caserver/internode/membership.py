@@ -20,7 +20,9 @@ from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL, UNKNOWN, Rel
 PROTOCOL = 3  # of the messages between servers at the first level
 FIRST_FRAMES = 6  # version of the forwarded requests of a server that announces none
 RESTORED = "-restored"  # ends a generation that `agent -restore` began
-_OTHER_RESTORE = "did not begin with the same snapshot (empty its data_dir, and give -restore the same file), "
+_OTHER_RESTORE = (
+    "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config), "
+)
 FIRST_GENERATION = "0"  # later ones are made by `caserver operator recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]

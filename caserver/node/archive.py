@@ -159,6 +159,10 @@ def encoded_state(file: bytes) -> bytes:
     return b"".join(_records(file))
 
 
+class Undecodable(InvalidArchive):
+    """A fault in Consul's state that may come from damage; ``unpack`` raises it only if the checksums are right."""
+
+
 class _Member:
     """One file of the archive, which is hashed while it is read."""
 
@@ -183,6 +187,7 @@ def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, b
     """
     files: dict[str, bytes] = {}
     members: dict[str, _Member] = {}
+    refusal = None
     with gzip.GzipFile(fileobj=source) as plain:
         while (found := _tar_entry(_take(plain, _BLOCK))) is not None:
             name, size = found
@@ -190,7 +195,10 @@ def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, b
                 raise _damaged(f"it contains {name} twice")
             member = members[name] = _Member(plain, size)
             if of_consul and name == _STATE and b'"Seal"' not in files.get(_META, b"") and _is_consuls(member.head):
-                of_consul(member.read)
+                try:
+                    of_consul(member.read)
+                except Undecodable as exc:
+                    refusal = exc
                 while member.read(_PIECE):
                     pass
             elif size > STATE_MAX:
@@ -199,12 +207,18 @@ def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, b
             _take(plain, len(_padding(size)))
         if _some(plain, _BLOCK + 1) != bytes(_BLOCK):  # the second empty block ends the tar
             raise _damaged("data follows its end")
+    _require_whole(files, members)
+    if refusal is not None:
+        raise refusal
+    return _decode_meta(files[_META], members[_STATE].size), files[_STATE]
+
+
+def _require_whole(files: dict[str, bytes], members: dict[str, _Member]) -> None:
     if missing := [name for name in _LIMITS if name not in files]:
         raise InvalidArchive(f"the file contains no {', no '.join(missing)}: it is not a complete snapshot")
     expected = _sums({name: members[name].hash.hexdigest() for name in (_META, _STATE)})
     if sorted(files[_SUMS].splitlines(keepends=True)) != sorted(expected):
         raise _damaged(f"its files do not match {_SUMS}")
-    return _decode_meta(files[_META], members[_STATE].size), files[_STATE]
 
 
 def _is_consuls(state: bytes) -> bool:

@@ -32,7 +32,7 @@ _WITHOUT_ENTRIES = {Stage.EMPTY, Stage.FORMING}
 _NOT_FORMED = "a new cluster elects its first leader once every listed server takes part; missing: "
 _NOT_RESUMED = (
     "after -restore, an import or a migration, the first election waits for every listed server; missing: {}. "
-    "With -restore, give each the same file. Otherwise, if the data of a server "
+    "With -restore, give each the same file and ca_config. Otherwise, if the data of a server "
     "is lost, stop all, run `caserver operator recover export` on the others, and `import` on all"
 )
 _EARLIER_MIGRATION = (

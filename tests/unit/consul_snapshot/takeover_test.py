@@ -325,3 +325,24 @@ def test_inspect_says_why_a_whole_snapshot_cannot_be_restored(tmp_path, capsys):
 
     assert main(["snapshot", "inspect", str(tmp_path / "consul.snap")], {}) == 0
     assert "refuses this snapshot: the snapshot of Consul contains no CA" in capsys.readouterr().err
+
+
+def test_damage_is_not_taken_for_an_unknown_record():
+    packed = gzip.decompress(snapshot(state_bin((KV, {"Key": "marked"}))))
+    record = bytes([KV]) + msgpack.packb({"Key": "marked"})
+    for damaged in (bytes([KV | 64]) + record[1:], record[:1] + b"\xc1" + record[2:]):
+        with pytest.raises(InvalidArchive, match="damaged"):
+            taken_from(gzip.compress(packed.replace(record, damaged)))
+
+
+def test_a_login_at_vault_from_the_file_of_consul_comes_along():
+    login = {"auth_method": {"type": "approle", "params": {"role_id": "a", "secret_id": SECRET}}, "Token": ""}
+
+    assert "AuthMethod" in taken(CONFIG={"Provider": "vault", "Config": VAULT | login}).configuration().given
+
+
+def test_roles_cannot_multiply_the_state():
+    role = ROLE, {"ID": "big", "Policies": [{"ID": "gone"}] * 10_000}
+
+    with pytest.raises(InvalidArchive, match="more than 500000 policies and identities"):
+        taken(role, token(Roles=[{"ID": "big"}] * 51))
