@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
 from cryptography import x509
@@ -54,10 +54,12 @@ def _unpacked(block: pem.Block) -> list[str]:
         warnings.simplefilter("ignore")  # about BER, which is usual in PKCS#7
         for load in (pkcs7.load_der_pkcs7_certificates, lambda der: [x509.load_der_x509_certificate(der)]):
             try:
-                return [to_pem(load_certificate(to_pem(each))) for each in load(base64.b64decode(block.body))]
+                return [
+                    to_pem(load_certificate(to_pem(each))) for each in load(base64.b64decode(block.body, validate=True))
+                ]
             except _UNREADABLE:
                 continue
-    raise ValueError("a block is damaged, or neither a certificate nor PKCS#7")
+    raise ValueError("a block is damaged, has a name that is not UTF-8, or is neither a certificate nor PKCS#7")
 
 
 def with_key(pems: Sequence[str], public_key: object) -> list[str]:
@@ -115,6 +117,22 @@ def chain_problems(
     if not found and (fault := path_fault(path, [x509.UniformResourceIdentifier(signing_uri(trust_domain))], below)):
         found.append(fault)
     return found
+
+
+def strict_warnings(intermediates: Sequence[str], root: str) -> Iterator[str]:
+    """Name what only the strict mode of OpenSSL rejects. Companies cannot change their roots for it."""
+    for text in (*intermediates, root):
+        each = load_certificate(text)
+        needs = {
+            "Key Usage": extension(each, x509.KeyUsage),
+            "critical Basic Constraints": any(
+                one.critical and one.oid == x509.BasicConstraints.oid for one in each.extensions
+            ),
+            "Subject Key Identifier": key_id(each),
+            "Authority Key Identifier": text == root or extension(each, x509.AuthorityKeyIdentifier),
+        }
+        if lacking := ", ".join(name for name, has in needs.items() if not has):
+            yield f"{named(each)} lacks {lacking}, so strict verifiers reject the leaves, such as Python 3.13 by default"
 
 
 def key_problem(certificate: x509.Certificate) -> str | None:

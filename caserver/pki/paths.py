@@ -11,7 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric.padding import MGF1, PSS
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtensionOID
 
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, public_key_der
@@ -75,7 +77,9 @@ def path_fault(path: _Path, names: Sequence[x509.GeneralName], further: int = 0)
         names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
         is_root = authority is path[-1]
         problem = _encoding_problem(authority) or _limit_problem(authority, below, names)
-        if problem := problem or (None if is_root else _link_problem(authority, below)):
+        if problem := problem or (
+            None if is_root else _link_problem(authority, path[path.index(authority) + 1], below)
+        ):
             return f"{named(authority)} {problem}"
     return None
 
@@ -83,6 +87,9 @@ def path_fault(path: _Path, names: Sequence[x509.GeneralName], further: int = 0)
 def _encoding_problem(authority: x509.Certificate) -> str | None:
     if public_key_der(authority) not in authority.tbs_certificate_bytes:
         return "has its key in a form that Go cannot read, such as a compressed point"
+    for policy in extension(authority, x509.CertificatePolicies) or ():
+        if any(int(arc) >> 31 for arc in policy.policy_identifier.dotted_string.split(".")):
+            return f"has the policy {policy.policy_identifier.dotted_string}, whose numbers Go 1.19 cannot read"
     unknown = set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}
     for each in authority.extensions:
         if each.critical and isinstance(each.value, x509.NameConstraints) and has_unknown_types(each.value):
@@ -90,12 +97,22 @@ def _encoding_problem(authority: x509.Certificate) -> str | None:
     return f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})" if unknown else None
 
 
-def _link_problem(authority: x509.Certificate, below: int) -> str | None:
+def _link_problem(authority: x509.Certificate, issuer: x509.Certificate, below: int) -> str | None:
     """Return a problem that verifiers ignore in a root."""
     policies = extension(authority, x509.PolicyConstraints)
     if policies is not None and policies.require_explicit_policy in range(below + 2):
         return "requires a certificate policy, and leaves have none"
-    return None if has_strong_hash(authority) else "is not signed with SHA-256, SHA-384 or SHA-512"
+    if not has_strong_hash(authority):
+        return "is not signed with SHA-256, SHA-384 or SHA-512"
+    key, digest = issuer.public_key(), authority.signature_hash_algorithm
+    if isinstance(authority.signature_algorithm_parameters, PSS) and isinstance(key, RSAPublicKey) and digest:
+        try:
+            key.verify(
+                authority.signature, authority.tbs_certificate_bytes, PSS(MGF1(digest), digest.digest_size), digest
+            )
+        except InvalidSignature:
+            return "has an RSA-PSS signature that Go cannot check (it needs rsa_pss_saltlen:digest)"
+    return None
 
 
 def _limit_problem(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> str | None:

@@ -16,7 +16,6 @@ from sys import intern
 from typing import Any, get_args
 
 from immutables import Map
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.state.acl_apply import apply_acl, without_expired
@@ -63,7 +62,7 @@ from caserver.state.removals import bar_roots
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
 from caserver.state.sealing import sealed_values, with_sealed_values
-from caserver.state.trust_apply import apply_trust, distrusted, pending_after
+from caserver.state.trust_apply import apply_trust, distrusted, pending_after, without_pending_key
 
 Step = tuple[CAState, Result]
 
@@ -131,6 +130,7 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
     if refusal is not None or change is None or configuration is None:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
     index = state.next_index
+    state = without_pending_key(state) if change.distrusts else state
     return replace(
         state,
         index=index,
@@ -140,9 +140,7 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
         roots_index=index,
         change=None,
         cleanups=_with_cleanup(state, command, change),
-        pending_key=UNSET
-        if change.distrusts
-        else pending_after(state, (command.root.pem, *command.root.intermediates)),
+        pending_key=pending_after(state, (command.root.pem, *command.root.intermediates)),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "activated")),
     ), Applied(index)
 
@@ -186,7 +184,9 @@ def set_intermediate(state: CAState, command: SetIntermediate) -> Step:
         modify_index=index,
     )
     if isinstance(command, SetOwnIntermediate):
-        renewed = replace(renewed, sealed_key=command.sealed_key, own=True)
+        renewed = replace(
+            renewed.with_below(*command.chain), sealed_key=command.sealed_key, own=bool(command.sealed_key)
+        )
     former = PendingCleanup(configuration.stored, root.id, command.cleanup_not_before, root.epoch, root.backend)
     return replace(
         state,
@@ -459,6 +459,7 @@ def _activated(command: ActivateRoot, known: CARoot | None, change: Change, inde
         known = replace(new, leaf_not_after_max=0, leaf_ttl_max=0, live_by_hour=Map(), create_index=index)
     return replace(
         new,
+        below=known.with_below(*new.below or ()).below,
         active=True,
         activated_at=command.at,
         rotated_out_at=None,

@@ -7,8 +7,8 @@ root, and the certificates that lead to other roots. Each part may be absent.
 from __future__ import annotations
 
 from caserver.errors import NotInitialized
-from caserver.pki.certificates import describe
-from caserver.pki.chain import path_between
+from caserver.pki.certificates import describe, load_certificate
+from caserver.pki.chain import leads_to, path_between, same_authority
 from caserver.state.model import CARoot
 
 
@@ -42,6 +42,20 @@ def cross_signed(root: CARoot) -> tuple[str, ...]:
 def above_signer(root: CARoot) -> tuple[str, ...]:
     """Return the certificates that follow a root which ``root`` has cross-signed."""
     return (*given_chain(root), *cross_signed(root))
+
+
+def carried_until(root: CARoot) -> dict[str, int]:
+    """Return until when leaves carry each certificate: one on the way to another root is useless without those below it."""
+    found: dict[str, int] = {}
+    links, own = cross_signed(root), load_certificate(root.pem)
+    for pem in root.intermediates:
+        ends, certificate = describe(pem).not_after, load_certificate(pem)
+        is_first = pem not in links or same_authority(certificate, own)
+        below = (
+            until for each, until in found.items() if not is_first and leads_to(load_certificate(each), certificate)
+        )
+        found[pem] = min(ends, max(below, default=ends))
+    return found
 
 
 def usable_until(root: CARoot) -> int:

@@ -106,11 +106,12 @@ class SetIntermediate(_Command, frozen=True):
 
 
 class SetOwnIntermediate(SetIntermediate, frozen=True, kw_only=True):
-    """Complete a renewal with certificates that an operator gave; it also replaces the key that signs leaves."""
+    """Complete a renewal with certificates that an operator gave."""
 
     level: ClassVar[int] = 2
 
-    sealed_key: Sealed
+    chain: tuple[str, ...]  # the given part of ``intermediates``
+    sealed_key: Sealed | None  # replaces the key that signs leaves; None if the provider signs them
 
 
 class SetPendingKey(_Command, frozen=True):

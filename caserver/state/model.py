@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NewType
 
 from immutables import Map
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, UnsetType, structs
 
 from caserver.internode.keyring import Sealed
 from caserver.internode.releases import FIRST_LEVEL
@@ -23,6 +23,7 @@ BackendFacts = tuple[tuple[str, str], ...]  # where a provider finds its objects
 HOUR = 3600  # seconds; the ledger groups leaves by the hour in which they expire
 REQUEST_IDS_KEPT = 600  # seconds for which a request ID is remembered at least, by the leader's clock
 REQUEST_IDS_MIN = 1000  # latest request IDs that are remembered even if a clock was set forward
+BELOW_MAX = 50  # certificates below an external root that are remembered
 RESTORE_IDLE = 30  # seconds without another piece after which a restore is given up
 
 
@@ -90,6 +91,9 @@ class CARoot(Value, frozen=True):
     modify_index: Index = Index(0)
     epoch: int = 0  # CA epoch of the issuing certificate; names at a backend contain it
     distrusted_at: int | None = None  # its key was compromised; this state does not hold it any more
+    below: tuple[str, ...] | UnsetType = (
+        UNSET  # PEM; given chains below an external root, with former ones, latest last
+    )
 
     @property
     def signs_here(self) -> bool:
@@ -100,6 +104,11 @@ class CARoot(Value, frozen=True):
     def has_root_key(self) -> bool:
         """Whether the state has the key that cross-signs: that of the root, or of an intermediate below an external root."""
         return self.signs_here and not self.backend
+
+    def with_below(self, *pems: str) -> CARoot:
+        """Return this root with more certificates in ``below``."""
+        below = (*(each for each in self.below or () if each not in pems), *dict.fromkeys(pems))
+        return structs.replace(self, below=below[-BELOW_MAX:] or UNSET)
 
     @property
     def live_leaves(self) -> int:
@@ -204,6 +213,7 @@ class BarredRoot(Value, frozen=True):
     intermediates: tuple[str, ...]  # with them, other roots accept its leaves
     distrusted: bool  # False: it was only withdrawn
     generated: bool  # by the built-in provider
+    below: tuple[str, ...] = ()  # as in ``CARoot``; their keys are barred with the root
 
 
 class Removals(Value, frozen=True):
@@ -215,6 +225,7 @@ class Removals(Value, frozen=True):
     used_join_tokens: Map[str, int] = Map()  # like ``hosts``, for joined hosts that a restore removed
     initial_tokens: tuple[bytes, ...] | None = None  # secret hashes of ``initial_management``; None: not known yet
     intermediates: tuple[str, ...] = ()  # that a restore dropped; a cross-signed one still links two roots
+    discarded_keys: tuple[bytes, ...] = ()  # ``PendingKey.public_key`` of CSRs
 
 
 class PendingKey(Value, frozen=True):

@@ -17,7 +17,7 @@ from caserver.state.login import Host
 from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, Removals, RootID
 
 REMOVALS_LEVEL = 2
-ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX = 256, 10_000, 100, 100
+ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX, KEYS_MAX = 256, 10_000, 100, 100, 100
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
 
@@ -41,6 +41,7 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
         hosts_since=max([removals.hosts_since, *(hosts[each] + 1 for each in oldest)]),
         initial_tokens=removals.initial_tokens and removals.initial_tokens[-INITIAL_TOKENS_MAX:],
         intermediates=removals.intermediates[-INTERMEDIATES_MAX:],
+        discarded_keys=removals.discarded_keys[-KEYS_MAX:],
     )
     return replace(state, removals=bounded)
 
@@ -72,7 +73,7 @@ def bar_host(state: CAState, host: Host) -> CAState:
 
 def _barred(root: CARoot) -> BarredRoot:
     distrusted, generated = root.distrusted_at is not None, not (root.own or root.backend)
-    return BarredRoot(root.id, root.pem, root.intermediates, distrusted, generated)
+    return BarredRoot(root.id, root.pem, root.intermediates, distrusted, generated, root.below or ())
 
 
 def predates_removal(snapshot: CAState, state: CAState) -> bool:
@@ -118,6 +119,7 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
         used_join_tokens=Map({each: at for each, at in used.items() if at + _JOIN_TOKEN_LIFE_MAX >= now}),
         initial_tokens=_merged_initial(state, snapshot),
         intermediates=tuple(pem for pem in known_intermediates(snapshot, state) if pem not in carried),
+        discarded_keys=tuple(dict.fromkeys((*theirs.discarded_keys, *ours.discarded_keys))),
     )
 
 

@@ -28,6 +28,7 @@ from caserver.state.commands import (
 )
 from caserver.state.lifecycle import is_idle
 from caserver.state.model import (
+    BarredRoot,
     CARoot,
     CAState,
     Configuration,
@@ -38,9 +39,16 @@ from caserver.state.model import (
     Restoring,
     RootID,
 )
-from caserver.state.removals import REMOVALS_LEVEL, merged_removals, predates_removal, restored_hosts, with_removals
+from caserver.state.removals import (
+    REMOVALS_LEVEL,
+    merged_removals,
+    predates_removal,
+    removals_of,
+    restored_hosts,
+    with_removals,
+)
 from caserver.state.request_ids import refuse_duplicate, with_request
-from caserver.state.trust_apply import distrusted
+from caserver.state.trust_apply import distrusted, pending_after
 
 Step = tuple[CAState, Result]
 CLEANUP_AFTER = 60  # seconds from a restore to the first cleanup; earlier requests may still reach a backend
@@ -136,7 +144,7 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
         return _replaced(state, snapshot, now)
     keeps_ca = predates_removal(snapshot, state) or predates_intermediate(snapshot, state)
     kept = _with_present_ca(state, snapshot) if keeps_ca else snapshot
-    kept = replace(kept, pending_key=_pending_key(state, kept))
+    kept = replace(kept, pending_key=_pending_key(state, snapshot, kept))
     restored = _replaced(state, replace(kept, acl=with_hosts(kept.acl, restored_hosts(state, snapshot))), now)
     return with_removals(restored, merged_removals(state, snapshot, restored, now))
 
@@ -146,16 +154,18 @@ def predates_intermediate(snapshot: CAState, state: CAState) -> bool:
     saved, present = snapshot.active_root, state.active_root
     if saved is None or present is None or (snapshot.cluster_id, saved.id) != (state.cluster_id, present.id):
         return False
-    return present.own and present.signing_key_id != saved.signing_key_id and snapshot.index < state.index
+    return present.own and not {*(present.below or ())} <= {*(saved.below or ())}
 
 
-def _pending_key(state: CAState, snapshot: CAState) -> PendingKey | UnsetType:
-    """Keep the cluster's CSR. An earlier one returns only with another root, because it may have been used since."""
-    if state.cluster_id != snapshot.cluster_id:
-        return snapshot.pending_key
-    roots = {root.id for root in (*state.roots, *snapshot.roots) if root.active}
-    is_outdated = len(roots) == 1 and (snapshot.index < state.index or snapshot.roots is state.roots)
-    return state.pending_key if is_outdated or state.pending_key is not UNSET else snapshot.pending_key
+def _pending_key(state: CAState, snapshot: CAState, kept: CAState) -> PendingKey | UnsetType:
+    """Keep the cluster's CSR. That of the snapshot stays away if it was discarded, or used for a root that stays or is barred."""
+    if state.cluster_id == snapshot.cluster_id and state.pending_key is not UNSET:
+        return state.pending_key
+    removals = removals_of(state)
+    if snapshot.pending_key and snapshot.pending_key.public_key in removals.discarded_keys:
+        return UNSET
+    roots: tuple[CARoot | BarredRoot, ...] = (*kept.roots, *removals.roots)
+    return pending_after(snapshot, [pem for root in roots for pem in (root.pem, *(root.below or ()))])
 
 
 def _with_present_ca(state: CAState, snapshot: CAState) -> CAState:
@@ -238,7 +248,7 @@ def _with_newer_leaves(root: CARoot, present: CARoot | None, index: Index) -> CA
     if present.distrusted_at is not None and not root.active:
         root = distrusted(root, present.distrusted_at)
     return replace(
-        root,
+        root.with_below(*present.below or ()),
         modify_index=index,
         leaf_not_after_max=max(root.leaf_not_after_max, present.leaf_not_after_max),
         leaf_ttl_max=max(root.leaf_ttl_max, present.leaf_ttl_max),

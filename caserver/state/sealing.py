@@ -117,7 +117,7 @@ def _carried(command: Command) -> tuple[Sealed, ...]:
             return tuple(value for _, value in command.configuration.secrets)
         case ActivateRoot(root=root):
             return () if root.sealed_key is None else (root.sealed_key,)
-        case SetOwnIntermediate(sealed_key=sealed) | SetPendingKey(key=PendingKey(sealed_key=sealed)):
+        case SetOwnIntermediate(sealed_key=bytes() as sealed) | SetPendingKey(key=PendingKey(sealed_key=sealed)):
             return (sealed,)
         case Reseal(values=values):
             return tuple(value for _, value in values)

@@ -21,6 +21,7 @@ from caserver.state.commands import (
     TrustCommand,
 )
 from caserver.state.model import CARoot, CAState, PendingKey, RequestRecord
+from caserver.state.removals import removals_of, with_removals
 from caserver.state.request_ids import refuse_duplicate, with_request
 
 Step = tuple[CAState, Result]
@@ -62,11 +63,10 @@ def distrust_root(state: CAState, command: DistrustRoot) -> Step:
         return state, Refused(Reason.CHANGE_IN_PROGRESS, "the root is active, or a change is in progress")
     index = state.next_index
     return replace(
-        state,
+        without_pending_key(state),
         index=index,
         roots=tuple(distrusted(each, command.at) if each is root else each for each in state.roots),
         cleanups=tuple(each for each in state.cleanups if each.root_id != root.id or each.backend),
-        pending_key=UNSET,
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "distrusted")),
     ), Applied(index)
 
@@ -77,10 +77,23 @@ def set_pending_key(state: CAState, command: SetPendingKey) -> Step:
         return state, refusal
     if command.key is not None and state.pending_key is not UNSET:
         return state, Refused(Reason.INVALID, "there is a CSR already")
+    if command.key is None and state.change is not None:  # it may have a copy of the key
+        return state, Refused(Reason.CHANGE_IN_PROGRESS, "try again in a moment")
     index = state.next_index
     record = RequestRecord(command.at, index, "created" if command.key else "discarded")
     requests = with_request(state, command.request_id, record)
-    return replace(state, index=index, pending_key=command.key or UNSET, requests=requests), Applied(index)
+    return replace(
+        without_pending_key(state), index=index, pending_key=command.key or UNSET, requests=requests
+    ), Applied(index)
+
+
+def without_pending_key(state: CAState) -> CAState:
+    """Discard the key of the CSR, so that no restore brings it back."""
+    if state.pending_key is UNSET:
+        return state
+    removals = removals_of(state)
+    discarded = (*removals.discarded_keys, state.pending_key.public_key)
+    return with_removals(replace(state, pending_key=UNSET), replace(removals, discarded_keys=discarded))
 
 
 def pending_after(state: CAState, certificates: Sequence[str]) -> PendingKey | UnsetType:

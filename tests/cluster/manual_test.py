@@ -121,11 +121,14 @@ def test_getting_started_leads_from_one_server_to_a_rotation(tmp_path: Path) -> 
 @pytest.mark.parametrize("digest", ["sha256", "sha1"])
 def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -> None:
     steps = "".join(f"{line}\n" for block in blocks("external-root.md#install-a-chain") for line in block)
+    pss = "openssl x509 -req -in mesh.csr -CA company.crt -CAkey company.key -extfile mesh.ext -sigopt rsa_padding_mode:pss"
     script = f"""
         openssl req -x509 -newkey rsa:2048 -nodes -{digest} -keyout company.key -out company.crt -days 900 -subj /CN=Company
         {steps}
         caserver connect ca roots -format=pem > before.pem
         {steps[: steps.index("caserver connect ca install-chain")]}
+        {pss} -sigopt rsa_pss_saltlen:20 | caserver connect ca install-chain -dry-run company.crt /dev/stdin || :
+        {pss} -sigopt rsa_pss_saltlen:digest | caserver connect ca install-chain -dry-run company.crt /dev/stdin
         openssl crl2pkcs7 -nocrl -certfile company.crt -certfile mesh.crt -outform DER -out chain.p7b
         caserver connect ca install-chain chain.p7b
         caserver connect ca roots -format=pem | cmp - before.pem
@@ -138,5 +141,6 @@ def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -
         printed = run(script, tmp_path, CONSUL_HTTP_ADDR=cluster.nodes[0].url)
 
     assert "every other CA below the root CN=Company" in printed
+    assert printed.count("RSA-PSS signature that Go cannot check") == 1
     assert "The root stays; its intermediate is renewed" in printed
     assert re.search(r"you +Intermediate below root .+ connect ca csr", printed)

@@ -143,7 +143,10 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
                 commands.SetPendingKey(f"csr {name}", at, PendingKey(b"csr", chance.choice([b"key", b"other"]), "pem")),
                 commands.BeginChange(name, at, state.configuration_index, state.ca_epoch, states.stored(), renew=True),
                 chance.choice(
-                    [commands.SetIntermediate(*renewal), commands.SetOwnIntermediate(*renewal, sealed_key=b"new")]
+                    [
+                        commands.SetIntermediate(*renewal),
+                        commands.SetOwnIntermediate(*renewal, chain=("a2V5",), sealed_key=b"new"),
+                    ]
                 ),
             ]
         case 19:

@@ -206,7 +206,16 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(SetConfiguration, request_ids, instants, indexes, epochs, configurations),
     st.builds(SetIntermediate, request_ids, instants, epochs, root_ids, tuples(texts), texts, instants, backends),
     st.builds(
-        SetOwnIntermediate, request_ids, instants, epochs, root_ids, tuples(texts), texts, instants, sealed_key=seals
+        SetOwnIntermediate,
+        request_ids,
+        instants,
+        epochs,
+        root_ids,
+        tuples(texts),
+        texts,
+        instants,
+        chain=tuples(texts),
+        sealed_key=st.none() | seals,
     ),
     st.builds(
         SetPendingKey, request_ids, instants, st.none() | st.builds(PendingKey, seals, st.binary(max_size=2), texts)

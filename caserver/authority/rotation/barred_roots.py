@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import accepts, path_between, same_authority
+from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
 from caserver.state.chains import given_chain
 from caserver.state.levels import require_level
@@ -67,9 +67,8 @@ def _faults(
     crossed, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
     for each in barred:
         has_key = _key(each.pem) == key
-        below = _below(each)
-        if each.distrusted and any(_key(one) in (key, *map(_key, chain)) for one in (each.pem, *below)):
-            yield f"the root {each.id} is distrusted because {'a key below it' if below else 'its key'} is compromised"
+        if each.distrusted and any(_key(one) in (key, *map(_key, chain)) for one in (each.pem, *each.below)):
+            yield f"the root {each.id} is distrusted because {'a key below it' if each.below else 'its key'} is compromised"
         elif has_key:
             # An operator may withdraw one certificate of a key and keep another one.
             if each.id == root_id or all(_key(root.pem) != key for root in state.roots):
@@ -77,13 +76,6 @@ def _faults(
         elif pem is not None and accepts(pem, each.pem, [*each.intermediates, *crossed, *chain], at):
             kind = "distrusted" if each.distrusted else "withdrawn"
             yield f"the root {root_id} has cross-signed the {kind} root {each.id}, so proxies would accept its leaves"
-
-
-def _below(root: BarredRoot) -> tuple[str, ...]:
-    """Return the chain from the issuer of leaves up to the root."""
-    first = (*root.intermediates, root.pem)[0]
-    is_root = same_authority(load_certificate(first), load_certificate(root.pem))
-    return () if is_root else path_between(first, root.pem, root.intermediates)
 
 
 def _key(pem: str) -> object:

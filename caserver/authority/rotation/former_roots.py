@@ -240,7 +240,7 @@ def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:
 
 
 def _keys(root: CARoot) -> set[bytes]:
-    return {public_key_der(load_certificate(pem)) for pem in (root.pem, *given_chain(root))}
+    return {public_key_der(load_certificate(pem)) for pem in (root.pem, *(root.below or ()))}
 
 
 def _inactive(state: CAState, root_id: str) -> CARoot:

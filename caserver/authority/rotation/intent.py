@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from caserver.authority.ca_keys import CAKeys, open_pending_key, open_root_key
 from caserver.authority.rotation.former_roots import configuration_with, latest_former, with_own_root, without_own_root
-from caserver.authority.rotation.path_limits import can_cross_sign
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import Secret
 from caserver.operations.ca import (
@@ -28,7 +27,7 @@ from caserver.pki.given_chain import in_order, read_chain, with_key
 from caserver.pki.keys import load_private_key
 from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration, parse_update
-from caserver.state.model import CARoot, CAState, RootID
+from caserver.state.model import CAState, RootID
 
 AnyChange = ChangeConfiguration | InstallChain | RotateRoot | RenewIntermediate | UndoRotation | DistrustRoot
 
@@ -68,7 +67,6 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
         case UndoRotation():
             former = latest_former(state)
             wanted = configuration_with(former, open_root_key(former, keys.keyring) if former.own else None, stored)
-            wanted = replace(wanted, force_without_cross_signing=not _can_link(state, former))
             return Intent(wanted, Effect.ROTATE, "the former root was requested", returns_to=former.id)
         case DistrustRoot(root_id=root_id):
             active = state.active_root
@@ -89,13 +87,6 @@ def check_index(state: CAState, cas: int | None, modify_index: int) -> None:
                 f"the configuration is at index {current}, not {wanted}: it was changed meanwhile; "
                 "read it again and repeat the change with its ModifyIndex"
             )
-
-
-def _can_link(state: CAState, former: CARoot) -> bool:
-    """Return whether the active root can cross-sign the former one. Trust bundles do not need that: they have both."""
-    if given_chain(former) and any(root is not former and not root.active for root in state.roots):
-        return False  # OpenSSL would follow the new link back to the intermediate, and miss the third root
-    return state.active_root is None or not given_chain(state.active_root) or can_cross_sign(state.active_root)
 
 
 def _require_renewable(state: CAState, stored: CAConfiguration) -> None:

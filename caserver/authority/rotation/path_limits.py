@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from caserver.authority.rotation.root_change import cross_signs, planned_path, planned_signer
-from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate, path_length_limit
 from caserver.pki.chain import named, unexpired
 from caserver.pki.given_chain import names_issuer_serial
@@ -17,8 +16,6 @@ from caserver.providers.ports import Inspection
 from caserver.state.chains import cross_signed, given_chain
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, CAState
-
-_FORCE = "accept that with ForceWithoutCrossSigning = true"
 
 
 def too_short(path: Sequence[str], below: int) -> tuple[str, int] | None:
@@ -29,32 +26,42 @@ def too_short(path: Sequence[str], below: int) -> tuple[str, int] | None:
     return None
 
 
-def can_cross_sign(root: CARoot) -> bool:
-    """Return whether the chain below an external root has room for one more CA."""
-    return too_short((*given_chain(root), root.pem), 1) is None
+def is_return(state: CAState, root_id: str | None) -> bool:
+    """Return whether a former root may become active without a cross-signature, if an external root leaves no room for one.
+
+    Every trust bundle since its first activation has that root, so only programs with a copy of another root are affected.
+    """
+    former = state.root(root_id or "")
+    return former is not None and not former.active and any(root.below for root in state.roots)
 
 
-def require_paths(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:
-    """Refuse a chain that proxies would reject if they know only a listed root."""
+def return_warning(root_id: str | None) -> str:
+    """Return the warning for such a return."""
+    return (
+        f"the root {root_id} cannot be cross-signed: programs without it may reject new leaves; the trust bundle has it"
+    )
+
+
+def path_refusal(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> str | None:
+    """Return why proxies would reject the new chain if they know only a listed root, and what helps."""
     active = state.active_root
     if active is None or wanted.force_without_cross_signing:
-        return
+        return None
     is_crossed = cross_signs(active, inspection.root_id, wanted, now)
     needs_copy = is_crossed or unexpired(cross_signed(active), datetime.fromtimestamp(now, UTC))
     if needs_copy and inspection.chain and names_issuer_serial(inspection.chain[-1]):
-        raise InvalidConfig(
+        return (
             f"{named(load_certificate(inspection.chain[-1]))} names the serial number of its issuer, so proxies that know "
             "only a former root would reject new leaves; have it signed with authorityKeyIdentifier=keyid and without "
-            f"issuer:always, or {_FORCE}"
+            "issuer:always"
         )
-    signer, below = (
-        planned_signer(active, wanted, inspection, now),
-        len(inspection.chain) + wanted.settings.has_intermediate,
-    )
+    signer = planned_signer(active, wanted, inspection, now)
+    below = len(inspection.chain) + wanted.settings.has_intermediate
     for root in sorted(state.roots, key=lambda each: not each.active) if is_crossed else ():
         path = planned_path(root, state, inspection, signer, now)
         if path and (found := too_short((*path, root.pem), below)):
-            raise InvalidConfig(_refusal(root, inspection, *found))
+            return _refusal(root, inspection, *found)
+    return None
 
 
 def _refusal(root: CARoot, inspection: Inspection, pem: str, length: int) -> str:
@@ -76,7 +83,7 @@ def _refusal(root: CARoot, inspection: Inspection, pem: str, length: int) -> str
         remedy = f"rotate to a root of the provider consul first, and {remedy}"
     return (
         f"{name} limits the path length to {path_length_limit(pem)}, but new leaves would need {length}, so proxies that "
-        f"know only this root would reject them; {remedy}, or {_FORCE}"
+        f"know only this root would reject them; {remedy}"
     )
 
 

@@ -6,11 +6,12 @@ Planning is pure: it needs only the state and the provider's answer. The same pl
 from __future__ import annotations
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
-from caserver.authority.rotation.path_limits import limit_warnings, require_paths
+from caserver.authority.rotation.path_limits import is_return, limit_warnings, path_refusal, return_warning
 from caserver.authority.rotation.plan_texts import effects, steps
 from caserver.authority.rotation.root_change import (
     expected_root_change,
@@ -23,6 +24,7 @@ from caserver.fields import Fault, fault_text
 from caserver.operations.ca import Effect, Plan
 from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.chain import named
+from caserver.pki.given_chain import strict_warnings
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.chains import above_signer, given_chain, usable_until
@@ -63,7 +65,8 @@ def plan_change(
     if is_new:
         key = root_public_key(wanted, inspection.root_pem)
         require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain)
-        require_paths(state, wanted, inspection, now)
+        intent = _with_paths(state, intent, inspection, now)
+        wanted = intent.configuration
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
     rotation = expected_root_change(state, wanted, inspection, now) if effect is Effect.ROTATE else None
@@ -75,7 +78,7 @@ def plan_change(
         reason=reason,
         warnings=(
             *inspection.warnings,
-            *_warnings(effect, active, intent, stored, now),
+            *_warnings(effect, state, wanted, stored, inspection, now),
             *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
@@ -87,6 +90,18 @@ def plan_change(
         rotation=rotation,
     )
     return PlannedChange(plan=plan, intent=intent, expect_index=index, expect_epoch=state.ca_epoch)
+
+
+def _with_paths(state: CAState, intent: Intent, inspection: Inspection, now: int) -> Intent:
+    """Return the intent if the listed roots allow its chain, or if it can do without a cross-signature."""
+    if (refusal := path_refusal(state, intent.configuration, inspection, now)) is None:
+        return intent
+    if is_return(state, inspection.root_id):
+        return replace(intent, configuration=replace(intent.configuration, force_without_cross_signing=True))
+    remedy = "with ForceWithoutCrossSigning = true"
+    if intent.distrusts:
+        remedy = f"and run `caserver connect ca rotate -force-without-cross-signing`, then distrust {intent.distrusts}"
+    raise InvalidConfig(f"{refusal}, or accept that {remedy}")
 
 
 def require_own_path(inspection: Inspection) -> None:
@@ -195,6 +210,7 @@ def _chain_warnings(state: CAState, inspection: Inspection, now: int) -> list[st
             f"every other CA below the root {describe(root_pem).subject} can issue the IDs of this mesh, and proxies will "
             "accept them; use a root that signs only for this mesh"
         )
+        found += strict_warnings(inspection.chain, root_pem)
     known = (
         *(given_links(state.active_root, inspection.root_pem, inspection.others, now) or ()),
         *(root.pem for root in state.roots),
@@ -211,17 +227,17 @@ def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]
     return (configuration.settings.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
 
 
-def _warnings(effect: Effect, active: CARoot | None, intent: Intent, stored: CAConfiguration, now: int) -> list[str]:
+def _warnings(
+    effect: Effect, state: CAState, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection, now: int
+) -> list[str]:
+    active = state.active_root
     if active is None or effect is not Effect.ROTATE:
         return []
-    found, wanted = [], intent.configuration
+    found = []
     if stored.private_key is not None and not wanted.settings.keeps_root_key and wanted.private_key is None:
         found.append(f"your own root {active.id} is replaced by a generated root")
-    if wanted.force_without_cross_signing and intent.returns_to:
-        found.append(
-            f"the former root cannot be cross-signed, so programs that trust only the root {active.id} reject new leaves; "
-            "the trust bundle has both roots"
-        )
+    if wanted.force_without_cross_signing and is_return(state, inspection.root_id):
+        found.append(return_warning(inspection.root_id))
     elif wanted.force_without_cross_signing:
         found.append("without cross-signing, proxies reject new leaves until they have fetched the new root")
     elif usable_until(active) <= now:

@@ -88,7 +88,7 @@ def steps(
             _PROVE,
             "Use the new certificate for all leaves from then on.",
             f"Reissue all leaves within {_seconds(state, wanted.effective)} s.",
-            "Erase the former key on all servers.",
+            "Erase the former key on all servers, if it is another one.",
         )
     if effect is Effect.RENEW:
         return (

@@ -15,6 +15,7 @@ from msgspec.structs import asdict
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_key
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
+from caserver.authority.rotation.path_limits import is_return, return_warning
 from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, given_links
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
@@ -72,6 +73,9 @@ class Preparation:
         if links is None and old is not None:
             links = (await self._cross_sign(state, old, prepared, configuration),)
         chain = await self._proof.of_rotation(state, old, new, links or ())
+        notes = _unreachable_warning(state, chain.unreachable)
+        if chain.failures and is_return(state, root_id := describe(prepared.root_pem).id):
+            chain, notes = await self._proof.of_rotation(state, None, new, ()), (return_warning(root_id),)
         _require_proof(change, chain.failures)
         command = ActivateRoot(
             request_id=change.request_id,
@@ -80,7 +84,6 @@ class Preparation:
             root=self._new_root(configuration, new, (*new.chain, *chain.cross_signed)),
             cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
-        notes = _unreachable_warning(state, chain.unreachable)
         return PreparedChange(command, (*prepared.warnings, *chain.failures, *notes))
 
     async def _renewal(
@@ -114,8 +117,10 @@ class Preparation:
             cleanup_not_before=epoch_seconds(self._clock) + CLEANUP_AFTER,
             backend=tuple(sorted(prepared.backend.items())),
         )
-        if is_given and (sealed := self._sealed(prepared, root.id)) is not None:
-            command = SetOwnIntermediate(**asdict(command), sealed_key=sealed)
+        if is_given or prepared.chain:
+            command = SetOwnIntermediate(
+                **asdict(command), chain=prepared.chain, sealed_key=self._sealed(prepared, root.id)
+            )
         return PreparedChange(command, (*prepared.warnings, *failures))
 
     def _sealed(self, prepared: Prepared, root_id: RootID) -> Sealed | None:
@@ -166,7 +171,7 @@ class Preparation:
             sealed_key=self._sealed(prepared, root_id),
             backend=tuple(sorted(prepared.backend.items())),
             own=configuration.private_key is not None,
-        )
+        ).with_below(*prepared.chain)
 
 
 def _require_abilities(settings: ProviderSettings, prepared: Prepared) -> None:

@@ -15,7 +15,7 @@ from caserver.internode import https_ca
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
-from caserver.state.chains import cross_signed, given_chain, issuer_of, usable_until
+from caserver.state.chains import carried_until, cross_signed, given_chain, issuer_of, usable_until
 from caserver.state.lifecycle import is_replaceable, listed_until, rotation_at
 from caserver.state.model import CARoot, CAState
 
@@ -132,11 +132,13 @@ def _former_root(root: CARoot, kept: int) -> Expiry:
 
 def _cross_signed(state: CAState, active: CARoot, now: int) -> Iterator[Expiry]:
     names = {describe(root.pem).subject: _shown(root) for root in state.roots}
-    for facts in map(describe, cross_signed(active)):
-        if facts.not_after > now:
+    above = {pem for root in state.roots for pem in root.below or ()}
+    for pem, until in carried_until(active).items():
+        if until > now and pem in cross_signed(active) and pem not in above:
+            facts = describe(pem)
             root, issuer = (names.get(name, name) for name in (facts.subject, facts.issuer))
             subject, action = f"Root {root}, cross-signed by {issuer}", "Leave it out of new leaves"
-            yield Expiry(subject, action, facts.not_after, facts.not_after, automatic=True)
+            yield Expiry(subject, action, until, until, automatic=True)
 
 
 def _token(provider: str, health: Health, now: int) -> Iterator[Expiry]:

@@ -65,6 +65,7 @@ class _Survey(Struct, frozen=True):
     root: Mount
     intermediate: Mount
     chain: GivenChain | None
+    warnings: tuple[str, ...]
 
 
 class VaultProvider:
@@ -104,8 +105,13 @@ class VaultProvider:
         return Inspection(
             root_id=None if pem is None else RootID(describe(pem).id),
             root_pem=pem,
-            warnings=(*self._token_warnings(), *(self._expiry_warnings(chain, self._clock.now()) if chain else ())),
+            warnings=(
+                *self._token_warnings(),
+                *survey.warnings,
+                *(self._expiry_warnings(chain, self._clock.now()) if chain else ()),
+            ),
             chain=chain.intermediates if chain else (),
+            others=chain.others if chain else (),
             needs=tuple(each.policy_line for each in needed),
             own_keys=tuple(name for name in keys if name.startswith(prefix)),
             made_root=any(each.name.startswith(prefix) for each in roots),
@@ -132,6 +138,7 @@ class VaultProvider:
         return Prepared(
             root_pem=chain.root,
             chain=chain.intermediates,
+            others=chain.others,
             signing_key=None,
             intermediates=(pem,),
             warnings=self._expiry_warnings(chain, now),
@@ -229,14 +236,17 @@ class VaultProvider:
         if root.full_path == intermediate.full_path or (ignores_namespaces and root.path == intermediate.path):
             # Cleaning up an intermediate there would delete the key of the root.
             faults.append(Fault("IntermediatePKIPath", "is the same engine as RootPKIPath", "set another path"))
+        ignored: tuple[str, ...] = ()
         chain, root_faults = await self._default() if root_mount.is_pki else (None, [])
         if self._issuers is not None:  # a root in use stays; check_health reports changes
-            held, root_faults = self._issuers.chain, []
+            held = self._issuers.chain
+            ignored = tuple(f"the intermediate in use stays: {each}" for each in root_faults if held.intermediates)
+            root_faults = []
             is_successor = chain and held.intermediates and describe(chain.root).id == describe(held.root).id
             chain = chain if is_successor else held
         if faults or root_faults:
             raise InvalidConfig(fault_text([*faults, *root_faults]))
-        return _Survey(root_mount, intermediate_mount, chain)
+        return _Survey(root_mount, intermediate_mount, chain, ignored)
 
     async def _default(self) -> tuple[GivenChain | None, list[Fault]]:
         """Return the chain of the default issuer at ``RootPKIPath``, or its faults; neither for an empty engine."""

@@ -77,6 +77,7 @@ async def test_a_backup_with_the_csr_can_install_the_chain_again(world, company)
 async def test_a_restore_does_not_bring_an_erased_csr_back(world, ending):
     request, backup = await csr(world), await save(world)
     await change(world, ending)
+    await change(world, "rotate")
 
     await restore(world, backup)
 
@@ -101,6 +102,19 @@ async def test_a_restore_keeps_a_renewed_intermediate(world, company):
         )["Effect"]
         == "store"
     )
+
+
+async def test_the_chain_with_the_latest_signature_wins_in_any_order_of_restores(world, company):
+    first, request, backups = await save(world), await csr(world), []
+    for days in (30, 400):
+        signed = company.sign(request, days=days)
+        await install(world, signed + company.pem)
+        backups.append(await save(world))
+
+    for order in ([backups[0]], [first, *backups]):
+        for backup in order:
+            await restore(world, backup)
+        assert signed in await leaf(world, "web")
 
 
 async def test_everything_new_waits_for_the_upgrade():

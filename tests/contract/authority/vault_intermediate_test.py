@@ -54,6 +54,8 @@ async def test_to_the_company_root_through_a_renewal_and_back(vault):
         assert (leader.active.pem, leader.active.intermediates[1:3]) == (company.pem, (first, issuing.pem))
         assert await refusals(leader) == []
 
+        sign_into(server, path, issuing, pathlen=0)
+        assert "the intermediate in use stays" in (await leader.change(RenewIntermediate())).warnings[0]
         second = sign_into(server, path, issuing, pathlen=1, days=700)
         assert (await leader.put({**config, "LeafCertTTL": "24h"})).effect is Effect.STORE
         for request in (RotateRoot(), DistrustRoot()):
@@ -62,6 +64,11 @@ async def test_to_the_company_root_through_a_renewal_and_back(vault):
         await leader.change(RenewIntermediate())
         assert (leader.active.pem, leader.active.intermediates[1]) == (company.pem, second)
         assert await refusals(leader) == []
+
+        following = Company.root(company.now, "Root 2")
+        sign_into(server, path, following, following.pem, company.cross_sign(following.pem), pathlen=3)
+        await leader.change(RotateRoot())
+        assert (leader.active.pem, await refusals(leader)) == (following.pem, [])
 
         await leader.put({})
         assert (leader.active.provider, await refusals(leader)) == ("consul", [])

@@ -54,7 +54,7 @@ def test_finds_the_sealing_keys_of_every_command(command: Command) -> None:
         case ActivateRoot():
             values = [value for value in (command.root.sealed_key,) if value is not None]
         case SetOwnIntermediate():
-            values = [command.sealed_key]
+            values = [] if command.sealed_key is None else [command.sealed_key]
         case SetPendingKey():
             values = [command.key.sealed_key] if command.key else []
         case Reseal():

@@ -25,6 +25,8 @@ from caserver.operations.ca import (
 )
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, load_certificate
 from caserver.pki.keys import pkcs8_pem
+from caserver.state.apply import apply
+from caserver.state.commands import BeginChange, Reason, SetPendingKey
 from caserver.state.sealing import sealed_values
 from tests.testkit.company import Company, uris
 from tests.testkit.fakes import FakeLog, settle
@@ -208,6 +210,10 @@ WRONG = {
     "no issuer ID": (_terms(without=[x509.AuthorityKeyIdentifier]), "has no Authority Key Identifier"),
     "names": (_below(extensions=[(_OTHER_MESH, True)]), "Name Constraints that exclude spiffe://"),
     "another mesh": (_terms(**uris("spiffe://other.consul")), "names another trust domain"),
+    "policy": (
+        _with(x509.CertificatePolicies([x509.PolicyInformation(x509.ObjectIdentifier(f"2.25.{2**100}"), None)])),
+        "Go 1.19 cannot read",
+    ),
     "issuer:always": (_names_serial, "without issuer:always"),
 }
 
@@ -277,7 +283,7 @@ async def test_with_room_in_the_chain_rotate_and_undo_keep_every_root_working(no
         assert await refusals(node, company.pem) == []
     latest = active(node)
 
-    assert f"trust only the root {latest.id}" in (await node.change(UndoRotation())).warnings[0]
+    assert "cannot be cross-signed" in (await node.change(UndoRotation())).warnings[-1]
     (leaf,) = await node.sign("web")
     assert [root.id for root in node.state.roots if why_not(leaf, root.pem, node.clock.now())] == [latest.id]
     assert active(node).pem == company.pem
@@ -293,17 +299,49 @@ async def test_a_second_rotation_waits_for_the_removal_of_a_root_without_room(no
 async def test_without_room_the_answers_say_what_the_company_must_do(node, company):
     first = active(node)
     assert "ask for a path length" in (await install(node, company, pathlen=0)).warnings[1]
-    for request in (RotateRoot(), DistrustRoot()):
-        with pytest.raises(InvalidConfig, match="signed with pathlen:1 or more"):
+    for request, otherwise in ((RotateRoot(), "ForceWithout"), (DistrustRoot(), "rotate -force-without-cross-signing")):
+        with pytest.raises(InvalidConfig, match=f"signed with pathlen:1 or more.*{otherwise}"):
             await node.change(request)
 
-    assert "programs that trust only the root" in (await node.change(UndoRotation())).warnings[-1]
+    assert "cannot be cross-signed" in (await node.change(UndoRotation())).warnings[-1]
     assert (active(node).id, len(await refusals(node))) == (first.id, 1)
 
     await node.change(UndoRotation())
     await install(node, company, pathlen=1)
     await node.change(RotateRoot())
     assert await refusals(node) == []
+
+
+@pytest.mark.parametrize("history", ["next root", "two rotations", "one rotation"])
+async def test_a_listed_root_can_always_return(node, company, history):
+    await install(node, company, pathlen=2)
+    if history == "next root":
+        await install(node, Company.root(company.now, "Root 2"), pathlen=1)
+    for _ in range({"two rotations": 2, "one rotation": 1}.get(history, 0)):
+        await node.change(RotateRoot())
+    former = node.state.former_root
+
+    done = await (install(node, company) if history == "one rotation" else node.change(UndoRotation()))
+
+    (leaf,) = await node.sign("web")
+    assert (active(node).id, why_not(leaf, former.pem, node.clock.now())) == (former.id, None)
+    assert any("cannot be cross-signed" in each for each in done.warnings)
+
+
+async def test_leaves_drop_the_company_chain_with_the_cross_signature(node, company):
+    await install(node, company.below(), company.pem)
+    await node.change(RotateRoot())
+    await passes(node, 8 * DAY)
+
+    (leaf,) = await node.sign("web")
+    assert len(split_chain(leaf.chain_pem)) == 1
+    assert [each.subject[:5] for each in node.authority.expiries] == ["Root "]
+
+
+async def test_a_root_that_only_strict_verifiers_reject_gets_a_warning(node):
+    done = await install(node, Company.root(node.clock.now(), without=[x509.KeyUsage]))
+
+    assert "lacks Key Usage, so strict verifiers" in done.warnings[1]
 
 
 async def test_the_company_can_cross_sign_the_next_root_itself(node, company):
@@ -329,12 +367,16 @@ async def test_a_prolonged_company_root_needs_no_cross_signature(node, company):
     assert (active(node).pem, await refusals(node)) == (prolonged.pem, [])
 
 
-async def test_a_stolen_intermediate_is_never_accepted_again(node, company):
+@pytest.mark.parametrize("is_renewed", [False, True])
+async def test_a_stolen_intermediate_is_never_accepted_again(node, company, is_renewed):
     issuing, other = company.below(), Company.root(company.now, "Root 2")
     stolen = issuing.below("Mesh", pathlen=1, **uris(URI))
     key = pkcs8_pem(stolen.key).reveal()
     await node.configure({"PrivateKey": key, "RootCert": stolen.pem + issuing.pem + company.pem})
-    root, (forged,), request = active(node), await node.sign("thief"), await csr(node)
+    root, (forged,) = active(node), await node.sign("thief")
+    if is_renewed:
+        await install(node, company)
+    request = await csr(node)
 
     done = await node.change(DistrustRoot())
     assert any("ask the owner of the root to revoke it" in each for each in done.warnings)
@@ -417,3 +459,11 @@ async def test_a_certificate_without_a_use_is_named(node, company):
 
     assert "CN=Stray" in (await install(node, company, stray.pem)).warnings[-1]
     assert stray.pem.encode() not in pem_bundle(node.state)
+
+
+async def test_a_csr_is_not_discarded_under_an_announced_change(node):
+    await csr(node)
+    state = node.state
+    begun, _ = apply(state, BeginChange("r1", 0, state.configuration_index, state.ca_epoch, state.configuration.stored))
+
+    assert apply(begun, SetPendingKey("r2", 0, None))[1].reason is Reason.CHANGE_IN_PROGRESS
