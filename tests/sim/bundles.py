@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.chain import CROSS_SIGNED_MAX
+from caserver.state.chains import given_chain
 from caserver.state.model import CAState
 from tests.testkit.nodes import split_chain
 from tests.testkit.paths import verify_chain
@@ -55,7 +56,8 @@ class Bundles:
             if leaf.root_id not in self._listed and leaf.not_after >= at:
                 self._fail(f"the root of a leaf of {leaf.service} was pruned before the leaf expired")
         if not self._activated or self._activated[-1] != active.id:
-            self._activated.append(active.id)
+            former = state.root(self._activated[-1]) if self._activated else None
+            self._activated += [*(given_chain(former) if former else ()), active.id]  # its chain takes places, too
         within_reach = {each for each in self._listed if each in self._activated}
         self._bundles = {key: each for key, each in self._bundles.items() if each.active in within_reach}
         key = (active.id, *self._listed)

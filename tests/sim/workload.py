@@ -16,6 +16,8 @@ from caserver.node.leaf_cache import CachedLeaf
 from caserver.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
+    InstallChain,
+    MakeCSR,
     Plan,
     PlannedRequest,
     RotateRoot,
@@ -27,10 +29,12 @@ from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
 from caserver.state.model import CAState, Index
+from caserver.state.removals import barred_roots
 from tests.sim.defects import is_expected, named, traced
 from tests.sim.node import DATACENTER, Life, Setting
 from tests.sim.service_logins import LoginClients
 from tests.sim.service_tokens import TokenClients
+from tests.testkit.company import Company
 from tests.testkit.fakes import SeededEntropy
 
 RESTORES = 0.06  # share of requests that save or restore a snapshot, if enabled
@@ -90,6 +94,7 @@ class Clients:
     csrs: dict[tuple[str, str, int], str] = field(default_factory=dict)  # by trust domain, service and number
     restores: random.Random | None = None  # decides when a client saves or restores a snapshot; None: never
     saved: bytes | None = None
+    company: Company | None = None
     running: int = 0
     guarded: bool = False  # whether ACLs are enabled
     outside: Context = field(default_factory=copy_context)  # of no process
@@ -131,6 +136,7 @@ class Clients:
             (self.barrier, 20),
             (self.change, 3),
             (self.change_root, 1),
+            (self.install_chain, 1),
             (self.repeat, 2),
             (self.outage, 1),
             (self.lose_answers, 1),
@@ -299,6 +305,16 @@ class Clients:
         """Return to the former root, or distrust the present one."""
         kind = self.chance.choice((UndoRotation, UndoRotation, DistrustRoot))
         await self._begin(life, kind(), None)
+
+    async def install_chain(self, life: Life) -> None:
+        """Have the CSR signed by the company; after a ``distrust``, by its next root."""
+        now, barred = life.node.clock.now(), {each.pem for each in barred_roots(life.state).values()}
+        if self.company is None or self.company.pem in barred:
+            key, name = self.entropy.private_key("ec", 256), self.request_id()
+            self.company = Company.root(now, name, key=key, serial=lambda: self.chance.getrandbits(64) + 1)
+        caller = life.caller(self.request_id())
+        csr = (await self.ask(life, lambda: life.leader.execute(caller, MakeCSR()))).csr
+        await self._begin(life, InstallChain(self.company.sign(csr) + self.company.pem), None)
 
     async def _begin(self, life: Life, request: PlannedRequest, expected: int | None) -> None:
         change = Change(self.request_id(), self.clocks_set(), request, expected)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -25,12 +26,13 @@ class Company:
     name: x509.Name
     now: datetime
     pem: str = ""
+    serial: Callable[[], int] = x509.random_serial_number
 
     @classmethod
-    def root(cls, now, name="Root", *, key=None, days=3650, **terms):
+    def root(cls, now, name="Root", *, key=None, days=3650, serial=x509.random_serial_number, **terms):
         key = key or ec.generate_private_key(ec.SECP256R1())
-        pem = cls(key, _name(name), now).certify(_name(name), key.public_key(), days=days, **terms)
-        return cls(key, _name(name), now, pem)
+        pem = cls(key, _name(name), now, serial=serial).certify(_name(name), key.public_key(), days=days, **terms)
+        return cls(key, _name(name), now, pem, serial)
 
     def below(self, name="Issuing", *, days=1825, **terms):
         """Return a CA with a new key below this one."""
@@ -61,14 +63,14 @@ class Company:
             .subject_name(name)
             .issuer_name(self.name)
             .public_key(public_key)
-            .serial_number(x509.random_serial_number())
+            .serial_number(self.serial())
             .not_valid_before(self.now + timedelta(days=starts))
             .not_valid_after(self.now + timedelta(days=days))
         )
         for kind, (value, critical) in {type(each[0]): each for each in (*usual, *extensions)}.items():
             if kind not in without:
                 builder = builder.add_extension(value, critical)
-        return to_pem(builder.sign(self.key, hashes.SHA256()))
+        return to_pem(builder.sign(self.key, hashes.SHA256(), ecdsa_deterministic=True))
 
 
 def uris(*values):

@@ -189,11 +189,11 @@ class FakeVaultProvider:
         self, certificate_pem: str, *, csr_pem: str | None, serial: int, not_before: datetime, not_after: datetime
     ) -> str:
         await self._server.reached("cross-sign")
-        if csr_pem is None or self._root is None:
-            raise ProviderRefused("there is no request to sign")
-        wanted = certificates.load_certificate(certificate_pem).public_key()
-        asked = x509.load_pem_x509_csr(csr_pem.encode()).public_key()
-        assert public_key_der(wanted) == public_key_der(asked)
+        if self._root is None:
+            raise ProviderRefused("there is no root")
+        if csr_pem is not None:  # an external root has none
+            wanted = certificates.load_certificate(certificate_pem).public_key()
+            assert public_key_der(wanted) == public_key_der(x509.load_pem_x509_csr(csr_pem.encode()).public_key())
         return self._certified(certificate_pem, self._root, until=not_after)
 
     async def check_health(self, now: datetime) -> Health:
