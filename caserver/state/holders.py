@@ -105,7 +105,7 @@ class Census(Struct):
                 yield
         yield from self._compare(state, accounted, now)
         self.unlisted |= {
-            root.id: "leaves that were issued after the restored backup are not in the ledger"
+            root.id: "leaves of Consul, or from after the restored backup, are not in the ledger"
             for root in state.roots
             if not root.active and root.create_index <= state.restored_index and now < restored_at + root.leaf_ttl_max
         }
