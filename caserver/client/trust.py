@@ -20,9 +20,8 @@ REMOVED_MAX = 256  # roots that a client remembers, as many as a cluster does; t
 
 
 class Root(diagnosis.Root, frozen=True):
-    """A root with the indexes of its first and last change."""
+    """A root with the index of its last change."""
 
-    create_index: int = field(name="CreateIndex", default=0)
     modify_index: int = field(name="ModifyIndex", default=0)
 
     @property

@@ -50,6 +50,7 @@ class Root(Struct, frozen=True):
     intermediates: tuple[str, ...] | None = field(name="IntermediateCerts")
     signing_key_id: str = field(name="SigningKeyID")
     active: bool = field(name="Active")
+    create_index: int = field(name="CreateIndex", default=0)
 
     def __str__(self) -> str:
         return f"root {self.id[:ROOT_ID_SHOWN]}"
@@ -100,9 +101,13 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
         if keys.colon_hex(key_id(each) or b"") == active.signing_key_id
     ]
     accepting = bundle.accepting(issuers, chain, now)
-    refusing = [str(root) for root in bundle.roots if root not in accepting and unexpired([root.pem], now)]
+    refusing = [root for root in bundle.roots if root not in accepting and unexpired([root.pem], now)]
     if refusing:
-        problem = f"services that know only {' or '.join(refusing)} reject new leaves"
+        problem = f"services that know only {' or '.join(map(str, refusing))} reject new leaves"
+        if all(
+            root.create_index > active.create_index for root in refusing
+        ):  # no bundle has them without the active one
+            return Check("chains", problem, "give programs with a copy of it the whole trust bundle", is_warning=True)
         return Check("chains", problem, _FETCH_ROOTS, now)
     for root in accepting:
         if fault := refusal(issuers, chain, [load_certificate(root.pem)], bundle.trust_domain):

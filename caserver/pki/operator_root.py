@@ -130,7 +130,10 @@ def _intermediate_faults(certificate: x509.Certificate, own: list[Fault], proble
     if extension(certificate, x509.AuthorityKeyIdentifier) is None:  # Python 3.13 demands it
         own = [*own, Fault(_FIELD, "has no Authority Key Identifier", "create it with authorityKeyIdentifier=keyid")]
     faults = [replace(each, problem=f"{named(certificate)}: {each.problem}") for each in own]
-    return [*faults, *(Fault(_FIELD, each, "ask the owner of the root for a correct chain") for each in problems)]
+    return [
+        *faults,
+        *(Fault(_FIELD, each, "have it signed as `caserver help external-root` says") for each in problems),
+    ]
 
 
 def _version_faults(certificate: x509.Certificate) -> list[Fault]:
@@ -229,4 +232,4 @@ def dns_name_faults(pem: str, domains: Iterable[str]) -> list[Fault]:
         return []
     name = f"the root {describe(pem).id}" if is_root(certificate) else named(certificate)
     problem = f"the Name Constraints of {name} exclude {', '.join(excluded)}"
-    return [Fault("LeafDNSNames", problem, "leave them out as long as this root is listed")]
+    return [Fault("LeafDNSNames", problem, "leave these names out while this CA is in use, or have them permitted")]

@@ -33,6 +33,7 @@ SIGNED_MAX = 500.0  # leaves per second that any leader can sign, whatever the l
 _SERVERS_MAX = 5  # each caches a leaf of its own for a service
 RENEW_PAUSE_MIN = 5.0  # seconds between two renewals of a leaf
 EXPIRED_KEPT = 60  # seconds; tokens that expire one after the other are removed together
+EXTERNAL_LEAD = 60 * 24 * HOUR  # seconds before the end of a chain below an external root; its owner may need weeks
 IDLE = float(HOUR)  # seconds; longest wait between two checks of the state
 _RENEW_FROM, _RENEW_UNTIL = 0.6, 0.9  # share of a leaf's life
 

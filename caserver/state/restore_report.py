@@ -103,6 +103,9 @@ def _warnings(
         yield f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}"
     elif predates_intermediate(snapshot, before):
         yield "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration"
+    for root in before.roots:
+        if root.own and root.below and root.signs_here and after.root(root.id) is None:
+            yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"

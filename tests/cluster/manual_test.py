@@ -129,6 +129,7 @@ def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -
         {steps[: steps.index("caserver connect ca install-chain")]}
         {pss} -sigopt rsa_pss_saltlen:20 | caserver connect ca install-chain -dry-run company.crt /dev/stdin || :
         {pss} -sigopt rsa_pss_saltlen:digest | caserver connect ca install-chain -dry-run company.crt /dev/stdin
+        caserver connect ca status
         openssl crl2pkcs7 -nocrl -certfile company.crt -certfile mesh.crt -outform DER -out chain.p7b
         caserver connect ca install-chain chain.p7b
         caserver connect ca roots -format=pem | cmp - before.pem
@@ -136,11 +137,16 @@ def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -
         openssl verify -CAfile company.crt -untrusted web.crt web.crt
         caserver connect ca doctor
         caserver connect ca forecast
+        caserver connect ca rotate
+        caserver connect ca undo
+        caserver connect ca doctor
     """
     with Cluster(tmp_path / "cluster", ("n1",)).start_ready() as cluster:
         printed = run(script, tmp_path, CONSUL_HTTP_ADDR=cluster.nodes[0].url)
 
     assert "every other CA below the root CN=Company" in printed
     assert printed.count("RSA-PSS signature that Go cannot check") == 1
+    assert re.search(r"Intermediate +364d.* left\nCSR +waits", printed)
+    assert re.search(r"WARN +chains", printed)
     assert "The root stays; its intermediate is renewed" in printed
     assert re.search(r"you +Intermediate below root .+ connect ca csr", printed)

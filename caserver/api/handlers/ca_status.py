@@ -24,7 +24,7 @@ from caserver.fields import go_duration
 from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
-from caserver.state.chains import issuer_of
+from caserver.state.chains import issuer_of, usable_until
 from caserver.state.holders import Census
 from caserver.state.lifecycle import kept_because, kept_until, listed_until, renew_at, urgent_facts
 from caserver.state.live_services import ServiceLeaves
@@ -51,6 +51,7 @@ class RootStatus(Document, frozen=True):
     distrusted_at: Annotated[datetime | None, Meta(description="When an operator declared its key compromised.")]
     removed_at: datetime | None
     kept_because: Annotated[str, Meta(description="Why it is not removed earlier.")]
+    chain_ends_at: Annotated[datetime | None, Meta(description="When the chain below an external root expires.")]
 
     @classmethod
     def of(cls, state: CAState, root: CARoot) -> RootStatus:
@@ -67,6 +68,7 @@ class RootStatus(Document, frozen=True):
             distrusted_at=None if root.distrusted_at is None else instant(root.distrusted_at),
             removed_at=None if kept is None else instant(kept),
             kept_because=kept_because(root) if kept == kept_until(root) else "an older root may accept its leaves",
+            chain_ends_at=instant(usable_until(root)) if root.below else None,
         )
 
 
@@ -160,6 +162,7 @@ class CAStatus(Document, frozen=True):
     truncated: Annotated[bool, Meta(description="Whether old leaves are missing in the list of leaves.")]
     denied_services: tuple[str, ...]
     roots: tuple[RootStatus, ...]
+    csr_waits: Annotated[bool, Meta(description="Whether a CSR waits for its chain.")]
     rotation: RotationStatus | None
     indexes: Indexes
 
@@ -255,6 +258,7 @@ def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], 
         services=len(services),
         leaves=sum(root.live_leaves for root in state.roots),
         truncated=_is_truncated(state),
+        csr_waits=bool(state.pending_key),
         denied_services=tuple(sorted(state.denied)),
         roots=tuple(RootStatus.of(state, root) for root in sorted(state.roots, key=lambda each: not each.active)),
         rotation=None if found is None else RotationStatus.of(found, census, leadership, now),

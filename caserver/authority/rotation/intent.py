@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import assert_never
 
+from cryptography import x509
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -110,7 +111,7 @@ def _key_and_chain(text: str, state: CAState, stored: CAConfiguration, keys: CAK
     except ValueError as exc:
         raise InvalidConfig(f"{exc}; give the signed certificate, every CA above it, and the root") from exc
     problem = (
-        "no certificate has the key of the CSR"
+        f"no certificate has the key of the CSR {x509.load_pem_x509_csr(state.pending_key.csr.encode()).subject.rfc4514_string()}"
         if state.pending_key
         else "there is no CSR: it was used, discarded or never made"
     )

@@ -18,12 +18,10 @@ from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, CAState
 
 
-def too_short(path: Sequence[str], below: int) -> tuple[str, int] | None:
-    """Return the first certificate of ``path`` that allows too few CAs below it, and their number. Blank ones allow any."""
-    for length, pem in enumerate(path, below):
-        if pem.strip() and (limit := path_length_limit(pem)) is not None and limit < length:
-            return pem, length
-    return None
+def too_short(path: Sequence[str], below: int) -> dict[str, int]:
+    """Return each certificate of ``path`` that allows too few CAs below it, with their number. Blank ones allow any."""
+    limits = ((pem, path_length_limit(pem), length) for length, pem in enumerate(path, below) if pem.strip())
+    return {pem: length for pem, limit, length in limits if limit is not None and limit < length}
 
 
 def is_return(state: CAState, root_id: str | None) -> bool:
@@ -38,7 +36,8 @@ def is_return(state: CAState, root_id: str | None) -> bool:
 def return_warning(root_id: str | None) -> str:
     """Return the warning for such a return."""
     return (
-        f"the root {root_id} cannot be cross-signed: programs without it may reject new leaves; the trust bundle has it"
+        f"the chain below an external root leaves no room to cross-sign the root {root_id}; the trust bundle has it, but "
+        "programs with only a copy of a later root reject new leaves"
     )
 
 
@@ -60,31 +59,26 @@ def path_refusal(state: CAState, wanted: CAConfiguration, inspection: Inspection
     for root in sorted(state.roots, key=lambda each: not each.active) if is_crossed else ():
         path = planned_path(root, state, inspection, signer, now)
         if path and (found := too_short((*path, root.pem), below)):
-            return _refusal(root, inspection, *found)
+            return _refusal(root, inspection, found)
     return None
 
 
-def _refusal(root: CARoot, inspection: Inspection, pem: str, length: int) -> str:
-    name = f"the root {root.id}" if pem == root.pem else f"{named(load_certificate(pem))} below the root {root.id}"
-    remedy = "wait until that root is removed"
-    if root.active and given_chain(root):
-        remedies = []
-        if pem == given_chain(root)[0]:
-            remedies.append(f"first install an intermediate that its owner has signed with pathlen:{length} or more")
-        if inspection.root_pem is not None:
-            remedies.append(
-                "have the owner of that root cross-sign the new root, and add that certificate to the new ones"
-            )
-        remedy = (
-            ", or ".join(remedies)
-            or "give a root of your own, with a certificate for it that the owner of that root has signed"
-        )
-    elif root.active and path_length_limit(pem):
+def _refusal(root: CARoot, inspection: Inspection, short: dict[str, int]) -> str:
+    remedy, chain = "wait until that root is removed", given_chain(root)
+    if root.active and chain:
+        cross_sign = "have the owner of that root cross-sign the new root, and add that certificate to the new ones"
+        remedies = [] if root.pem in short else ["first install a chain below that root with such path lengths"]
+        remedies += [] if inspection.root_pem is None else [cross_sign]
+        remedy = ", or ".join(remedies) or f"give a root of your own: {cross_sign}"
+    elif root.active and path_length_limit(root.pem):
         remedy = f"rotate to a root of the provider consul first, and {remedy}"
-    return (
-        f"{name} limits the path length to {path_length_limit(pem)}, but new leaves would need {length}, so proxies that "
-        f"know only this root would reject them; {remedy}"
+    limits = "; ".join(
+        f"{f'the root {root.id}' if pem == root.pem else named(load_certificate(pem))} limits the path length to "
+        f"{path_length_limit(pem)}, but new leaves would need {length}"
+        for pem, length in short.items()
     )
+    known = "this root" if root.pem in short else f"the root {root.id}"
+    return f"{limits}, so proxies that know only {known} would reject them; {remedy}"
 
 
 def limit_warnings(inspection: Inspection) -> tuple[str, ...]:
@@ -97,7 +91,7 @@ def limit_warnings(inspection: Inspection) -> tuple[str, ...]:
             "so this cluster cannot cross-sign another root: `rotate` will need -force-without-cross-signing, and so will "
             "the answer to a stolen key; to avoid that, ask for a path length that is one greater"
         )
-        return () if found is None else (f"{named(load_certificate(found[0]))} limits the path length, {warning}",)
+        return tuple(f"{named(load_certificate(pem))} limits the path length, {warning}" for pem in found)
     if (limit := path_length_limit(inspection.root_pem)) is None:
         return ()
     warning = (

@@ -12,7 +12,7 @@ from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.path_limits import is_return, limit_warnings, path_refusal, return_warning
-from caserver.authority.rotation.plan_texts import effects, steps
+from caserver.authority.rotation.plan_texts import chain_effect, effects, steps
 from caserver.authority.rotation.root_change import (
     expected_root_change,
     given_links,
@@ -29,7 +29,7 @@ from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.chains import above_signer, given_chain, usable_until
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
-from caserver.state.lifecycle import latest_rotation, rotation_at
+from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
 from caserver.state.model import CARoot, CAState, Index
 from caserver.state.settings import changes
 
@@ -84,7 +84,7 @@ def plan_change(
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
         steps=steps(effect, state, wanted, inspection, rotation, now, distrusted=distrusted),
-        effects=effects(state, changed, wanted, next_rotation, now),
+        effects=(*effects(state, changed, wanted, next_rotation, now), *(chain_effect(inspection) if is_new else ())),
         changes=changed,
         permissions=inspection.needs,
         rotation=rotation,
@@ -94,11 +94,14 @@ def plan_change(
 
 def _with_paths(state: CAState, intent: Intent, inspection: Inspection, now: int) -> Intent:
     """Return the intent if the listed roots allow its chain, or if it can do without a cross-signature."""
-    if (refusal := path_refusal(state, intent.configuration, inspection, now)) is None:
-        return intent
-    if is_return(state, inspection.root_id):
+    refusal = path_refusal(state, intent.configuration, inspection, now)
+    # OpenSSL follows only the first link of a root. A new one would hide the way to a third root, or make it too long.
+    has_third = any(not root.active and root.id != inspection.root_id for root in state.roots)
+    if is_return(state, inspection.root_id) and (refusal or has_third):
         return replace(intent, configuration=replace(intent.configuration, force_without_cross_signing=True))
-    remedy = "with ForceWithoutCrossSigning = true"
+    if refusal is None:
+        return intent
+    remedy = "with ForceWithoutCrossSigning = true (-force-without-cross-signing)"
     if intent.distrusts:
         remedy = f"and run `caserver connect ca rotate -force-without-cross-signing`, then distrust {intent.distrusts}"
     raise InvalidConfig(f"{refusal}, or accept that {remedy}")
@@ -211,6 +214,11 @@ def _chain_warnings(state: CAState, inspection: Inspection, now: int) -> list[st
             "accept them; use a root that signs only for this mesh"
         )
         found += strict_warnings(inspection.chain, root_pem)
+        ends, active = min(describe(pem).not_after for pem in (*inspection.chain, root_pem)), state.active_root
+        if ends < now + EXTERNAL_LEAD or (
+            active and active.id == inspection.root_id and given_chain(active) and ends < usable_until(active)
+        ):
+            found.append(f"this chain already ends at {format_time(ends)}; have the next one signed in time")
     known = (
         *(given_links(state.active_root, inspection.root_pem, inspection.others, now) or ()),
         *(root.pem for root in state.roots),

@@ -81,10 +81,8 @@ def steps(
     """List what the leader does, in this order."""
     if effect is Effect.STORE:
         return "Store the settings.", *_reissue_step(state, wanted.effective)
-    chain = tuple(_chain_step(inspection))
     if effect is Effect.RENEW and not wanted.settings.has_intermediate:
         return (
-            *chain,
             _PROVE,
             "Use the new certificate for all leaves from then on.",
             f"Reissue all leaves within {_seconds(state, wanted.effective)} s.",
@@ -92,7 +90,6 @@ def steps(
         )
     if effect is Effect.RENEW:
         return (
-            *chain,
             f"Create an intermediate in {wanted.provider.capitalize()}, below the same root.",
             _PROVE,
             "Use the new intermediate for all leaves from then on.",
@@ -101,13 +98,14 @@ def steps(
     if rotation is None:
         return ()
     transition = _transition(state, wanted, inspection, rotation, now, distrust_steps(state, distrusted))
-    return (*chain, _root_step(wanted, rotation), *transition)
+    return (_root_step(wanted, rotation), *transition)
 
 
-def _chain_step(inspection: Inspection) -> Iterator[str]:
+def chain_effect(inspection: Inspection) -> Iterator[str]:
+    """Name the intermediate below an external root, if there is one."""
     if inspection.chain and inspection.root_pem:
         until = format_time(min(describe(pem).not_after for pem in (*inspection.chain, inspection.root_pem)))
-        yield f"Use the intermediate {describe(inspection.chain[0]).subject}, until {until}."
+        yield f"The intermediate is {describe(inspection.chain[0]).subject}, until {until}."
 
 
 def _reissue_step(state: CAState, wanted: Effective) -> tuple[str, ...]:

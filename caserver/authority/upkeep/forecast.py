@@ -16,12 +16,11 @@ from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
 from caserver.state.chains import carried_until, cross_signed, given_chain, issuer_of, usable_until
-from caserver.state.lifecycle import is_replaceable, listed_until, rotation_at
+from caserver.state.lifecycle import EXTERNAL_LEAD, is_replaceable, listed_until, rotation_at
 from caserver.state.model import CARoot, CAState
 
 _DAY = 24 * 3600
 NOTICES = (1 * _DAY, 7 * _DAY, 30 * _DAY, 90 * _DAY)  # seconds before a person must have acted
-EXTERNAL_LEAD = 60 * _DAY  # seconds before the end of a chain; its owner may need weeks to sign
 
 
 def forecast(state: CAState, now: int, *, health: Health, failures: Failures) -> tuple[Expiry, ...]:

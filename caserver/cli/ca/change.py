@@ -70,7 +70,8 @@ def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
         try:
             chain += read_chain(text_of(name, "chain", may_be_der=True))  # a key in the file stays on this machine
         except ValueError as exc:
-            raise CommandFailed(f"Error parsing {name}: {exc}; give certificates as PEM, DER or PKCS#7") from exc
+            remedy = "give certificates as PEM, DER or PKCS#7; `openssl pkcs12 -nokeys` converts PKCS#12"
+            raise CommandFailed(f"Error parsing {name}: {exc}; {remedy}") from exc
     return _change(Parsed(parsed.given, ()), environ, "install-chain", "Chain installed!", body="".join(chain).encode())
 
 

@@ -109,6 +109,10 @@ def status_text(document: Any, now: datetime | None) -> str:
     ]
     if document["DeniedServices"]:
         lines.append(f"Denied        {', '.join(document['DeniedServices'])}")
+    if ends := next((root.get("ChainEndsAt") for root in document["Roots"] if root["Active"]), None):
+        lines.append(f"Intermediate  {left(ends, now)} left")
+    if document.get("CSRWaits"):
+        lines.append("CSR           waits for: caserver connect ca install-chain FILE")
     rows = [["Root", "Active", "Issuer", "Left", "Live leaves"]]
     for root in document["Roots"]:
         active, ends = "true" if root["Active"] else "false", left(root["NotAfter"], now)

@@ -68,7 +68,7 @@ async def test_a_backup_with_the_csr_can_install_the_chain_again(world, company)
     backup = await save(world)
     await install(world, chain)
 
-    await restore(world, backup)
+    assert "its owner must sign again" in (await restore(world, backup)).text
 
     assert await install(world, chain) == "rotate"
 

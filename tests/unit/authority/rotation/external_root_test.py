@@ -3,6 +3,7 @@
 import itertools
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 import pytest
 import pytest_asyncio
@@ -283,7 +284,7 @@ async def test_with_room_in_the_chain_rotate_and_undo_keep_every_root_working(no
         assert await refusals(node, company.pem) == []
     latest = active(node)
 
-    assert "cannot be cross-signed" in (await node.change(UndoRotation())).warnings[-1]
+    assert "no room to cross-sign" in (await node.change(UndoRotation())).warnings[0]
     (leaf,) = await node.sign("web")
     assert [root.id for root in node.state.roots if why_not(leaf, root.pem, node.clock.now())] == [latest.id]
     assert active(node).pem == company.pem
@@ -300,10 +301,10 @@ async def test_without_room_the_answers_say_what_the_company_must_do(node, compa
     first = active(node)
     assert "ask for a path length" in (await install(node, company, pathlen=0)).warnings[1]
     for request, otherwise in ((RotateRoot(), "ForceWithout"), (DistrustRoot(), "rotate -force-without-cross-signing")):
-        with pytest.raises(InvalidConfig, match=f"signed with pathlen:1 or more.*{otherwise}"):
+        with pytest.raises(InvalidConfig, match=f"would need 1.*first install a chain below that root.*{otherwise}"):
             await node.change(request)
 
-    assert "cannot be cross-signed" in (await node.change(UndoRotation())).warnings[-1]
+    assert "no room to cross-sign" in (await node.change(UndoRotation())).warnings[-1]
     assert (active(node).id, len(await refusals(node))) == (first.id, 1)
 
     await node.change(UndoRotation())
@@ -321,11 +322,29 @@ async def test_a_listed_root_can_always_return(node, company, history):
         await node.change(RotateRoot())
     former = node.state.former_root
 
-    done = await (install(node, company) if history == "one rotation" else node.change(UndoRotation()))
+    signed = company.sign(await csr(node)) + company.pem
+    request = partial(InstallChain, signed) if history == "one rotation" else UndoRotation
+
+    planned, done = await node.change(request(dry_run=True)), await node.change(request())
 
     (leaf,) = await node.sign("web")
     assert (active(node).id, why_not(leaf, former.pem, node.clock.now())) == (former.id, None)
-    assert any("cannot be cross-signed" in each for each in done.warnings)
+    assert any("no room to cross-sign" in each for each in planned.warnings)
+    assert (planned.warnings, planned.rotation.chain_certificates) == (done.warnings, done.rotation.chain_certificates)
+
+
+async def test_a_refusal_names_every_certificate_without_room(node, company):
+    await install(node, company.below(pathlen=1), company.pem, pathlen=0)
+
+    with pytest.raises(InvalidConfig, match=r"would need 1; certificate CN=Issuing.* would need 2"):
+        await node.change(RotateRoot())
+
+
+async def test_a_chain_that_ends_soon_or_earlier_gets_a_warning(node, company):
+    plans = [await install(node, company, days=days) for days in (30, 400, 200)]
+
+    assert ["already ends" in each.warnings[-1] for each in plans] == [True, False, True]
+    assert "The intermediate is CN=pri-" in plans[1].effects[-1]
 
 
 async def test_leaves_drop_the_company_chain_with_the_cross_signature(node, company):
