@@ -18,9 +18,8 @@ from caserver.environment import Clock
 from caserver.errors import Unavailable
 from caserver.node.leaf_cache import LeafCache
 from caserver.operations.ca import Expiry
-from caserver.pki.certificates import describe
 from caserver.raft.status import RaftStatus
-from caserver.state.chains import issuer_of, usable_until
+from caserver.state.chains import issues_until
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
 from caserver.telemetry import metrics
@@ -166,9 +165,7 @@ def _of_state(state: CAState, now: float) -> list[Reading]:
     found = [Reading(metrics.LEDGER_LEAVES, state.ledger.leaf_count)]
     root = state.active_root
     if root is not None:
-        signer_ends = (
-            min(describe(issuer_of(root)).not_after, usable_until(root)) if root.intermediates else root.not_after
-        )
+        signer_ends = issues_until(root) if root.intermediates else root.not_after
         found += [
             Reading(metrics.ROOT_EXPIRY, float(int(root.not_after - now))),
             Reading(metrics.SIGNING_EXPIRY, float(int(signer_ends - now))),

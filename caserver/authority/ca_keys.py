@@ -15,7 +15,7 @@ from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
 from caserver.pki.leaf_check import LeafCheck
 from caserver.providers.ports import Cleanup, Provider, Providers
-from caserver.state.chains import carried_until, issuer_of, usable_until
+from caserver.state.chains import carried_until, issuer_of, issues_until
 from caserver.state.configuration import CAConfiguration, open_stored
 from caserver.state.model import CARoot, CAState, Effective, RootID, StoredConfiguration
 from caserver.state.sealing import PENDING_KEY_PURPOSE
@@ -124,7 +124,7 @@ class CAKeys:
             pem=pem,
             check=LeafCheck(pem),
             not_before=facts.not_before,
-            not_after=min(facts.not_after, usable_until(root)),
+            not_after=issues_until(root),
             intermediates=tuple((f"{each.rstrip()}\n", until) for each, until in carried_until(root).items()),
             signs_here=configuration.settings.signs_here,
         )

@@ -23,8 +23,9 @@ from caserver.pki.certificates import describe, format_time, is_issued_by, load_
 from caserver.pki.keys import load_private_key
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.acl import ANONYMOUS_ID, ACLState, earliest_expiry, tokens_by_hash
+from caserver.state.chains import root_of
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
-from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, Removals, RootID
+from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, Removals
 from caserver.state.sealing import sealed_values, with_sealed_values
 
 _KEY_TYPE = ("PrivateKeyType", "PrivateKeyBits")
@@ -226,19 +227,10 @@ def _root(given: records.Root, epoch: int, leaf_ttl: int, saved_at: int) -> CARo
     if facts.id != given.id:
         raise InvalidConfig(f"the ID of the root {facts.id} is not the hash of its certificate")
     chain = [each for listed in given.intermediate_certs for each in pem.certificates(listed)]
-    return CARoot(
-        id=RootID(facts.id),
-        name=given.name,
-        pem=text,
-        serial=facts.serial,
-        not_before=facts.not_before,
-        not_after=facts.not_after,
-        key_type=facts.key_type,
-        key_bits=facts.key_bits,
-        signing_key_id=facts.signing_key_id,
-        provider=given.name.partition(" ")[0].lower(),  # "Vault CA Root Cert"
-        intermediates=tuple(each for each in chain if not is_issued_by(load_certificate(each), certificate)),
-        sealed_key=None,
+    links = tuple(each for each in chain if not is_issued_by(load_certificate(each), certificate))
+    provider = given.name.partition(" ")[0].lower()  # "Vault CA Root Cert"
+    return replace(
+        root_of(text, name=given.name, provider=provider, intermediates=links),
         active=given.active,
         activated_at=saved_at if given.active else facts.not_before,
         rotated_out_at=None if given.active else given.rotated_out_at or saved_at,

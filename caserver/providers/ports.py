@@ -13,7 +13,7 @@ from msgspec import Struct, field
 
 from caserver.errors import CaserverError
 from caserver.fields import Secret
-from caserver.pki.certificates import LeafTemplate
+from caserver.pki.certificates import LeafTemplate, describe
 from caserver.state.configuration import CAConfiguration, ConfigFormat
 from caserver.state.model import CARoot, RootID
 
@@ -32,6 +32,11 @@ class Inspection(Struct, frozen=True):
     others: tuple[str, ...] = ()  # further certificates of the operator, which may cross-sign the root
     made_root: bool = False  # a cluster with this ID has generated a root at the external server
     own_keys: tuple[str, ...] = ()  # names of existing keys at an external server that contain this cluster ID
+
+    @property
+    def chain_ends(self) -> int:
+        """When the root or a certificate of ``chain`` expires, in epoch seconds; the root must exist."""
+        return min(describe(pem).not_after for pem in (*self.chain, self.root_pem or ""))
 
 
 class Prepared(Struct, frozen=True):

@@ -9,7 +9,26 @@ from __future__ import annotations
 from caserver.errors import NotInitialized
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import leads_to, path_between, same_authority
-from caserver.state.model import CARoot
+from caserver.state.model import CARoot, RootID
+
+
+def root_of(pem: str, *, name: str, provider: str, intermediates: tuple[str, ...]) -> CARoot:
+    """Describe a root by its certificate, as one that signs leaves itself and whose key the state lacks."""
+    facts = describe(pem)
+    return CARoot(
+        id=RootID(facts.id),
+        name=name,
+        pem=pem,
+        serial=facts.serial,
+        not_before=facts.not_before,
+        not_after=facts.not_after,
+        key_type=facts.key_type,
+        key_bits=facts.key_bits,
+        signing_key_id=facts.signing_key_id,
+        provider=provider,
+        intermediates=intermediates,
+        sealed_key=None,
+    )
 
 
 def issuer_of(root: CARoot) -> str:
@@ -59,5 +78,10 @@ def carried_until(root: CARoot) -> dict[str, int]:
 
 
 def usable_until(root: CARoot) -> int:
-    """Return when the root or a certificate of its given chain expires. No leaf lives longer."""
+    """Return when the root or a certificate of its given chain expires."""
     return min([root.not_after, *(describe(pem).not_after for pem in given_chain(root))])
+
+
+def issues_until(root: CARoot) -> int:
+    """Like ``usable_until``, but the intermediate of a provider counts, too."""
+    return min(describe(issuer_of(root)).not_after, usable_until(root))

@@ -214,7 +214,7 @@ def _chain_warnings(state: CAState, inspection: Inspection, now: int) -> list[st
             "accept them; use a root that signs only for this mesh"
         )
         found += strict_warnings(inspection.chain, root_pem)
-        ends, active = min(describe(pem).not_after for pem in (*inspection.chain, root_pem)), state.active_root
+        ends, active = inspection.chain_ends, state.active_root
         if ends < now + EXTERNAL_LEAD or (
             active and active.id == inspection.root_id and given_chain(active) and ends < usable_until(active)
         ):

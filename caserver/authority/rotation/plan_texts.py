@@ -103,8 +103,8 @@ def steps(
 
 def chain_effect(inspection: Inspection) -> Iterator[str]:
     """Name the intermediate below an external root, if there is one."""
-    if inspection.chain and inspection.root_pem:
-        until = format_time(min(describe(pem).not_after for pem in (*inspection.chain, inspection.root_pem)))
+    if inspection.chain:
+        until = format_time(inspection.chain_ends)
         yield f"The intermediate is {describe(inspection.chain[0]).subject}, until {until}."
 
 

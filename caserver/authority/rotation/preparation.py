@@ -10,7 +10,7 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from msgspec import Struct
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_key
 from caserver.authority.rotation.barred_roots import require_not_barred
@@ -23,7 +23,7 @@ from caserver.internode.keyring import Sealed
 from caserver.pki.certificates import describe, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, unexpired
 from caserver.providers.ports import Prepared
-from caserver.state.chains import cross_signed, usable_until
+from caserver.state.chains import cross_signed, root_of, usable_until
 from caserver.state.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, CAState, Change, RootID
@@ -154,24 +154,15 @@ class Preparation:
 
     def _new_root(self, configuration: CAConfiguration, new: NewIssuer, intermediates: tuple[str, ...]) -> CARoot:
         prepared = new.prepared
-        facts = describe(prepared.root_pem)
-        root_id = RootID(facts.id)
-        return CARoot(
-            id=root_id,
-            name=f"{configuration.provider.capitalize()} CA Root Cert",
-            pem=prepared.root_pem,
-            serial=facts.serial,
-            not_before=facts.not_before,
-            not_after=facts.not_after,
-            key_type=facts.key_type,
-            key_bits=facts.key_bits,
+        name = f"{configuration.provider.capitalize()} CA Root Cert"
+        root = root_of(prepared.root_pem, name=name, provider=configuration.provider, intermediates=intermediates)
+        return replace(
+            root.with_below(*prepared.chain),
             signing_key_id=describe(new.pem).signing_key_id,
-            provider=configuration.provider,
-            intermediates=intermediates,
-            sealed_key=self._sealed(prepared, root_id),
+            sealed_key=self._sealed(prepared, root.id),
             backend=tuple(sorted(prepared.backend.items())),
             own=configuration.private_key is not None,
-        ).with_below(*prepared.chain)
+        )
 
 
 def _require_abilities(settings: ProviderSettings, prepared: Prepared) -> None:

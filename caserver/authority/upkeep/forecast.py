@@ -15,7 +15,7 @@ from caserver.internode import https_ca
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
-from caserver.state.chains import carried_until, cross_signed, given_chain, issuer_of, usable_until
+from caserver.state.chains import carried_until, cross_signed, given_chain, issuer_of, issues_until, usable_until
 from caserver.state.lifecycle import EXTERNAL_LEAD, is_replaceable, listed_until, rotation_at
 from caserver.state.model import CARoot, CAState
 
@@ -34,7 +34,7 @@ def forecast(state: CAState, now: int, *, health: Health, failures: Failures) ->
     leaf_ttl = configuration.stored.effective.leaf_ttl
     issuer_ends, renewal = describe(issuer_of(active)).not_after, renewal_at(active, leaf_ttl)
     # An intermediate that cannot be renewed ends with its root, perhaps a little earlier.
-    ends = usable_until(active) if renewal else min(issuer_ends, usable_until(active))
+    ends = usable_until(active) if renewal else issues_until(active)
     found = (
         [*_external(active, ends)] if given_chain(active) else [_active_root(state, active, ends, failures.rotation)]
     )
