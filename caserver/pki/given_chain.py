@@ -9,7 +9,6 @@ from datetime import datetime, timedelta
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import pkcs7
 from msgspec import Struct
 
 from caserver import pem
@@ -49,17 +48,24 @@ def read_chain(text: str) -> list[str]:
 
 
 def _unpacked(block: pem.Block) -> list[str]:
-    """Ignore the label: Microsoft's CA writes CERTIFICATE above PKCS#7."""
+    try:
+        found = _parsed(base64.b64decode(block.body, validate=True))
+        return [to_pem(load_certificate(to_pem(each))) for each in found]
+    except _UNREADABLE:
+        problem = "a block is damaged, has a name that is not UTF-8, or is neither a certificate nor PKCS#7"
+        raise ValueError(problem) from None
+
+
+def _parsed(der: bytes) -> list[x509.Certificate]:
+    """Try both forms, whatever the label: Microsoft's CA writes CERTIFICATE above PKCS#7."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # about BER, which is usual in PKCS#7
-        for load in (pkcs7.load_der_pkcs7_certificates, lambda der: [x509.load_der_x509_certificate(der)]):
-            try:
-                return [
-                    to_pem(load_certificate(to_pem(each))) for each in load(base64.b64decode(block.body, validate=True))
-                ]
-            except _UNREADABLE:
-                continue
-    raise ValueError("a block is damaged, has a name that is not UTF-8, or is neither a certificate nor PKCS#7")
+        try:
+            return [x509.load_der_x509_certificate(der)]
+        except ValueError:
+            from cryptography.hazmat.primitives.serialization import pkcs7  # noqa: PLC0415 - loads the package email
+
+            return pkcs7.load_der_pkcs7_certificates(der)
 
 
 def with_key(pems: Sequence[str], public_key: object) -> list[str]:

@@ -42,6 +42,8 @@ def issuer_of(root: CARoot) -> str:
 
 def given_chain(root: CARoot) -> tuple[str, ...]:
     """Return the chain from the provider's highest certificate up to an external root; empty for any other root."""
+    if not root.below:  # it would have the chain
+        return ()
     issuer = issuer_of(root)
     path = () if issuer == root.pem else path_between(issuer, root.pem, root.intermediates)
     return path if root.own and not root.backend else path[1:]

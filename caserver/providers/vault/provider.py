@@ -99,8 +99,9 @@ class VaultProvider:
         pem = None if chain is None else chain.root
         needed = self._permissions(survey, generate=pem is None)
         await permissions.require(self._session, needed)
-        keys = await self._intermediate_engine.keys() if survey.intermediate.is_pki else {}
-        roots = await self._root_engine.issuers() if chain and not self._issuers else ()
+        is_new = self._issuers is None  # only a new cluster asks who else has used the paths
+        keys = await self._intermediate_engine.keys() if is_new and survey.intermediate.is_pki else {}
+        roots = await self._root_engine.issuers() if is_new and chain else ()
         prefix = naming.cluster_prefix(self._trust_domain)
         return Inspection(
             root_id=None if pem is None else RootID(describe(pem).id),
