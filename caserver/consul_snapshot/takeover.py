@@ -210,9 +210,7 @@ def _require_issuer(root: records.Root, found: records.Records, saved_at: int) -
     facts, (configuration,) = describe(root.root_cert), found.of(records.Configuration)
     if facts.issuer != facts.subject and configuration.provider == DEFAULT_PROVIDER:
         raise InvalidArchive(f"Consul's active root {root.id} is an intermediate CA; {_OTHER_WAY}")
-    if (
-        facts.issuer != facts.subject and len(found.of(records.Root)) > 1
-    ):  # nothing would link them to the external root
+    if facts.issuer != facts.subject and len(found.of(records.Root)) > 1:  # none would lead to the external root
         raise InvalidArchive(
             f"Consul's active root {root.id} is an intermediate CA; save again when Consul lists no other root"
         )

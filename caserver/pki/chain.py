@@ -184,7 +184,6 @@ class _CrossSigned(Struct, frozen=True):
 
 def intermediates_for(
     new_root_pem: str,
-    cross_signed_pem: str | None,
     previous: Sequence[tuple[str, Sequence[str]]],
     at: datetime,
     *,
@@ -195,11 +194,10 @@ def intermediates_for(
 
     ``previous`` holds each root of the trust bundle with its intermediates. Every root that is valid at time ``at`` gets the
     shortest path from the new root. If more than ``at_most`` certificates are necessary, the longest paths are left out.
-    Without ``cross_signed_pem`` only existing paths count, as after a return to a former root. ``planned_issuer`` is the
-    root that will cross-sign the new one; that certificate is blank in the result.
+    ``planned_issuer`` is the root that will cross-sign the new one; that certificate is blank in the result.
     """
     new_root = load_certificate(new_root_pem)
-    given = ([] if cross_signed_pem is None else [cross_signed_pem]) + [pem for _, pems in previous for pem in pems]
+    given = (pem for _, pems in previous for pem in pems)
     pool = [_CrossSigned(pem, load_certificate(pem)) for pem in dict.fromkeys(given)]
     pool = [link for link in pool if time_fault(link.certificate, at) is None]
     # The search finds the certificate with the latest expiry first.
@@ -219,7 +217,7 @@ def intermediates_for(
 
 def accepts(old_root_pem: str, new_root_pem: str, carried: Sequence[str], at: datetime) -> bool:
     """Return whether a proxy that trusts only the old root accepts leaves that carry these cross-signed certificates."""
-    return bool(intermediates_for(new_root_pem, None, [(old_root_pem, carried)], at))
+    return bool(intermediates_for(new_root_pem, [(old_root_pem, carried)], at))
 
 
 def path_between(start_pem: str, root_pem: str, pems: Iterable[str]) -> tuple[str, ...]:

@@ -104,9 +104,7 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     refusing = [root for root in bundle.roots if root not in accepting and unexpired([root.pem], now)]
     if refusing:
         problem = f"services that know only {' or '.join(map(str, refusing))} reject new leaves"
-        if all(
-            root.create_index > active.create_index for root in refusing
-        ):  # no bundle has them without the active one
+        if all(root.create_index > active.create_index for root in refusing):  # their bundles have the active root
             return Check("chains", problem, "give programs with a copy of it the whole trust bundle", is_warning=True)
         return Check("chains", problem, _FETCH_ROOTS, now)
     for root in accepting:

@@ -28,9 +28,7 @@ class GivenChain(Struct, frozen=True):
     """Certificates (PEM) that an operator has given with a key."""
 
     root: str
-    intermediates: tuple[
-        str, ...
-    ] = ()  # from the certificate of the key up to the root; empty if the key is the root's
+    intermediates: tuple[str, ...] = ()  # from that of the key up to the root; empty if the key is the root's
     others: tuple[str, ...] = ()  # may cross-sign the root
 
     @property

@@ -73,13 +73,10 @@ def _refusal(
 
 def path_fault(path: _Path, names: Sequence[x509.GeneralName], further: int = 0) -> str | None:
     """Return why a leaf with these names does not verify, with ``further`` CAs between it and the path."""
-    for below, authority in enumerate(path, further):
+    for below, (authority, issuer) in enumerate(zip(path, (*path[1:], None), strict=True), further):
         names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
-        is_root = authority is path[-1]
         problem = _encoding_problem(authority) or _limit_problem(authority, below, names)
-        if problem := problem or (
-            None if is_root else _link_problem(authority, path[path.index(authority) + 1], below)
-        ):
+        if problem := problem or (None if issuer is None else _link_problem(authority, issuer, below)):
             return f"{named(authority)} {problem}"
     return None
 

@@ -91,9 +91,7 @@ class CARoot(Value, frozen=True):
     modify_index: Index = Index(0)
     epoch: int = 0  # CA epoch of the issuing certificate; names at a backend contain it
     distrusted_at: int | None = None  # its key was compromised; this state does not hold it any more
-    below: tuple[str, ...] | UnsetType = (
-        UNSET  # PEM; given chains below an external root, with former ones, latest last
-    )
+    below: tuple[str, ...] | UnsetType = UNSET  # PEM; present and former chains below an external root, latest last
 
     @property
     def signs_here(self) -> bool:

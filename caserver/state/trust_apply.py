@@ -98,10 +98,12 @@ def without_pending_key(state: CAState) -> CAState:
 
 def pending_after(state: CAState, certificates: Sequence[str]) -> PendingKey | UnsetType:
     """Return the key of the CSR, unless one of the certificates has it. A parser could differ between releases."""
-    for pem in certificates if state.pending_key is not UNSET else ():
+    if state.pending_key is UNSET:
+        return UNSET
+    for pem in certificates:
+        body = "".join(line for line in pem.splitlines() if "-" not in line)
         with suppress(ValueError):
-            body = "".join(line for line in pem.splitlines() if "-" not in line)
-            if state.pending_key and state.pending_key.public_key in binascii.a2b_base64(body):
+            if state.pending_key.public_key in binascii.a2b_base64(body):
                 return UNSET
     return state.pending_key
 

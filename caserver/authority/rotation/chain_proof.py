@@ -204,7 +204,7 @@ def _candidates(
     """
     roots = sorted(state.roots, key=lambda root: (not root.active, -(root.rotated_out_at or 0)))
     paths = tuple((root.pem, (*links, *above_signer(root))) for root in roots)
-    shortest = intermediates_for(root_pem, None, paths, now)
+    shortest = intermediates_for(root_pem, paths, now)
     active = state.active_root
     if active is None or not links:
         return shortest, shortest

@@ -57,9 +57,8 @@ def plan_change(
     if _ORDER.index(effect) <= _ORDER.index(intent.at_least) and intent.at_least is not Effect.NOTHING:
         effect, reason = intent.at_least, intent.reason
     _check(active, wanted, stored, inspection, effect)
-    if (
-        active is None and state.roots and state.change is None and not state.cleanups
-    ):  # from Consul, and still without a key
+    # A cluster from a snapshot of Consul has roots, but no key at its provider before its first change.
+    if active is None and state.roots and state.change is None and not state.cleanups:
         require_own_path(inspection)
     is_new = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
     if is_new:

@@ -41,7 +41,7 @@ def given_links(active: CARoot | None, root_pem: str | None, others: Sequence[st
         return None
     if given_chain(active) and same_authority(load_certificate(active.pem), load_certificate(root_pem)):
         return ()
-    return intermediates_for(root_pem, None, [(active.pem, others)], datetime.fromtimestamp(now, UTC)) or None
+    return intermediates_for(root_pem, [(active.pem, others)], datetime.fromtimestamp(now, UTC)) or None
 
 
 def planned_signer(active: CARoot | None, wanted: CAConfiguration, inspection: Inspection, now: int) -> str | None:
@@ -125,10 +125,10 @@ def planned_path(
     at, active = datetime.fromtimestamp(now, UTC), state.active_root
     anchor = [(former.pem, [*inspection.others, *(pem for root in state.roots for pem in above_signer(root))])]
     if inspection.root_pem is not None:
-        return intermediates_for(inspection.root_pem, None, anchor, at, planned_issuer=signer)
+        return intermediates_for(inspection.root_pem, anchor, at, planned_issuer=signer)
     if active is None or signer is None:
         return ()
-    rest = intermediates_for(active.pem, None, anchor, at)
+    rest = intermediates_for(active.pem, anchor, at)
     return ("", *given_chain(active), *rest) if rest or former is active else ()
 
 
@@ -155,12 +155,12 @@ def _carried(state: CAState, inspection: Inspection, signer: str | None, at: dat
     """Return the cross-signed certificates that leaves will carry; the one that does not exist yet is blank."""
     active, paths = state.active_root, [(root.pem, (*inspection.others, *above_signer(root))) for root in state.roots]
     if inspection.root_pem is not None:
-        return intermediates_for(inspection.root_pem, None, paths, at, planned_issuer=signer)
+        return intermediates_for(inspection.root_pem, paths, at, planned_issuer=signer)
     if active is None or signer is None:
         return ()
     # All paths from a root that is still to be generated begin at the active one.
     first = ("", *given_chain(active))
-    return (*first, *intermediates_for(active.pem, None, paths, at, at_most=CROSS_SIGNED_MAX - len(first)))
+    return (*first, *intermediates_for(active.pem, paths, at, at_most=CROSS_SIGNED_MAX - len(first)))
 
 
 def _leads_to(former: CARoot | None, root_pem: str | None, carried: Sequence[str], at: datetime) -> bool:

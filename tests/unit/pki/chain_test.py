@@ -51,6 +51,11 @@ LEAF_0, LEAF_1, LEAF_2 = mesh.leaf(R0, "ec-256"), mesh.leaf(R1, "rsa-2048"), mes
 # --- the profile ---
 
 
+def chain_with(new_root, link, previous, at):
+    """Return the certificates that leaves carry after the new root was cross-signed as ``link``."""
+    return intermediates_for(new_root, [(new_root, [link] if link else []), *previous], at)
+
+
 def test_the_verifier_of_cryptography_accepts_a_leaf_without_a_subject():
     """The verifier of ``cryptography`` rejects a leaf whose SAN is not critical."""
     anchors = Store([load_certificate(R0)])
@@ -92,19 +97,19 @@ def test_leaves_of_a_root_without_key_identifier_have_no_authority_key_identifie
 
 
 def test_the_first_rotation_carries_its_cross_signed_certificate():
-    assert intermediates_for(R1, X1_BY_0, ((R0, ()),), NOW) == (X1_BY_0,)
+    assert chain_with(R1, X1_BY_0, ((R0, ()),), NOW) == (X1_BY_0,)
 
 
 def test_two_rotations_keep_both_cross_signed_certificates():
     """Consul keeps one, so proxies that trust only the oldest root reject new leaves."""
-    hops = intermediates_for(R2, X2_BY_1, ((R0, ()), (R1, (X1_BY_0,))), NOW)
+    hops = chain_with(R2, X2_BY_1, ((R0, ()), (R1, (X1_BY_0,))), NOW)
 
     assert hops == (X2_BY_1, X1_BY_0)
     assert verify_chain(LEAF_2, hops, [R0], NOW) is None
 
 
 def test_the_path_to_a_pruned_root_is_dropped():
-    assert intermediates_for(R2, X2_BY_1, ((R1, (X1_BY_0,)),), NOW) == (X2_BY_1,)
+    assert chain_with(R2, X2_BY_1, ((R1, (X1_BY_0,)),), NOW) == (X2_BY_1,)
 
 
 def test_expired_certificates_and_paths_to_expired_roots_are_dropped():
@@ -113,18 +118,18 @@ def test_expired_certificates_and_paths_to_expired_roots_are_dropped():
     dying = root("ec-521", days=2)
     to_dying = crossed(R1, old=dying, old_key="ec-521")
 
-    assert intermediates_for(R2, fresh, ((R0, ()), (R1, (X1_BY_0,))), after_a_week) == (fresh,)
-    assert intermediates_for(R2, X2_BY_1, ((dying, ()), (R1, (to_dying,))), NOW + timedelta(days=3)) == (X2_BY_1,)
+    assert chain_with(R2, fresh, ((R0, ()), (R1, (X1_BY_0,))), after_a_week) == (fresh,)
+    assert chain_with(R2, X2_BY_1, ((dying, ()), (R1, (to_dying,))), NOW + timedelta(days=3)) == (X2_BY_1,)
 
 
 def test_without_cross_signing_a_leaf_carries_no_intermediates():
-    assert intermediates_for(R1, None, ((R0, ()),), NOW) == ()
+    assert chain_with(R1, None, ((R0, ()),), NOW) == ()
 
 
 def test_a_return_to_a_former_root_keeps_the_path_to_older_roots():
     back = crossed(R1, old=R2, old_key="ec-384", serial=6)
 
-    hops = intermediates_for(R1, back, ((R0, ()), (R1, (X1_BY_0,)), (R2, (X2_BY_1, X1_BY_0))), NOW)
+    hops = chain_with(R1, back, ((R0, ()), (R1, (X1_BY_0,)), (R2, (X2_BY_1, X1_BY_0))), NOW)
 
     assert set(hops) == {back, X1_BY_0}
     assert verify_chain(LEAF_1, hops, [R0], NOW) is None
@@ -134,11 +139,11 @@ def test_a_return_to_a_former_root_keeps_the_path_to_older_roots():
 def test_of_two_equal_intermediates_the_one_with_the_later_expiry_is_kept():
     longer = crossed(R1, old=R0, old_key="ec-256", days=30, serial=8)
 
-    assert intermediates_for(R1, X1_BY_0, ((R0, ()), (R1, (longer,))), NOW) == (longer,)
+    assert chain_with(R1, X1_BY_0, ((R0, ()), (R1, (longer,))), NOW) == (longer,)
 
 
 def test_intermediates_end_with_a_newline():
-    assert intermediates_for(R1, X1_BY_0.rstrip("\n"), ((R0, ()),), NOW) == (X1_BY_0,)
+    assert chain_with(R1, X1_BY_0.rstrip("\n"), ((R0, ()),), NOW) == (X1_BY_0,)
 
 
 def line_of_roots(count: int) -> tuple[list[str], list[str]]:
@@ -153,7 +158,7 @@ def test_a_leaf_carries_only_the_paths_to_the_newest_roots():
     roots, hops = line_of_roots(CROSS_SIGNED_MAX + 4)
     previous = tuple((pem, tuple(reversed(hops[:number]))) for number, pem in enumerate(roots[:-1]))
 
-    carried = intermediates_for(roots[-1], hops[-1], previous, NOW)
+    carried = chain_with(roots[-1], hops[-1], previous, NOW)
 
     assert carried == tuple(reversed(hops[-CROSS_SIGNED_MAX:]))
     assert beyond_reach(roots[-1], carried, hops, roots) == tuple(roots[:3])
@@ -184,7 +189,7 @@ def test_after_any_rotations_every_current_bundle_accepts_new_leaves(steps: list
         hop = crossed(root(target), old=root(active), old_key=active, start=now, serial=number + 10)
         last_crossed[target, active] = now
         previous = tuple((root(name), hops) for name, hops in bundle.items())
-        hops = intermediates_for(root(target), hop, previous, now)
+        hops = chain_with(root(target), hop, previous, now)
         bundle[target], active = hops, target
         leaf = mesh.leaf(root(active), active, mesh.order(start=now))
         assert len(set(hops)) == len(hops) < len(bundle)
@@ -214,7 +219,7 @@ def test_key_identifiers_distinguish_roots_with_the_same_name():
     one, two = root("ec-256", name="same"), root("ec-384", name="same")
     hop = crossed(two, old=one, old_key="ec-256")
 
-    assert intermediates_for(two, hop, ((one, ()),), NOW) == (hop,)
+    assert chain_with(two, hop, ((one, ()),), NOW) == (hop,)
     assert verify_chain(mesh.leaf(two, "ec-384"), (hop,), (one,), NOW) is None
     assert keys.subject_key_id(private_key("ec-256").public_key()) != keys.subject_key_id(
         private_key("ec-384").public_key()
