@@ -333,6 +333,19 @@ async def test_a_listed_root_can_always_return(node, company, history):
     assert (planned.warnings, planned.rotation.chain_certificates) == (done.warnings, done.rotation.chain_certificates)
 
 
+async def test_undo_does_without_a_cross_signature_that_fails_the_proof(node, company):
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(URI), x509.DNSName("ca.other")])
+    own = Company.root(company.now, "Own", extensions=[(names, False)])
+    await node.configure({"PrivateKey": pkcs8_pem(own.key).reveal(), "RootCert": own.pem})
+    await passes(node, 8 * DAY)
+    await install(node, company, extensions=[(x509.NameConstraints([x509.DNSName("mesh.example")], None), True)])
+
+    planned, done = await node.change(UndoRotation(dry_run=True)), await node.change(UndoRotation())
+
+    assert (planned.rotation.cross_signed, done.rotation.cross_signed) == (True, False)
+    assert (active(node).pem, "no room to cross-sign" in done.warnings[-1]) == (own.pem, True)
+
+
 async def test_a_refusal_names_every_certificate_without_room(node, company):
     await install(node, company.below(pathlen=1), company.pem, pathlen=0)
 
