@@ -31,7 +31,7 @@ def consul_server(directory, default_policy="deny", **connect):
         config["connect"] |= connect
         node.config_file.write_text(json.dumps(config))
         cluster.start_ready()
-        assert node.get("/v1/catalog/service/consul?index=1&wait=20s", token=MANAGEMENT).json()
+        assert node.get("/v1/catalog/service/consul", token=MANAGEMENT).json()
         yield node
 
 

@@ -63,4 +63,8 @@ class ConsulCluster(Cluster):
 
     def _serves(self, node: Node) -> bool | None:
         roots = node.try_get("/v1/connect/ca/roots")
-        return True if roots is not None and roots.status == http.client.OK and roots.json()["ActiveRootID"] else None
+        if roots is None or roots.status != http.client.OK or not roots.json()["ActiveRootID"]:
+            return None
+        # The leader enters the servers into the catalog only after it has made the CA. A snapshot needs both.
+        servers = node.get("/v1/catalog/service/consul", token=MANAGEMENT)
+        return True if servers.status == http.client.OK and servers.json() else None

@@ -162,7 +162,7 @@ async def test_a_second_cluster_needs_an_intermediate_path_of_its_own(vault):
 def test_a_second_cluster_from_a_snapshot_of_consul_needs_a_path_of_its_own(openbao, consul, tmp_path):
     config = new_paths(openbao)
     assert consul.put(CONFIGURATION, {"Provider": "vault", "Config": config}, token=MANAGEMENT).status == 200
-    assert consul.get("/v1/catalog/service/consul?index=1&wait=20s", token=MANAGEMENT).json()
+    assert consul.get("/v1/catalog/service/consul", token=MANAGEMENT).json()
     (tmp_path / "trial").mkdir()
     with successor(tmp_path / "trial", consul).start_ready(), successor(tmp_path, consul) as second:
         before = contents(openbao, config)
