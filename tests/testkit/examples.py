@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -130,8 +131,15 @@ class Machine:
         return program
 
     def run_unit(self, name: str, reload: str, *command: str | Path, user: str = "root") -> None:
-        """Start a program that gets the signal ``reload`` from ``systemctl reload``."""
+        """Start a program that gets the signal ``reload`` from ``systemctl reload``, once it can take it."""
         program = self.run(name, *command, user=user)
+
+        def has_handler() -> bool | None:
+            assert program.poll() is None, f"{name} has ended"
+            caught = Path(f"/proc/{program.pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+            return bool(int(caught, 16) >> (signal.Signals[f"SIG{reload}"] - 1) & 1) or None
+
+        wait_for(f"the start of {name}", has_handler)  # an earlier signal would end the program
         (self.directory / f"{name}.unit").write_text(f"{reload} {program.pid}\n")
 
     def enter(self, command: str) -> None:
