@@ -42,6 +42,8 @@ from caserver.net.descriptors import Shares, raise_limit
 from caserver.net.service_manager import notify, release_reloads
 from caserver.node.to_leader import NoPeers
 from caserver.providers.registry import config_formats
+from caserver.raft.ports import Leadership
+from caserver.raft.storage.data_dir import REMOVED
 from caserver.raft.storage.journal import JournalFailed
 from caserver.state.configuration import CAConfiguration, parse_initial
 
@@ -56,7 +58,7 @@ _log = structlog.get_logger("caserver.agent")
 
 
 def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, restore: Path | None = None) -> int:
-    """Run one server until SIGTERM or SIGINT; return 0 after an orderly stop, 1 after a failure, which is logged.
+    """Run one server until a signal or its removal; return 0 after an orderly stop, 1 after a failure, which is logged.
 
     ``read`` reads all settings again for a reload; InvalidConfig if they are invalid. Without it, a reload only reads the
     files again that ``config`` names. ``restore`` is a snapshot with which an empty data directory begins.
@@ -102,12 +104,15 @@ class _Agent:
             notify(os.environ, "READY=1")  # without a leader, too: the other servers may start later
             collect_garbage_rarely()
             try:
-                await first(self._stopping.wait(), asyncio.shield(log.fatal), asyncio.shield(self._supervisor.failed))
+                ends = (self._stopping.wait(), log.changed(_is_removed, seen=False))
+                await first(*ends, asyncio.shield(log.fatal), asyncio.shield(self._supervisor.failed))
             except Exception as exc:  # noqa: BLE001 - any failure of the log or of background work ends the agent
                 self._failed = True
                 _log.error("the agent stops, it cannot continue", reason=explain(exc))
                 return EXIT_FAILED
             notify(os.environ, "STOPPING=1")
+            if log.leadership.is_removed:
+                _log.warning("the agent stops", reason=REMOVED)
             _log.info("stopping")
             await log.step_aside()  # while everything still runs: clients notice a pause at most
         _log.info("stopped")
@@ -123,13 +128,12 @@ class _Agent:
         self._settings = Reloading(
             config, read=self._read, keyring=keyring, clock=clock, workers=workers, check_connect=_initial_configuration
         )
-        peers = len(set(config.peers) - {config.node_name})
-        shares = Shares.of(raise_limit(), listeners=len(self._settings.endpoints.listeners), peers=peers)
-        channel = channel_to_peers(config, keyring, connections_per_peer=shares.per_peer) if config.peers else None
+        shares = Shares.of(raise_limit(), listeners=len(self._settings.endpoints.listeners))
         trail = await start_trail(config, stack, self._supervisor, keyring=keyring, clock=clock)
         if trail is not None and restored is not None:
             trail.write("change", operation="RestoreAtStart", **restored)
         log = await start_log(config, stack, keyring=keyring, clock=clock, entropy=entropy)
+        channel = channel_to_peers(config, keyring, log, connections=shares.for_peers) if config.peers else None
         server = assemble(
             lambda: self._settings.config,
             log=log,
@@ -211,6 +215,10 @@ class _Agent:
             await served.close(grace=GRACE_AFTER_FAILURE)
         else:
             await served.close()
+
+
+def _is_removed(_: object, leadership: Leadership) -> bool:
+    return leadership.is_removed
 
 
 def _initial_configuration(config: AgentConfig) -> CAConfiguration | None:

@@ -15,6 +15,7 @@ from caserver.audit.file import AuditFile
 from caserver.audit.trail import Trail
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, ThreadWorkers, Workers, within
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.node import frames
@@ -62,7 +63,10 @@ async def start_log(
     """Load the data directory and start the replicated log."""
     settings = RaftSettings(
         node=config.node_name,
-        peers={name: (peer.address, peer.server_port) for name, peer in config.peers.items()},
+        peers={
+            name: ServerAddress(peer.address, peer.server_port, peer.forward_port)
+            for name, peer in config.peers.items()
+        },
         bind=(config.bind_addr, config.ports.server),
         multiplier=config.raft_multiplier,
         data_dir=config.data_dir,
@@ -93,17 +97,16 @@ async def start_log(
     return log
 
 
-def channel_to_peers(config: AgentConfig, keyring: Keyring, *, connections_per_peer: int) -> Channel:
+def channel_to_peers(config: AgentConfig, keyring: Keyring, log: RaftLog, *, connections: int) -> Channel:
     """Return the channel by which servers forward requests to the leader."""
     from caserver.node.channel import Channel  # noqa: PLC0415 - aiohttp loads slowly; a single server does not need it
 
-    return Channel(
-        NodeIdentity(keyring, config.node_name, config.peers),
-        config.node_name,
-        peers={name: (peer.address, peer.forward_port) for name, peer in config.peers.items()},
-        bind=(config.bind_addr, config.ports.forward),
-        connections_per_peer=connections_per_peer,
-    )
+    def address_of(name: str) -> tuple[str, int] | None:
+        address = log.leadership.addresses.get(name)
+        return None if address is None or name == config.node_name else (address.host, address.forward_port)
+
+    bind = (config.bind_addr, config.ports.forward)
+    return Channel(NodeIdentity(keyring, config.node_name), address_of=address_of, bind=bind, connections=connections)
 
 
 def providers_of(

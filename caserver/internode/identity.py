@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import ssl
-from collections.abc import Collection
 from datetime import UTC, datetime
 from urllib.parse import quote, unquote
 
@@ -36,12 +35,10 @@ def node_uri(node: str) -> str:
 
 
 class NodeIdentity:
-    """The certificate of this server, and the names of its peers."""
+    """The certificate of this server."""
 
-    def __init__(self, keyring: Keyring, node: str, peers: Collection[str]) -> None:
-        """``peers`` are the names of the other servers; they may include this one."""
+    def __init__(self, keyring: Keyring, node: str) -> None:
         self.node = node
-        self._names = frozenset(peers) | {node}
         authorities = [authority(_NODES, *each) for each in zip(keyring.ca_keys, keyring.key_ids, strict=True)]
         key = keyring.node_key(node)
         self._chain_pem = to_pem(_node_certificate(node, key, issuer=authorities[0], issuer_key=keyring.ca_keys[0]))
@@ -56,17 +53,12 @@ class NodeIdentity:
         return tls.server_context(self._chain_pem, self._key_pem, ca_pems=self._authorities_pem)
 
     def client_context(self) -> ssl.SSLContext:
-        """Create the TLS context for connecting; the caller must check ``peer_name``, because host names are ignored."""
+        """Create the TLS context for connecting; the caller must check ``certified_name``, because host names are ignored."""
         return tls.client_context(self._chain_pem, self._key_pem, ca_pems=self._authorities_pem)
-
-    def peer_name(self, connection: ssl.SSLObject | ssl.SSLSocket | None) -> str | None:
-        """Return the name of the connected server after the handshake; None if it is not one of the peers."""
-        node = certified_name(connection)
-        return node if node in self._names else None
 
 
 def certified_name(connection: ssl.SSLObject | ssl.SSLSocket | None) -> str | None:
-    """Return the name in the certificate of the connected server, whether it is a peer or not."""
+    """Return the name in the certificate of the connected server, after the handshake."""
     uri = tls.peer_uri(connection) if connection is not None else None
     if uri is None or not uri.startswith(URI_PREFIX):
         return None

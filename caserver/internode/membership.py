@@ -1,7 +1,8 @@
 """Cluster membership: the hello that opens every link, and the checks that refuse servers of another cluster.
 
-Membership is static. Two servers connect only if their lists of names, their generation and their cluster ID are equal:
-otherwise two leaders could be elected. Addresses do not matter. Their releases may differ, if both know the cluster level.
+Two servers connect only if their generation, the list of names that it began with, and their cluster ID are equal: otherwise
+two leaders could be elected. Later changes of the list are in the log. A learner without data adopts generation and names
+from its first peer. Releases may differ, if both know the cluster level.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import msgspec
 
 from caserver.environment import release
 from caserver.errors import Corrupt
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL, UNKNOWN, Release, both_releases
 
 PROTOCOL = 3  # of the messages between servers at the first level
@@ -34,13 +36,15 @@ class Hello(msgspec.Struct, frozen=True):
     protocol: int
     node: _Text  # name of the sender
     to: _Text  # name of the server that it wants to reach
-    names: _Text  # digest of the sender's list of servers
+    names: _Text  # digest of the servers that the generation began with
     generation: _Text | None = None  # None: a learner that lost its data and has not met its cluster yet
     cluster_id: _Text | None = None  # None until the CA is initialized
     release: _Text | None = None  # of caserver; for operators to read
     level: int = FIRST_LEVEL  # the highest that the sender knows
     cluster_level: int = FIRST_LEVEL  # in the sender's state
     frames: int = FIRST_FRAMES  # version of its forwarded requests
+    first_servers: tuple[_Text, ...] = ()  # the names in ``names``; release 0.1.0 sends none
+    address: ServerAddress | None = None  # in the sender's own ``peer`` block
 
     def encode(self) -> bytes:
         """Return the bytes of this hello."""
@@ -82,10 +86,10 @@ class Membership:
         generation: str | None = FIRST_GENERATION,
         *,
         cluster_id: str | None = None,
-        learned: Callable[[str], None] | None = None,
+        learned: Callable[[str, tuple[str, ...]], None] | None = None,
     ) -> None:
-        """``generation`` is None for a learner without data; ``learned`` is called with the one that it adopts."""
-        self.digest = names_digest(names)
+        """``generation`` is None for a learner without data; ``learned`` is called with the one and the names that it adopts."""
+        self._names = tuple(sorted(set(names)))
         self._generation = generation
         self._cluster_id = cluster_id
         self._learned = learned
@@ -93,6 +97,11 @@ class Membership:
         self.release = Release(release(), HIGHEST_LEVEL)
         self.cluster_level = FIRST_LEVEL
         self.frames = FIRST_FRAMES
+
+    @property
+    def digest(self) -> str:
+        """Digest of the servers that the generation began with."""
+        return names_digest(self._names)
 
     @property
     def generation(self) -> str | None:
@@ -113,7 +122,7 @@ class Membership:
             )
         self._cluster_id = cluster_id
 
-    def hello(self, node: str, *, to: str) -> Hello:
+    def hello(self, node: str, *, to: str, address: ServerAddress | None = None) -> Hello:
         """Return the hello of this server ``node`` for the server ``to``."""
         return Hello(
             protocol=_protocol(self.cluster_level),
@@ -126,16 +135,20 @@ class Membership:
             level=self.release.level,
             cluster_level=self.cluster_level,
             frames=self.frames,
+            first_servers=self._names,
+            address=address,
         )
 
     def check(self, hello: Hello) -> str | None:
         """Return why the sender of ``hello`` belongs to another cluster, or None if it belongs to this one."""
         if conflict := self._conflict(hello):
             return conflict
-        if hello.names != self.digest:
+        one_adopts = hello.first_servers and (hello.generation is None) != (self._generation is None)
+        if hello.names != self.digest and not one_adopts:
             return (
-                f"its list of servers (digest {hello.names[:12]}) differs from this server's (digest {self.digest[:12]}): set "
-                "the same `peer` names on every server; to add or remove one, use `caserver operator recover`"
+                f"its list of servers (digest {hello.names[:12]}) differs from this server's (digest {self.digest[:12]}): a "
+                "new cluster needs the same `peer` names on every server; to join a running one, start an empty server "
+                "with -rejoin"
             )
         if _differ(hello.generation, self._generation):
             restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
@@ -189,11 +202,12 @@ class Membership:
         }
 
     def meet(self, hello: Hello) -> None:
-        """Adopt the generation of an accepted peer, if this server has none."""
+        """Adopt the generation of an accepted peer, and the names that it began with, if this server has none."""
         if self._generation is None and hello.generation is not None:
+            names = hello.first_servers or self._names
             if self._learned is not None:
-                self._learned(hello.generation)
-            self._generation = hello.generation
+                self._learned(hello.generation, names)
+            self._generation, self._names = hello.generation, names
 
 
 def _protocol(cluster_level: int) -> int:

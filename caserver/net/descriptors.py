@@ -12,10 +12,10 @@ import structlog
 from msgspec import Struct
 
 PUBLIC_MAX = 16384  # connections of all public listeners together; each one needs about 10 KiB
-PER_PEER_MAX = 256
+PEERS_MAX = 1024  # connections from all other servers together
 OTHERS_MAX = 4096  # descriptors that the peers, the log and its files can need
 LOW_LIMIT = 512  # below it, few clients can connect
-_PER_PEER_MIN = 8
+_PEERS_MIN = 32
 _UNLIMITED = 1 << 20
 
 _log = structlog.get_logger("caserver.agent")
@@ -25,15 +25,15 @@ class Shares(Struct, frozen=True):
     """Limits of connections, which leave enough descriptors for the log, its links and files."""
 
     per_listener: int  # connections to one public listener
-    per_peer: int  # forwarded requests from one peer, and as many to it
+    for_peers: int  # connections with forwarded requests from all other servers
 
     @classmethod
-    def of(cls, limit: int, *, listeners: int, peers: int) -> Shares:
+    def of(cls, limit: int, *, listeners: int) -> Shares:
         """Divide ``limit`` descriptors: at least half for clients, up to a quarter for requests between servers."""
         clients = min(max(limit // 2, limit - OTHERS_MAX), PUBLIC_MAX)
         return cls(
             per_listener=max(1, clients // max(1, listeners)),
-            per_peer=max(_PER_PEER_MIN, min(limit // 8 // max(1, peers), PER_PEER_MAX)),
+            for_peers=max(_PEERS_MIN, min(limit // 8, PEERS_MAX)),
         )
 
 

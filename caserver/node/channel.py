@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
@@ -36,7 +36,7 @@ from caserver.operations.request import Answer, Request
 PATH = "/internal"
 FRAME_MAX = 4 * 1024 * 1024  # bytes; the largest request body of the API, escaped as JSON, fits
 _NUMBER_BYTES = 8  # before each frame
-_CONNECTIONS_MAX = 256  # from each peer
+_CONNECTIONS_MAX = 1024  # from all peers
 _CONNECT_TIMEOUT = 3.0  # seconds, including the handshakes
 _NEWCOMERS = 64  # connections at the listener that have not yet presented the certificate of a peer
 _HEARTBEAT = (
@@ -59,14 +59,13 @@ class _PeerConnector(aiohttp.TCPConnector):
 
     def __init__(self, identity: NodeIdentity, peer: str) -> None:
         super().__init__(ssl=identity.client_context(), use_dns_cache=False)
-        self._identity = identity
         self._expected = peer
 
     async def connect(self, req: Any, traces: Any, timeout: Any) -> Any:  # noqa: ASYNC109 the base class's signature
         """Open a connection (the session calls this)."""
         connection = await super().connect(req, traces, timeout)
         transport = connection.transport
-        proven = None if transport is None else self._identity.peer_name(transport.get_extra_info("ssl_object"))
+        proven = None if transport is None else certified_name(transport.get_extra_info("ssl_object"))
         if proven != self._expected:
             connection.close()
             raise _WrongPeer(f"it identifies itself as {proven!r}")
@@ -127,20 +126,21 @@ class Channel:
     def __init__(
         self,
         identity: NodeIdentity,
-        node: str,
         *,
-        peers: Mapping[str, tuple[str, int]],
+        address_of: Callable[[str], tuple[str, int] | None],
         bind: tuple[str, int],
-        connections_per_peer: int = _CONNECTIONS_MAX,
+        connections: int = _CONNECTIONS_MAX,
         frame_max: int = FRAME_MAX,
     ) -> None:
-        """``frame_max`` is the size limit for requests and answers, in bytes."""
+        """``address_of`` returns the present address of another server of the cluster, and None for any other name.
+
+        ``frame_max`` is the size limit for requests and answers, in bytes.
+        """
         self._frame_max = frame_max
         self._message_max = frame_max + _NUMBER_BYTES + 1  # aiohttp refuses a message that has exactly the limit
-        self._per_peer = connections_per_peer
+        self._connections = connections
         self._identity = identity
-        self._node = node
-        self._peers = {name: address for name, address in peers.items() if name != node}
+        self._address_of = address_of
         self._bind = bind
         self._sessions: dict[str, aiohttp.ClientSession] = {}
         self._links: dict[str, asyncio.Task[_Link]] = {}  # to each peer; open, being opened, or failed
@@ -150,7 +150,7 @@ class Channel:
 
     async def start(self, serve: Serve) -> None:
         """Bind the listener and answer requests with ``serve``; OSError if the address cannot be bound."""
-        connections = self._per_peer * len(self._peers) + _NEWCOMERS
+        connections = self._connections + _NEWCOMERS
         limits = Limits(
             connections, per_client=0, newcomers=_NEWCOMERS, opening_seconds=_CONNECT_TIMEOUT, dual_stack=True
         )
@@ -186,8 +186,6 @@ class Channel:
 
     async def send(self, node: str, frame: bytes, deadline: float) -> bytes:
         """Send one frame to ``node`` and return the answer frame (port ``Hop``)."""
-        if node not in self._peers:
-            raise NotLeader(f"{node} is not among the configured peers")
         if len(frame) > self._frame_max:
             raise InvalidRequest(f"a frame between servers is larger than {self._frame_max} bytes")
         try:
@@ -214,8 +212,9 @@ class Channel:
         return await asyncio.shield(opening)
 
     async def _connect(self, node: str) -> _Link:
-        host, port = self._peers[node]
-        url = f"https://{host_port(host, port)}{PATH}"
+        if (address := self._address_of(node)) is None:
+            raise NotLeader(f"{node} is not among the known servers")
+        url = f"https://{host_port(*address)}{PATH}"
         async with asyncio.timeout(_CONNECT_TIMEOUT):
             socket = await self._session(node).ws_connect(
                 url,
@@ -240,8 +239,8 @@ class Channel:
     async def _handle(self, serve: Serve, request: web.BaseRequest) -> web.StreamResponse:
         transport = request.transport
         peer = None if transport is None else certified_name(transport.get_extra_info("ssl_object"))
-        if peer is None or peer not in self._peers:
-            _log.warning("connection refused: not a configured peer", peer=peer)
+        if peer is None or self._address_of(peer) is None:
+            _log.warning("connection refused: not a server of this cluster", peer=peer)
             if transport is not None:
                 transport.abort()
             return web.Response(status=HTTPStatus.FORBIDDEN)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from caserver.errors import Corrupt
-from caserver.raft.entries import CONTROL, Entry
+from caserver.raft.entries import Entry, control
 from caserver.raft.ports import Seals, StateMachine
 from caserver.raft.seam import Core
 from caserver.raft.storage import snapshot_file
@@ -111,8 +111,9 @@ class Compaction:
         previous, last = self._core.entry(index - 1), self._core.entry(index)
         if previous is not None and last is not None:
             self._secret_erased = False
-            # The shortened log begins with the previous entry. Only its index and term matter; its command may hold a secret.
-            previous = (CONTROL, previous[1], previous[2])
+            # The shortened log begins with the previous entry. Its command may hold a secret, and is not applied again.
+            # The list of servers takes its place, so every log holds its list.
+            previous = (control(self._journal.configuration(index - 1)), previous[1], previous[2])
             keys = self._seals.of_state(self._machine.state)
             self.draft = Draft(self._machine.dump(), previous=previous, last=last, keys=keys)
 

@@ -6,6 +6,8 @@ pysyncobj counts the votes. These rules keep one slow server from deposing a hea
 * A server that hears its leader ignores candidates, unless the leader handed leadership over.
 * A sender with an old term gets a reply with the current one.
 * A vote counts once, and only between servers that have a vote.
+* A candidate counts the servers on its own list. A voter ignores its list, which may be older than that of the candidate.
+* Only a listed server deposes a leader by its term.
 """
 
 from __future__ import annotations
@@ -129,7 +131,7 @@ class Elections:
         if peer == self._core.leader() and not self._core.is_leader():
             self._leader_lost = True
             # All servers notice at the same time. They take turns, or they would split the vote.
-            left = sorted({self._node, *self._members.peers} - {peer})
+            left = sorted({self._node, *self._members.others} - {peer})
             self._timer.expire(after=self._timing.timeout_min / 8 * (1 + left.index(self._node)))
 
     def silence(self) -> float:
@@ -138,7 +140,7 @@ class Elections:
 
     def last_contact(self) -> float:
         """Like ``silence``, but a former leader counts from the last answers of a majority that a call has seen."""
-        if self._core.is_leader() and (answers := sorted(map(self._core.last_response, self._members.peers))):
+        if self._core.is_leader() and (answers := sorted(map(self._core.last_response, self._members.others))):
             self._led_at = answers[len(answers) // 2]
         return min(self.silence(), max(0.0, self._clock.monotonic() - self._led_at))
 
@@ -153,7 +155,7 @@ class Elections:
         """Whether this server hears a leader, or leads and hears a majority."""
         since = self._clock.monotonic() - self._timing.timeout_min
         if self._core.is_leader():
-            peers = self._members.peers
+            peers = self._members.others
             return is_majority({peer for peer in peers if self._core.last_response(peer) > since}, peers)
         heard = self._core.leader() is not None and self._leader_heard_at > since and not self._leader_lost
         return heard or self._supports_leader()
@@ -180,11 +182,11 @@ class Elections:
 
     def first_campaign(self) -> None:
         """Let the first server by name campaign at once: a new cluster has no leader to wait for."""
-        if self._node < min(self._members.peers) and self._members.may_campaign():
+        if self._node < min(self._members.others, default="") and self._members.may_campaign():
             self._timer.expire()
 
     def _ask_for_pre_votes(self) -> None:
-        term, peers = self._core.term() + 1, self._members.peers
+        term, peers = self._core.term() + 1, self._members.others
         self._pre_votes = (term, set())
         _, last_index, last_term = self._core.last()
         for peer in peers:
@@ -200,7 +202,7 @@ class Elections:
         if not self._members.is_voter(peer) or self._hears_leader():
             return
         supporters.add(peer)
-        if is_majority(supporters, self._members.peers):
+        if is_majority(supporters, self._members.others):
             self._pre_votes = (0, set())
             self._campaign_term = term
 
@@ -246,7 +248,7 @@ class Elections:
             self._core.deliver(peer, request)
 
     def _may_vote_for(self, peer: str) -> bool:
-        if self._members.has_vote and self._members.is_voter(peer):
+        if self._members.has_vote and self._members.has_log(peer):
             return True
         self._refused["no_vote"] += 1
         return False
@@ -259,8 +261,8 @@ class Elections:
             self._campaign_term = self._transfer_term = self._core.term() + 1
 
     def take_term(self, peer: str, message: NewerTerm) -> None:
-        """Step down: a voter is in a later term."""
-        if message.term > self._core.term() and self._members.is_voter(peer):
+        """Step down: a voter is in a later term, or a server that is to be added and would never follow."""
+        if message.term > self._core.term() and (self._members.is_voter(peer) or self._members.is_invited(peer)):
             self._core.step_down(message.term)
             self._timer.rearm(part=0.5)
 

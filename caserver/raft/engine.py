@@ -3,7 +3,7 @@
 Step 7 of a leaf: replicate the command.
 
 ``Engine`` joins pysyncobj's protocol (``seam.Core``) with the parts that the package lacks or does badly: ``Members``,
-``Elections``, ``Replication``, ``Reads`` and ``Compaction``. It adds a bounded queue and exact outcomes.
+``Elections``, ``Replication``, ``Reads``, ``Changes`` and ``Compaction``. It adds a bounded queue and exact outcomes.
 
 The order of a tick makes the log both durable and fast: append the queued commands and send them at once; flush the
 journal once; send the promises that rest on it; count commits, apply, and report the outcomes. The driver calls ``tick``
@@ -14,7 +14,7 @@ must stop: its memory cannot be trusted any more, its files can.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 from typing import Any
 
@@ -22,8 +22,10 @@ from msgspec import Struct
 
 from caserver.environment import Clock, Entropy
 from caserver.errors import Corrupt
+from caserver.internode.addresses import AddressBook
 from caserver.internode.releases import Release, both_releases
 from caserver.raft import messages
+from caserver.raft.changes import Changes
 from caserver.raft.compaction import Compaction
 from caserver.raft.elections import Elections, ElectionTimer, Timing
 from caserver.raft.entries import COMMAND, CONTROL, FIRST_INDEX
@@ -40,6 +42,7 @@ from caserver.raft.messages import (
 )
 from caserver.raft.peers import Outbox, PeerView, is_majority
 from caserver.raft.ports import (
+    ChangeOutcome,
     Committed,
     Leadership,
     Marker,
@@ -47,6 +50,7 @@ from caserver.raft.ports import (
     Outcome,
     OutcomeUnknown,
     Seals,
+    ServerChange,
     StateMachine,
 )
 from caserver.raft.reads import Reads
@@ -59,6 +63,8 @@ from caserver.raft.storage.snapshot_file import Snapshot, SnapshotFile
 COMMAND_BYTES_MAX = 256 << 10
 QUEUE_MAX = 4096  # commands between two ticks
 SNAPSHOT_EVERY = 4096  # entries
+# An empty single server listens so many seconds before it forms a cluster. It may have lost its disk after servers were added.
+ALONE_SECONDS = 1.0
 _COMMIT_DELAY = 0.002  # seconds that followers wait for a new commit index, which then covers more entries
 
 
@@ -86,7 +92,7 @@ class Engine:
         self,
         *,
         node: str,
-        peers: Sequence[str],
+        addresses: AddressBook,
         machine: StateMachine[Any, Any, Any],
         journal: Journal,
         snapshot: Snapshot | None,
@@ -102,12 +108,12 @@ class Engine:
         seals: Seals[Any] | None = None,
         releases: Callable[[], Mapping[str, Release]] = dict,
     ) -> None:
-        """``peers`` are the others; ``journal`` agrees with ``snapshot``; ``rejoin`` makes a server without a log a learner.
+        """``journal`` agrees with ``snapshot``; ``rejoin`` makes a server without a log a learner.
 
         ``origin`` is the last index that the log began with: higher than the first one if the log began with an import.
         """
         bind_monotonic(clock.monotonic)
-        self._node, self._machine, self._journal, self._clock, self._timing = node, machine, journal, clock, timing
+        self._node, self._machine, self._journal, self._clock, self.timing = node, machine, journal, clock, timing
         self._releases = releases
         self._queue: deque[Proposal] = deque()
         self._transfer: _Transfer | None = None
@@ -117,16 +123,27 @@ class Engine:
         self._report_due = self._started + REPORT_SECONDS
         self.vitals = Vitals()
         self.refused: Counter[str] = Counter()  # messages, by the rule that they broke
-        self._peers = {peer: PeerView() for peer in peers}
+        self._peers = dict[str, PeerView]()
         self._timer = ElectionTimer(clock, entropy, timing)
         core = self._core = Core(
-            node, peers, hooks=self, journal=journal, heartbeat=timing.heartbeat, timeout=timing.timeout_max
+            node, hooks=self, journal=journal, heartbeat=timing.heartbeat, timeout=timing.timeout_max
         )
         outbox = self._outbox = Outbox(network, self._peers)
         self.compaction = Compaction(core, journal, machine, snapshots, seals or Seals(), every=snapshot_every)
         run_id = entropy.bytes(8).hex()
         members = self.members = Members(
-            node, self._peers, core, outbox, self.compaction, marker, clock, run_id=run_id, rejoin=rejoin, origin=origin
+            node,
+            self._peers,
+            addresses,
+            core,
+            journal,
+            outbox,
+            self.compaction,
+            marker,
+            clock,
+            run_id=run_id,
+            rejoin=rejoin,
+            origin=origin,
         )
         elections = self._elections = Elections(
             node, core, members, outbox, clock, timing, timer=self._timer, refused=self.refused
@@ -135,8 +152,10 @@ class Engine:
         replication = self._replication = Replication(
             core, members, elections, self.compaction, outbox, clock, refused=self.refused
         )
+        self._changes = Changes(node, core, members, replication, reads, clock, timing, transfer=self.transfer)
         self._handlers: dict[type[Message], Callable[[str, Any], None]] = {
             ServerReport: self._take_report,
+            messages.ServerList: members.take_list,
             messages.AppendEntries: replication.take_entries,
             messages.Heartbeat: replication.take_entries,
             messages.SnapshotChunk: replication.take_chunk,
@@ -152,15 +171,17 @@ class Engine:
         }
         if snapshot is not None:
             self.compaction.restore(snapshot)
-        if not peers:
-            marker.mark_initialised()
-            self._timer.expire()  # a single server leads at the first tick
+        members.refresh()
+        self._form_at = float("inf")  # monotonic time at which a single server begins to lead
+        if not members.others and members.stage is not Stage.LEARNER:
+            waits = addresses.listens and not members.has_vote
+            self._form_at = self._started + (ALONE_SECONDS if waits else 0.0)
 
     # -- driving
 
     def receive(self, peer: str, message: Message) -> bool:
         """Take one message of an authenticated peer; whether a tick is due because of it."""
-        self._peers[peer].heard_at = self._clock.monotonic()
+        self.members.view(peer).heard_at = self._clock.monotonic()
         self._handlers[type(message)](peer, message)
         if not isinstance(message, AppendReply):
             return True
@@ -168,6 +189,7 @@ class Engine:
         return self._transfer is not None or self._replication.is_behind(peer) or self._core.can_commit()
 
     def _take_report(self, peer: str, report: ServerReport) -> None:
+        self.members.refresh()  # the hello before it may have named the first servers
         if self.members.take(peer, report):
             if report.stage in {Stage.EMPTY, Stage.LEARNER}:
                 self._replication.lost_log(peer)
@@ -192,6 +214,8 @@ class Engine:
 
     def link(self, peer: str, *, up: bool) -> None:
         """The link on which this server sends to ``peer`` came up or went down."""
+        self.members.view(peer)
+        self.members.refresh()
         self._replication.link_changed(peer)
         self._core.link(peer, up=up)
         self.members.link(peer, up=up)
@@ -203,7 +227,10 @@ class Engine:
         core, now = self._core, self._clock.monotonic()
         if now >= self._report_due:
             self._report_due = now + REPORT_SECONDS
+            self.members.is_lost = self._elections.known_leader() is None
             self.members.report()
+        if now >= self._form_at:
+            self._lead_alone()
         campaign = self._elections.start_campaign()
         if self._queue:
             self._append_queue()
@@ -218,13 +245,20 @@ class Engine:
             self._lead(committed)
         else:
             self._transfer, self._commit_due = None, float("inf")
+        self._changes.run(transferring=self._transfer is not None)
         self._reads.run()
+
+    def _lead_alone(self) -> None:
+        self._form_at = float("inf")
+        if self.members.stage is Stage.EMPTY:
+            self.members.become_voter()
+        self._timer.expire()
 
     def next_wakeup(self) -> float:
         """Monotonic time at which ``tick`` must run again if nothing happens before."""
         leads = self._core.is_leader()
         due = min(self._core.heartbeat_due(), self._commit_due) if leads else self._timer.deadline
-        return min(due, self._report_due)
+        return min(due, self._report_due, self._form_at)
 
     def _flush(self) -> None:
         if self._journal.dirty:
@@ -240,7 +274,7 @@ class Engine:
         if now >= self._commit_due:
             self._core.send_now()
         self._replication.send_to_behind()
-        self.members.promote_learners(self._replication.next_indexes, settled=self._timing.timeout_max)
+        self.members.promote_learners(self._replication.next_indexes, settled=self.timing.timeout_max)
         self._continue_transfer(now)
 
     # -- proposing
@@ -291,6 +325,10 @@ class Engine:
         """Call ``done(None)`` when the state holds everything committed before now, or ``done(reason)`` if that is unknown."""
         self._reads.barrier(done)
 
+    def change_servers(self, change: ServerChange, done: Callable[[ChangeOutcome], None]) -> None:
+        """Make one attempt to add or remove a server. The caller checks the cluster level."""
+        self._changes.begin(change, done)
+
     # -- called by pysyncobj's protocol (seam.Hooks)
 
     def send(self, peer: str, message: TermMessage) -> bool:
@@ -322,7 +360,7 @@ class Engine:
         elif kind != CONTROL:
             raise Corrupt(f"entry {index} is of kind {kind!r}, which no version of caserver writes")
         elif content:
-            self.members.apply_promotion(index, content)
+            self.members.apply(index, command)
         self.compaction.applied(index, before, self._machine.state)
         return result
 
@@ -347,7 +385,7 @@ class Engine:
         if not self._core.is_leader() or not self._successors(to):
             return False
         if self._transfer is None:
-            self._transfer = _Transfer(to, self._clock.monotonic() + self._timing.timeout_max)
+            self._transfer = _Transfer(to, self._clock.monotonic() + self.timing.timeout_max)
         return True
 
     def _continue_transfer(self, now: float) -> None:
@@ -384,7 +422,9 @@ class Engine:
         leader, term, is_leader = self._leader()
         members, now = self.members, self._clock.monotonic()
         further, nearer = members.clock_offsets()
-        keys = {peer: view.keys for peer, view in self._peers.items() if view.keys is not None}
+        listed = {peer: self._peers[peer] for peer in members.others}
+        addresses = {name: members.addresses.of(name) for name in (self._node, *self._shown_peers())}
+        keys = {peer: view.keys for peer, view in listed.items() if view.keys is not None}
         sure = self._transfer is None and self._transferred_term != term  # no peer was asked to take over
         releases = self._releases()
         conflicts = {name: each.conflict for name, each in releases.items() if each.conflict}
@@ -393,32 +433,40 @@ class Engine:
             leader=leader,
             term=term,
             is_leader=is_leader,
-            is_voter=members.has_vote,
+            is_voter=members.has_vote and members.is_listed,
+            is_listed=members.is_listed,
+            is_removed=members.is_removed,
             fresh_until=self._reads.fresh_until() if sure else float("-inf"),
             last_contact=self._elections.last_contact(),
             seen_at=now,
             clock_offset=further,
             clock_outvoted=nearer,
-            peers={peer: view.linked for peer, view in self._peers.items()},
-            silences={peer: now - max(view.heard_at, view.linked_at) for peer, view in self._peers.items()},
+            peers={peer: view.linked for peer, view in listed.items()},
+            addresses={name: address for name, address in addresses.items() if address is not None},
+            list_index=members.configuration.index,
+            silences={peer: now - max(view.heard_at, view.linked_at) for peer, view in listed.items()},
             obstacle=members.obstacle(),
             keys=keys if members.keys is None else keys | {self._node: members.keys},
             releases=releases,
-            excluded="" if is_majority(self._peers.keys() - conflicts, self._peers) else min(conflicts.values()),
+            excluded="" if is_majority(listed.keys() - conflicts, listed) else min(conflicts.values()),
         )
+
+    def _shown_peers(self) -> list[str]:
+        return sorted(peer for peer, view in self._peers.items() if view.linked or peer in self.members.others)
 
     def status(self) -> RaftStatus:
         """Return figures for operators."""
         core, now, vitals = self._core, self._clock.monotonic(), self.vitals
         _, last_index, last_term = core.last()
+        has = {peer: self._replication.next_indexes.get(peer, 1) - 1 for peer in self._shown_peers()}
         return RaftStatus(
             leadership=self.leadership(),
             last_index=last_index,
             last_term=last_term,
             commit_index=core.commit_index(),
             applied_index=core.applied_index(),
-            contact_max=self._timing.timeout_min,
-            peers={peer: peer_status(core, self.members, peer, now) for peer in self._peers},
+            contact_max=self.timing.timeout_min,
+            peers={peer: peer_status(core, self.members, peer, has=has[peer], now=now) for peer in has},
             running_for=now - self._started,
             campaigns=self._elections.campaigns,
             wins=vitals.wins,

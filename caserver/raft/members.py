@@ -1,4 +1,7 @@
-"""Votes: how a server gets its vote, and how it learns which peers have one.
+"""The list of servers, and the votes: how a server gets its vote, and how it learns which peers have one.
+
+A server counts if it is listed and has a vote. The list is the newest ``Configuration`` in the log, committed or not; without
+one, it is the list that the generation began with. A connected server that is not listed gets the log and a vote, too.
 
 A new cluster has no members yet, so it forms in two steps. Each step needs all listed servers.
 A server that has heard from every peer that its log is empty gives itself a vote (stage *forming*). A forming server
@@ -12,20 +15,23 @@ leader proposes a ``Promotion``, which gives it a vote again.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
-import msgspec
+from msgspec.structs import replace
 
 from caserver.environment import Clock
 from caserver.errors import Corrupt
+from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.raft.compaction import Compaction
-from caserver.raft.entries import CONTROL, FIRST_INDEX, Promotion
-from caserver.raft.messages import ServerReport, Stage
+from caserver.raft.entries import FIRST_INDEX, Configuration, Promotion, control, control_in
+from caserver.raft.messages import ServerList, ServerReport, Stage
 from caserver.raft.peers import Outbox, PeerView
 from caserver.raft.ports import KeyReport, Marker
 from caserver.raft.seam import Core
+from caserver.raft.storage.journal import Journal
 
 REPORT_SECONDS = 1.0  # between two reports to each peer, and between two proposals to promote the same learner
+INVITED_SECONDS = 10.0  # for which the leader tries to connect to a server after a request to add it
 
 _WITH_VOTE = {Stage.FORMING, Stage.MEMBER}
 _WITHOUT_ENTRIES = {Stage.EMPTY, Stage.FORMING}
@@ -51,8 +57,10 @@ class Members:
     def __init__(
         self,
         node: str,
-        peers: Mapping[str, PeerView],
+        peers: dict[str, PeerView],
+        addresses: AddressBook,
         core: Core,
+        journal: Journal,
         outbox: Outbox,
         compaction: Compaction,
         marker: Marker,
@@ -69,34 +77,119 @@ class Members:
         self._proposed: dict[str, float] = {}  # run ID of a learner -> time of the last proposal to promote it
         self.keys: KeyReport | None = None  # of this server
         self.changes = 0  # counts changes of the known facts
+        self.addresses, self._journal = addresses, journal
+        self._invited: dict[str, tuple[ServerAddress, float]] = {}  # with the monotonic end of the invitation
+        self.is_lost = True  # no leader is known, so any first contact may help
+        self._first = self.configuration = Configuration(0, {})
+        self.servers: tuple[str, ...] = ()  # listed, sorted
+        self.others: tuple[str, ...] = ()  # the same without this server
+
+    # -- the list
+
+    def refresh(self) -> None:
+        """Put the newest list into force; to be called after every change of the log or the marker."""
+        if tuple(self._first.servers) != self._marker.first_servers:
+            self._first = Configuration(0, dict.fromkeys(self._marker.first_servers))
+        newest = self._journal.configuration() or self._first
+        if newest is self.configuration:
+            return
+        before, self.configuration, self.servers = self.others, newest, tuple(sorted(newest.servers))
+        self.others = tuple(name for name in self.servers if name != self._node)
+        for peer in sorted({*before} ^ {*self.others}):
+            self.view(peer)
+            self._core.set_listed(peer, listed=peer in self.others)
+        self.changes += 1
+        self._connect()
+
+    def append(self, configuration: Configuration, decided: Callable[[object, int], None]) -> None:
+        """Append the next list, which is in force at once (leader only)."""
+        self._core.append(control(configuration), decided)
+        self.refresh()
+        self._core.send_now()
+
+    def is_settled(self) -> bool:
+        """Whether the list and the first entry of this leader's term are committed."""
+        return self._core.term_applied() and self._core.commit_index() >= self.configuration.index
+
+    def invite(self, name: str, address: ServerAddress) -> None:
+        """Connect to a server that is to be added: it may know none of the present servers."""
+        self._invited[name] = address, self._clock.monotonic() + INVITED_SECONDS
+        self._connect()
+
+    def is_invited(self, peer: str) -> bool:
+        """Whether a request to add ``peer`` is under way."""
+        return peer in self._invited
+
+    def take_list(self, peer: str, message: ServerList) -> None:
+        """Note the list of a peer. Only its removals count here; its servers are just tried."""
+        self.peers[peer].committed = message.committed
+        self._notice_removal(message.committed)
+        self._connect()
+
+    def _connect(self) -> None:
+        now, own = self._clock.monotonic(), self.configuration
+        self._invited = {name: each for name, each in self._invited.items() if each[1] > now}
+        wanted: dict[str, ServerAddress | None] = dict.fromkeys(self.addresses.first_contacts if self.is_lost else ())
+        heard = [view.committed for view in self.peers.values() if view.committed and view.committed.index >= own.index]
+        for each in (own, *heard):
+            wanted |= {name: address or wanted.get(name) for name, address in each.servers.items()}
+        self.addresses.follow(wanted | {name: address for name, (address, _) in self._invited.items()})
+
+    def _committed(self) -> Configuration:
+        return self._journal.configuration(self._core.commit_index()) or self._first
+
+    def _notice_removal(self, committed: Configuration) -> None:
+        removal = committed.removed.get(self._node)
+        if removal is not None and self.has_vote and removal.index > self._marker.since:
+            self._marker.mark_removed()
+            self.changes += 1
+            self.report()
 
     # -- this server
 
     @property
     def stage(self) -> Stage:
         """The stage of this server."""
-        if self._marker.initialised:
+        if self.has_vote:
             return Stage.MEMBER if self._core.last()[1] > self._origin else Stage.FORMING
-        return Stage.LEARNER if self._rejoin else Stage.EMPTY
+        return Stage.LEARNER if self._rejoin or self.is_removed else Stage.EMPTY
 
     @property
     def has_vote(self) -> bool:
         """Whether this server has a vote."""
-        return self._marker.initialised
+        return self._marker.initialised and not self._marker.removed
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether this server is on its own list."""
+        return self._node in self.configuration.servers and not self.is_removed
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether its removal is committed. It still follows the leader, so that requests in progress can end."""
+        return self._marker.removed
 
     def may_campaign(self) -> bool:
-        """Whether this server has a vote and, in a new cluster, all others have one, too.
+        """Whether this server is listed and has a vote and, in a new cluster, all others have one, too.
 
         Migrated servers begin with different snapshots. The latest must win, because no server takes an earlier one.
         """
         if self.stage is not Stage.FORMING:
-            return self.has_vote
-        return all(self.is_voter(peer) and view.snapshot_index <= self._origin for peer, view in self.peers.items())
+            return self.has_vote and self.is_listed
+        return all(self.is_voter(peer) and self.peers[peer].snapshot_index <= self._origin for peer in self.others)
 
     def report(self) -> None:
         """Describe this server to every connected peer."""
         for peer in self.peers:
             self._outbox.send(peer, self._report())
+            self._send_list(peer)
+        self._connect()
+
+    def _send_list(self, peer: str) -> None:
+        committed = self._committed()
+        if committed.index or peer not in committed.servers:  # otherwise its release may not know the message
+            servers = {name: self.addresses.of(name) or address for name, address in committed.servers.items()}
+            self._outbox.send(peer, ServerList(replace(committed, servers=servers)))
 
     def _report(self) -> ServerReport:
         index, state_hash = self._compaction.newest
@@ -107,6 +200,13 @@ class Members:
 
     # -- peers
 
+    def view(self, peer: str) -> PeerView:
+        """Return the known facts about any server of the cluster."""
+        if peer not in self.peers:
+            self.peers[peer] = PeerView()
+            self._core.meet(peer)
+        return self.peers[peer]
+
     def link(self, peer: str, *, up: bool) -> None:
         """A link to ``peer`` came up or went down."""
         view = self.peers[peer]
@@ -114,8 +214,9 @@ class Members:
         view.linked = up and self._outbox.open(peer, self._report())
         if up:
             view.linked_at = self._clock.monotonic()
+            self._send_list(peer)
         else:  # only now: the first report of a peer may arrive before the link to it is up
-            view.clock_ahead = view.keys = None
+            view.clock_ahead = view.keys = view.committed = None
 
     def take(self, peer: str, report: ServerReport) -> bool:
         """Note the report of a peer; whether its stage or its process is another one than before."""
@@ -128,23 +229,35 @@ class Members:
         view.stage, view.run_id, view.since = report.stage, report.run_id, self._clock.monotonic()
         return True
 
-    def is_voter(self, peer: str) -> bool:
-        """Whether ``peer`` reported that it has a vote."""
+    def has_log(self, peer: str) -> bool:
+        """Whether ``peer`` reported that it has a vote, and so remembers its promises."""
         return self.peers[peer].stage in _WITH_VOTE
+
+    def is_voter(self, peer: str) -> bool:
+        """Whether ``peer`` counts."""
+        return peer in self.others and self.has_log(peer)
+
+    def keys_lacking(self, peer: str) -> list[str]:
+        """Return the IDs of the cluster secrets that this server uses, and that a connected peer does not hold."""
+        theirs = self.peers[peer].keys if peer in self.peers else None
+        if self.keys is None or theirs is None:
+            return []
+        return sorted({self.keys.held[0], *self.keys.stored} - {*theirs.held})
 
     def is_assumed_voter(self, peer: str) -> bool:
         """Like ``is_voter``, but a peer that has not reported yet counts if the log has entries.
 
-        Every listed server had a vote when the log began.
+        Every server had a vote when it was listed.
         """
-        return self.is_voter(peer) or (self.stage is Stage.MEMBER and self.peers[peer].stage is Stage.UNKNOWN)
+        is_unheard = self.stage is Stage.MEMBER and self.peers[peer].stage is Stage.UNKNOWN
+        return peer in self.others and (self.has_log(peer) or is_unheard)
 
     def clock_offsets(self) -> tuple[float, float]:
         """Seconds by which this server's wall clock is ahead of the two medians of all connected servers.
 
         The median further away comes first: with a single peer, either clock may be wrong.
         """
-        connected = [view.clock_ahead for view in self.peers.values() if view.linked]
+        connected = [self.peers[peer].clock_ahead for peer in self.others if self.peers[peer].linked]
         ahead = sorted([0.0, *(each for each in connected if each is not None)])
         nearer, further = sorted((ahead[(len(ahead) - 1) // 2], ahead[len(ahead) // 2]), key=abs)
         return 0.0 - further, 0.0 - nearer
@@ -160,8 +273,8 @@ class Members:
                 "if its disk was lost or replaced, start it with -rejoin; if not, give it its old data directory back"
                 + ("" if self._origin == FIRST_INDEX else _EARLIER_MIGRATION.format(peer))
             )
-        if all(view.stage in _WITHOUT_ENTRIES for view in self.peers.values()):
-            self._become_voter()
+        if self.others and all(self.peers[each].stage in _WITHOUT_ENTRIES for each in self.others):
+            self.become_voter()
 
     def promote_learners(self, next_indexes: Mapping[str, int], *, settled: float) -> None:
         """Propose a vote for each learner that has caught up and reported for ``settled`` seconds (leader only)."""
@@ -173,22 +286,21 @@ class Members:
             proposed = self._proposed.get(view.run_id, float("-inf"))
             if now - view.since > settled and now - proposed >= REPORT_SECONDS:
                 self._proposed[view.run_id] = now
-                self._core.append(CONTROL + msgspec.msgpack.encode(Promotion(peer, view.run_id)))
+                self._core.append(control(Promotion(peer, view.run_id)))
                 self._core.send_soon()
 
-    def apply_promotion(self, index: int, content: bytes) -> None:
+    def apply(self, index: int, command: bytes) -> None:
         """Apply a committed control entry."""
-        try:
-            promotion = msgspec.msgpack.decode(content, type=Promotion)
-        except ValueError as exc:
-            raise Corrupt(
-                f"entry {index} is a control entry of a later release; upgrade caserver on this server"
-            ) from exc
-        if promotion == Promotion(self._node, self._run_id) and not self.has_vote:
-            self._become_voter()
+        content = control_in(command, index)
+        if isinstance(content, Configuration):
+            self._notice_removal(content)
+            self.report()
+        elif content == Promotion(self._node, self._run_id) and not self._marker.initialised:
+            self.become_voter(index)
 
-    def _become_voter(self) -> None:
-        self._marker.mark_initialised()
+    def become_voter(self, since: int = 0) -> None:
+        """Give this server a vote; ``since`` is the index of its promotion."""
+        self._marker.mark_initialised(since)
         self.report()
 
     # -- a new cluster that does not form
@@ -201,12 +313,11 @@ class Members:
         needed = {Stage.EMPTY: _WITHOUT_ENTRIES, Stage.FORMING: _WITH_VOTE}.get(self.stage)
         if needed is None:
             return None
-        missing = [
-            f"{peer} ({self._shown(view.stage)})" for peer, view in self.peers.items() if view.stage not in needed
-        ]
+        stages = {peer: self.peers[peer].stage for peer in self.others}
+        missing = [f"{peer} ({self._shown(stage)})" for peer, stage in stages.items() if stage not in needed]
         if not self._has_import():
             return _NOT_FORMED + ", ".join(missing) if missing else None
-        index, latest = max(((view.snapshot_index, peer) for peer, view in self.peers.items()), default=(0, ""))
+        index, latest = max(((self.peers[peer].snapshot_index, peer) for peer in self.others), default=(0, ""))
         if not missing and index > self._origin:
             missing = [f"{latest} (it has the most recent state)"]
         return _NOT_RESUMED.format(", ".join(missing)) if missing else None
@@ -216,7 +327,8 @@ class Members:
         return self._origin > FIRST_INDEX or any(view.snapshot_index for view in self.peers.values())
 
     def _nobody_has_entries(self) -> bool:
-        return all(view.stage in _WITHOUT_ENTRIES | {Stage.LEARNER} for view in self.peers.values())
+        stages = {view.stage for view in self.peers.values()}
+        return bool(stages) and stages <= _WITHOUT_ENTRIES | {Stage.LEARNER}
 
     def _shown(self, stage: Stage) -> str:
         if stage is Stage.UNKNOWN:

@@ -11,7 +11,7 @@ from typing import Annotated, Protocol
 
 import msgspec
 
-from caserver.raft.entries import COMMAND, CONTROL, Entry
+from caserver.raft.entries import COMMAND, CONTROL, Configuration, Entry
 from caserver.raft.ports import KeyReport
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -42,6 +42,12 @@ class ServerReport(Message, frozen=True, tag=0):
     snapshot_index: Number  # of its newest snapshot; 0 for none
     snapshot_hash: Text  # of the state in it
     keys: KeyReport | None
+
+
+class ServerList(Message, frozen=True, tag=13):
+    """The newest list that the sender knows to be committed. A server that was away finds the leader, or its removal, in it."""
+
+    committed: Configuration
 
 
 class TermMessage(Message, frozen=True):
@@ -146,6 +152,7 @@ class Network(Protocol):
 encode = msgspec.msgpack.Encoder().encode
 _DECODER = msgspec.msgpack.Decoder(
     ServerReport
+    | ServerList
     | AppendEntries
     | AppendReply
     | SnapshotChunk

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 
 from msgspec import Struct
 
+from caserver.raft.entries import Configuration
 from caserver.raft.messages import AppendReply, Message, Network, ServerReport, Stage, Vote, VoteRequest
 from caserver.raft.ports import KeyReport
 
@@ -24,11 +25,12 @@ class PeerView(Struct):
     clock_ahead: float | None = None  # seconds of its wall clock ahead of ours; None: not heard on this link
     keys: KeyReport | None = None  # heard on this link
     snapshot_index: int = 0  # of its newest snapshot
+    committed: Configuration | None = None  # its list of servers, heard on this link
 
 
 def is_majority(supporters: Collection[str], peers: Collection[str]) -> bool:
-    """Whether ``supporters`` and this server are more than half of the cluster."""
-    return 2 * (len(supporters) + 1) > len(peers) + 1
+    """Whether this server and the ``supporters`` among its ``peers`` are more than half of all."""
+    return 2 * (sum(peer in supporters for peer in peers) + 1) > len(peers) + 1
 
 
 class Outbox:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Annotated, Generic, Protocol, TypeVar
 
 import msgspec
 
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.releases import Release
 
 State = TypeVar("State")
@@ -63,6 +65,45 @@ class OutcomeUnknown(msgspec.Struct, frozen=True):
 Outcome = Committed[Result_co] | NotCommitted | OutcomeUnknown
 
 
+class AddServer(msgspec.Struct, frozen=True):
+    """Request to put a running server on the list."""
+
+    name: str
+    address: ServerAddress  # without its forward port, which the server announces
+
+
+class RemoveServer(msgspec.Struct, frozen=True):
+    """Request to take a server off the list, by name or otherwise by ``host:port``."""
+
+    name: str = ""
+    address: str = ""
+
+
+ServerChange = AddServer | RemoveServer
+
+
+class Verdict(StrEnum):
+    """Result of one attempt to change the list. Only ``CHANGED`` has an effect."""
+
+    CHANGED = "changed"
+    UNCHANGED = "unchanged"  # the list is already as requested
+    WAITING = "waiting"  # a later attempt may succeed without the operator
+    NO_MAJORITY = "no majority"  # of the new list answers
+    REFUSED = "refused"
+    UNKNOWN_SERVER = "unknown server"
+
+
+class ChangeAnswer(msgspec.Struct, frozen=True):
+    """Answer of a leader that a majority has confirmed, unless it says to wait."""
+
+    verdict: Verdict
+    name: str  # empty for an unknown address
+    reason: str = ""  # the progress, or the refusal with its remedy
+
+
+ChangeOutcome = ChangeAnswer | NotCommitted | OutcomeUnknown
+
+
 class Seals(msgspec.Struct, Generic[State], frozen=True):
     """Find the IDs (hex) of the keys that sealed the secrets in a command or a state. By default there are no secrets."""
 
@@ -86,7 +127,9 @@ class Leadership:
     leader: str | None
     term: int
     is_leader: bool  # this server leads and has applied the first entry of its term
-    is_voter: bool = True  # False: new, or its disk was lost and it is not promoted yet
+    is_voter: bool = True  # False: new, not listed, or its disk was lost and it is not promoted yet
+    is_listed: bool = True  # False: it was not added yet, or was removed
+    is_removed: bool = False  # the process must end
     # Monotonic time until which no other server can be elected, if clocks run at about the same speed. A leader's state is
     # current until then.
     fresh_until: float = field(default=float("inf"), compare=False)
@@ -96,7 +139,10 @@ class Leadership:
     # are two medians: ``clock_offset`` uses the one further away, ``clock_outvoted`` the nearer one.
     clock_offset: float = field(default=0.0, compare=False)
     clock_outvoted: float = field(default=0.0, compare=False)
-    peers: Mapping[str, bool] = field(default_factory=dict, compare=False)  # name -> connected, without this server
+    peers: Mapping[str, bool] = field(default_factory=dict, compare=False)  # the other listed servers -> connected
+    # Of this server, the listed ones and the connected ones, as far as they are known.
+    addresses: Mapping[str, ServerAddress] = field(default_factory=dict, compare=False)
+    list_index: int = 0  # of the entry with the list of servers; 0 if it has never changed
     silences: Mapping[str, float] = field(default_factory=dict, compare=False)  # name -> seconds since it was heard
     # Why a new cluster cannot elect its first leader, and the remedy.
     obstacle: str | None = field(default=None, compare=False)
@@ -105,6 +151,11 @@ class Leadership:
         default_factory=dict, compare=False
     )  # of this server; of peers as last heard
     excluded: str = ""  # why no majority can work with the release of this server
+
+    @property
+    def servers(self) -> list[str]:
+        """Names of all listed servers, sorted."""
+        return sorted([*self.peers, self.node] if self.is_listed else self.peers)
 
 
 class Disk(Protocol):
@@ -130,11 +181,26 @@ class Disk(Protocol):
 
 
 class Marker(Protocol):
-    """Durable note that this server has a vote."""
+    """Durable facts about this server outside of its log."""
+
+    @property
+    def first_servers(self) -> tuple[str, ...]:
+        """Names of the servers that the generation began with; a learner gets them from its first peer."""
 
     @property
     def initialised(self) -> bool:
-        """Whether it is set."""
+        """Whether this server has got a vote."""
 
-    def mark_initialised(self) -> None:
-        """Set it, durable on return."""
+    @property
+    def since(self) -> int:
+        """Index of the promotion that gave it the vote; 0 for one of the first servers."""
+
+    @property
+    def removed(self) -> bool:
+        """Whether it was removed from its cluster."""
+
+    def mark_initialised(self, since: int = 0) -> None:
+        """Note the vote, durable on return."""
+
+    def mark_removed(self) -> None:
+        """Note the removal, durable on return."""

@@ -33,8 +33,11 @@ class Reads:
         self._clock, self._timing = clock, timing
         self._waiting: list[Done] = []
         self._rounds: dict[int, _Round] = {}
-        self._last_round = 0
-        self._proven = (0, float("-inf"))  # term and start of the last round that a majority confirmed
+        self.last_round = 0
+        self._confirmed: dict[str, int] = {}  # the last round that each peer confirmed
+        # Term, index of the list and start of the last round that a majority confirmed. After two changes of the list,
+        # a majority may have none of its servers.
+        self._proven = (0, 0, float("-inf"))
 
     def barrier(self, done: Done) -> None:
         """Call ``done(None)`` once leadership at a moment after this call is proven."""
@@ -53,25 +56,30 @@ class Reads:
         self._repeat_lost()
         if not self._waiting or not core.term_applied():
             return
-        self._last_round += 1
+        self.last_round += 1
         waiting, self._waiting = self._waiting, []
-        self._rounds[self._last_round] = _Round(core.term(), self._clock.monotonic(), set(), waiting)
+        self._rounds[self.last_round] = _Round(core.term(), self._clock.monotonic(), set(), waiting)
         for peer in self._members.peers:
-            self._outbox.send(peer, ConfirmLeader(core.term(), self._last_round))
-        if is_majority((), self._members.peers):
-            self._finish(self._last_round, None)
+            self._outbox.send(peer, ConfirmLeader(core.term(), self.last_round))
+        if is_majority((), self._members.others):
+            self._finish(self.last_round, None)
 
     def confirm(self, peer: str, message: LeaderConfirmed) -> None:
         """Count the answer of a peer."""
-        asked = self._rounds.get(message.round)
-        if asked is None or not self._members.is_voter(peer) or not self._core.is_leader():
+        if not self._members.has_log(peer) or not self._core.is_leader() or message.term != self._core.term():
             return
-        if not asked.term == message.term == self._core.term():
+        self._confirmed[peer] = max(message.round, self._confirmed.get(peer, 0))
+        asked = self._rounds.get(message.round)
+        if asked is None or asked.term != message.term:
             return
         asked.confirmed_by.add(peer)
-        if is_majority(asked.confirmed_by, self._members.peers):
+        if is_majority(asked.confirmed_by, self._members.others):
             for number in [each for each in self._rounds if each <= message.round]:
                 self._finish(number, None)  # an earlier round asked about an earlier moment
+
+    def confirmed_after(self, number: int) -> set[str]:
+        """Return the peers, listed or not, that confirmed a round after that one."""
+        return {peer for peer, last in self._confirmed.items() if last > number}
 
     def fresh_until(self) -> float:
         """Monotonic time until which a majority elects no other leader.
@@ -79,10 +87,11 @@ class Reads:
         A server that confirmed a leader ignores candidates for half of ``timeout_min``; after a restart, for a quarter.
         This is half of the former, because clocks may run at different speeds.
         """
-        if not self._members.peers:
+        if not self._members.others:
             return float("inf")
-        term, started = self._proven
-        return started + self._timing.timeout_min / 4 if term == self._core.term() else float("-inf")
+        term, listed, started = self._proven
+        holds = (term, listed) == (self._core.term(), self._members.configuration.index)
+        return started + self._timing.timeout_min / 4 if holds else float("-inf")
 
     def _repeat_lost(self) -> None:
         """Move the reads of a round without answers into the next one."""
@@ -100,6 +109,6 @@ class Reads:
     def _finish(self, number: int, reason: str | None) -> None:
         finished = self._rounds.pop(number)
         if reason is None:
-            self._proven = max(self._proven, (finished.term, finished.started))
+            self._proven = max(self._proven, (finished.term, self._members.configuration.index, finished.started))
         for done in finished.waiting:
             done(reason)

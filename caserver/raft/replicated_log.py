@@ -22,7 +22,15 @@ from caserver.raft.compaction import Draft
 from caserver.raft.engine import Engine, Proposal
 from caserver.raft.mailbox import Answers, settle
 from caserver.raft.messages import Message, Network, Stage
-from caserver.raft.ports import Leadership, NotCommitted, Outcome, OutcomeUnknown, StateMachine
+from caserver.raft.ports import (
+    ChangeOutcome,
+    Leadership,
+    NotCommitted,
+    Outcome,
+    OutcomeUnknown,
+    ServerChange,
+    StateMachine,
+)
 from caserver.raft.status import RaftStatus
 
 Command = TypeVar("Command")
@@ -36,7 +44,7 @@ _REFRESH_EVERY = 0.05  # seconds between two updates of the times in ``leadershi
 _STOPPED = "this Raft server has stopped"
 _STAGES = {
     Stage.EMPTY: "data_dir is empty",
-    Stage.LEARNER: "the log of this server was lost; it catches up first",
+    Stage.LEARNER: "this server is new, or its log was lost; it catches up first",
     Stage.FORMING: "every listed server is new",
     Stage.MEMBER: "the log of this server has entries",
 }
@@ -218,6 +226,21 @@ class ReplicatedLog(Generic[Command, State, Result]):
             return False
         return True
 
+    async def change_servers(self, change: ServerChange, *, deadline: float = 5.0) -> ChangeOutcome:
+        """Make one attempt to add or remove a server. ``deadline`` begins after the attempt, which takes an election timeout."""
+        if self._engine is None:
+            return NotCommitted(_STOPPED)
+        future: asyncio.Future[ChangeOutcome] = self._answers.expect(
+            deadline + self._engine.timing.timeout_max,
+            lambda reason: OutcomeUnknown(reason or "no majority confirmed the change in time"),
+        )
+        self._act(lambda engine: engine.change_servers(change, partial(settle, future)))
+        self._request_turn()
+        try:
+            return await future
+        finally:
+            self._answers.forget(future)
+
     def status(self) -> RaftStatus:
         """Return figures for operators."""
         if self._engine is None:
@@ -317,6 +340,8 @@ class ReplicatedLog(Generic[Command, State, Result]):
             leader, leads = leadership.leader, leadership.is_leader
             if (leader, leads) != (before.leader, before.is_leader):
                 _log.info("leadership changed", leader=leader, term=leadership.term, is_leader=leads)
+            if leadership.list_index != before.list_index:
+                _log.info("the list of servers changed", servers=", ".join(leadership.servers))
             engine.vitals.wins += leadership.is_leader and not before.is_leader
             engine.vitals.leader_changes += leadership.leader not in {None, before.leader}
         if state_changed or leadership != before or leadership.peers != before.peers:
@@ -325,7 +350,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
 
     def _log_vote(self, engine: Engine) -> None:
         has_vote = engine.members.has_vote
-        if has_vote is not self._has_vote:
+        if has_vote is not self._has_vote and not engine.members.is_removed:
             self._has_vote = has_vote
             event = "this server has a vote" if has_vote else "this server has no vote yet"
             stage = engine.members.stage

@@ -1,8 +1,8 @@
 """Brings followers to the end of the leader's log: by entries in batches, or by the snapshot in chunks.
 
 pysyncobj trusts every message, so these rules protect it. A reply counts only in the term in which it was given, or a
-minority could commit. A server without a vote is sent entries, but its replies commit nothing. A chunk of a snapshot says
-nothing about the follower's log.
+minority could commit. A server that is not listed or has no vote is sent entries, but its replies commit nothing. A chunk of
+a snapshot says nothing about the follower's log.
 """
 
 from __future__ import annotations
@@ -118,6 +118,9 @@ class Replication:
 
     def _send_to(self, peer: str) -> None:
         core = self._core
+        # A server that is not on its own list cannot campaign. With the longest log it would also refuse every candidate.
+        if peer not in self._members.others and not self._members.is_settled():
+            return
         if core.next_index(peer) <= core.first()[1]:
             self._send_snapshot(peer)
             return
@@ -183,6 +186,12 @@ class Replication:
         if self._core.next_index(peer) <= self._core.last()[1]:
             self._behind.add(peer)
 
+    def progress(self, peer: str) -> str:
+        """Describe how much of the log ``peer`` has."""
+        if (sending := self._sending.get(peer)) is not None:
+            return f"{min(100, 100 * sending.position // len(sending.content))} % of the snapshot is sent"
+        return f"it has entry {self.next_indexes.get(peer, 1) - 1} of {self._core.last()[1]}"
+
     def link_changed(self, peer: str) -> None:
         """The link to ``peer`` changed: chunks on the old one may be lost."""
         self._sending.pop(peer, None)
@@ -203,6 +212,7 @@ class Replication:
         """Append the leader's entries, or note its heartbeat."""
         if self._elections.follow(peer, message.term):
             self._core.deliver(peer, message)
+            self._members.refresh()
 
     def take_chunk(self, peer: str, chunk: SnapshotChunk) -> None:
         """Collect the leader's snapshot, and install it after the last chunk."""
@@ -216,6 +226,7 @@ class Replication:
             self._reply(peer, FIRST_INDEX, reset=True)  # there is one file and one writer: send it once more
         else:
             installed = self._compaction.install(content)
+            self._members.refresh()
             self._reply(peer, self._core.applied_index() + 1, success=installed, reset=not installed)
 
     def _reply(self, peer: str, next_index: int, *, success: bool = False, reset: bool = False) -> None:

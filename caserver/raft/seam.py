@@ -6,8 +6,9 @@
 * the journal is an object of ours, and time comes from ``bind_monotonic``
 * election timeouts, sending of entries, applying, compaction and the queue of commands belong to ``Engine``
 * commits are counted by peer instead of by entry
+* the list of servers comes from entries of ours: pysyncobj pickles its own, and undoes them when a message is repeated
 
-Terms, votes and log matching remain. ``assert_names`` checks at start that the installed version has every private name
+Terms, votes, log matching, and its sets of voters and of read-only servers remain. ``assert_names`` checks at start that the installed version has every private name
 used here.
 """
 
@@ -156,13 +157,11 @@ class Core(SyncObj):  # type: ignore[misc] # pysyncobj carries no types
     Methods only, no properties: ``SyncObj.__init__`` reads every attribute of the half-built object.
     """
 
-    def __init__(
-        self, node: str, peers: Sequence[str], *, hooks: Hooks, journal: Journal, heartbeat: float, timeout: float
-    ) -> None:
+    def __init__(self, node: str, *, hooks: Hooks, journal: Journal, heartbeat: float, timeout: float) -> None:
         """``timeout`` is the longest election timeout; both durations in seconds."""
         install()
         self.hooks = hooks
-        self._peers = {each: Peer(each) for each in peers}
+        self._peers = dict[str, Peer]()
         self._fallback, self._hint_at = timeout, _monotonic() + _HINT_SECONDS
         configuration = SyncObjConf(
             autoTick=False,
@@ -179,9 +178,7 @@ class Core(SyncObj):  # type: ignore[misc] # pysyncobj carries no types
             journalFile=journal,
             fullDumpFile=None,
         )
-        super().__init__(
-            Peer(node), [*self._peers.values()], configuration, nodeClass=Peer, transportClass=_HookTransport
-        )
+        super().__init__(Peer(node), [], configuration, nodeClass=Peer, transportClass=_HookTransport)
 
     # -- messages, between our types and pysyncobj's dictionaries
 
@@ -376,8 +373,8 @@ class Core(SyncObj):  # type: ignore[misc] # pysyncobj carries no types
         return self.is_leader() and self._held_by_majority() > self.commit_index()
 
     def _held_by_majority(self) -> int:
-        last, held = self.last()[1], sorted(self._SyncObj__raftMatchIndex.values())
-        needed = (len(self._peers) + 1) // 2  # peers that make a majority together with this server
+        last, held = self.last()[1], sorted(map(self._SyncObj__raftMatchIndex.get, self._SyncObj__otherNodes))
+        needed = (len(held) + 1) // 2  # peers that make a majority together with this server
         return min(last, held[-needed]) if needed else last
 
     def _count_commits(self) -> None:
@@ -392,10 +389,20 @@ class Core(SyncObj):  # type: ignore[misc] # pysyncobj carries no types
 
     def _require_quorum(self, now: float) -> None:
         """Step down if no majority has answered for an election timeout."""
-        since = now - self._fallback
-        alive = 1 + sum([at > since for at in self._SyncObj__lastResponseTime.values()])
-        if 2 * alive <= len(self._peers) + 1:
+        since, voters = now - self._fallback, self._SyncObj__otherNodes
+        alive = 1 + sum([self._SyncObj__lastResponseTime[peer] > since for peer in voters])
+        if 2 * alive <= len(voters) + 1:
             self.step_down(self.term())
+
+    def meet(self, peer: str) -> None:
+        """Make ``peer`` known as a read-only server: it gets entries, and counts for nothing."""
+        self._SyncObj__onReadonlyNodeConnected(self._peers.setdefault(peer, Peer(peer)))
+
+    def set_listed(self, peer: str, *, listed: bool) -> None:
+        """Begin or cease to count a known peer."""
+        node, following = self._peers[peer], self.next_index(peer)
+        self._SyncObj__doChangeCluster(["add" if listed else "rem", peer, node])
+        self._SyncObj__raftNextIndex[node], self._SyncObj__raftMatchIndex[node] = following, 0
 
     def link(self, peer: str, *, up: bool) -> None:
         """Note that the link to ``peer`` is up or down."""

@@ -22,6 +22,7 @@ class PeerStatus(Struct, frozen=True):
     last_index: int  # highest entry known to be durable there; 0 unless this server leads
     last_term: int  # of that entry; 0 if it is compacted away here
     release: str = ""  # of caserver; empty while it is not connected
+    listed: bool = True
 
 
 class RaftStatus(Struct, frozen=True):
@@ -33,7 +34,7 @@ class RaftStatus(Struct, frozen=True):
     commit_index: int
     applied_index: int
     contact_max: float  # a peer is unhealthy after so many seconds of silence
-    peers: Mapping[str, PeerStatus] = field(default_factory=dict)
+    peers: Mapping[str, PeerStatus] = field(default_factory=dict)  # listed or connected
     running_for: float = 0.0  # seconds
     release: str = ""  # of caserver, here
     campaigns: int = 0
@@ -47,9 +48,9 @@ class RaftStatus(Struct, frozen=True):
     fsync: Totals = field(default_factory=Totals)  # seconds
 
 
-def peer_status(core: Core, members: Members, peer: str, now: float) -> PeerStatus:
-    """Return the status of one peer; ``now`` is monotonic."""
-    view, match = members.peers[peer], core.match_index(peer) if core.is_leader() else 0
+def peer_status(core: Core, members: Members, peer: str, *, has: int, now: float) -> PeerStatus:
+    """Return the status of a peer that has acknowledged entry ``has``; ``now`` is monotonic."""
+    view, match = members.peers[peer], max(has, core.match_index(peer)) if core.is_leader() else 0
     entry = core.entry(match)
     return PeerStatus(
         connected=view.linked,
@@ -58,6 +59,7 @@ def peer_status(core: Core, members: Members, peer: str, now: float) -> PeerStat
         steady_for=now - max(view.since, view.linked_at),
         last_index=match,
         last_term=0 if entry is None else entry[2],
+        listed=peer in members.others,
     )
 
 

@@ -15,11 +15,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
+import structlog
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.environment import Clock, Entropy, InlineWorkers, ThreadWorkers, release
-from caserver.errors import NotLeader, Unavailable
+from caserver.errors import Corrupt, NotLeader, Unavailable
+from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.internode.membership import FIRST_FRAMES, Membership
@@ -29,7 +31,16 @@ from caserver.raft.engine import SNAPSHOT_EVERY, Engine, Proposal
 from caserver.raft.links.streams import Address, Streams
 from caserver.raft.mailbox import Answers, Mailbox, settle
 from caserver.raft.messages import Message
-from caserver.raft.ports import Leadership, NotCommitted, Outcome, Seals, StateMachine
+from caserver.raft.ports import (
+    ChangeOutcome,
+    Leadership,
+    NotCommitted,
+    Outcome,
+    OutcomeUnknown,
+    Seals,
+    ServerChange,
+    StateMachine,
+)
 from caserver.raft.replicated_log import ReplicatedLog, Watchers, unconfirmed_command, unconfirmed_leader
 from caserver.raft.status import RaftStatus
 from caserver.raft.storage.data_dir import DataDir
@@ -48,23 +59,22 @@ _STOPPED = "this Raft server has stopped"
 _SWITCH_SECONDS = 0.0005
 _GRACE_SECONDS = 1.0  # an answer may arrive so much later than its deadline, because it comes from another loop
 
+_log = structlog.get_logger(__name__)
+
 
 class RaftSettings(Struct, frozen=True):
     """Settings of one server."""
 
     node: str
-    peers: Mapping[str, Address] = field(default_factory=dict)  # all servers by name; empty for a single server
+    peers: Mapping[str, ServerAddress] = field(
+        default_factory=dict
+    )  # the ``peer`` blocks; with none, it does not listen
     bind: Address = ("127.0.0.1", 8300)
     multiplier: float = 3.0  # of the election timeout (0.3 to 0.6 s) and the heartbeat (60 ms)
     data_dir: Path | None = None  # None: memory only
     rejoin: bool = False  # the log of this server is lost; it catches up from the others
     snapshot_every: int = SNAPSHOT_EVERY
     frames: int = FIRST_FRAMES  # version of forwarded requests; peers with another one are refused
-
-    @property
-    def others(self) -> list[str]:
-        """Names of the other servers, sorted."""
-        return sorted(set(self.peers) - {self.node})
 
 
 class _NoNetwork:
@@ -136,7 +146,7 @@ class RaftThread(Generic[Command, State, Result]):
 
     @property
     def address(self) -> Address | None:
-        """The address for peers; None for a single server."""
+        """The address for peers; None if this server does not listen."""
         return self._address
 
     @property
@@ -146,7 +156,7 @@ class RaftThread(Generic[Command, State, Result]):
 
     async def step_aside(self) -> None:
         """Hand leadership over if this server leads and another can; to be called while it still serves requests."""
-        if self.leadership.is_leader and self._settings.others:
+        if self.leadership.is_leader and self.leadership.peers:
             await self.transfer_leadership(deadline=Timing.scaled(self._settings.multiplier).timeout_max)
 
     async def stop(self) -> None:
@@ -211,6 +221,16 @@ class RaftThread(Generic[Command, State, Result]):
             return await self._on_raft_loop(self._log.transfer_leadership(to, deadline=deadline), deadline)
         except TimeoutError:
             return False
+
+    async def change_servers(self, change: ServerChange, *, deadline: float = 5.0) -> ChangeOutcome:
+        """Make one attempt to add or remove a server, as ``ReplicatedLog.change_servers``."""
+        if self._log is None or self._is_over():
+            return NotCommitted(_STOPPED)
+        longest = deadline + Timing.scaled(self._settings.multiplier).timeout_max
+        try:
+            return await self._on_raft_loop(self._log.change_servers(change, deadline=deadline), longest)
+        except TimeoutError:
+            return OutcomeUnknown("the Raft thread did not answer in time")
 
     async def status(self) -> RaftStatus:
         """Return figures for operators; Unavailable if the Raft thread has ended or does not answer."""
@@ -301,12 +321,13 @@ class RaftThread(Generic[Command, State, Result]):
     ) -> None:
         settings, membership = self._settings, data.membership(on_fault=log.fail)
         membership.frames = settings.frames
-        streams = self._make_streams(log, membership)
+        addresses = AddressBook(settings.node, settings.peers)
+        streams = self._make_streams(log, addresses, membership)
         journal, snapshot = data.load(on_fault=log.fail)
         network = streams or _NoNetwork()
         engine = Engine(
             node=settings.node,
-            peers=settings.others,
+            addresses=addresses,
             machine=self._machine,
             journal=journal,
             snapshot=snapshot,
@@ -322,6 +343,7 @@ class RaftThread(Generic[Command, State, Result]):
             seals=self._seals,
             releases=partial(membership.releases, settings.node),
         )
+        self._check_blocks(engine.members.servers, is_learner=data.marker.rejoining)
         stored = StoredKeys(engine, journal, self._machine, keyring=self._keyring, seals=self._seals)
         stored.require_held()
         stored.update()
@@ -334,7 +356,7 @@ class RaftThread(Generic[Command, State, Result]):
         if log.failed.done():  # its first tick writes the journal anew; no peer may hear of this server if that fails
             log.failed.result()
         if streams is not None:
-            await self._listen(streams)
+            addresses.listens = await self._listen(streams, needed=bool(engine.members.others))
         self._calls = Mailbox(asyncio.get_running_loop())
         self._log, self._streams = log, streams
         self._call_main(settle, ready, None)
@@ -350,26 +372,43 @@ class RaftThread(Generic[Command, State, Result]):
             if streams is not None:
                 await streams.wait_closed()
 
-    async def _listen(self, streams: Streams) -> None:
+    def _check_blocks(self, servers: tuple[str, ...], *, is_learner: bool) -> None:
+        node, blocks = self._settings.node, self._settings.peers
+        if not blocks and servers != (node,):
+            raise Corrupt(f"this server is one of {', '.join(servers)}, but has no `peer` blocks: put them back")
+        if blocks and not is_learner and blocks.keys() - {node} != set(servers) - {node}:
+            _log.warning(
+                "the `peer` blocks differ from the list of servers, which is in force",
+                servers=", ".join(servers),
+                remedy="correct the blocks; change the list with `caserver operator raft add-peer` and `remove-peer`",
+            )
+
+    async def _listen(self, streams: Streams, *, needed: bool) -> bool:
+        """Return whether this server listens. A single server also runs without."""
         try:
             await streams.start()
         except OSError as exc:
             host, port = self._settings.bind
-            raise OSError(
-                exc.errno, f"cannot listen for other servers on {host}:{port}: {exc.strerror or exc}"
-            ) from exc
+            reason = f"cannot listen for other servers on {host}:{port}: {exc.strerror or exc}"
+            if needed:
+                raise OSError(exc.errno, reason) from exc
+            _log.warning("no server can be added", reason=reason)
+            return False
         self._address = streams.address
+        return True
 
-    def _make_streams(self, log: ReplicatedLog[Command, State, Result], membership: Membership) -> Streams | None:
+    def _make_streams(
+        self, log: ReplicatedLog[Command, State, Result], addresses: AddressBook, membership: Membership
+    ) -> Streams | None:
         settings = self._settings
-        if not settings.others:
+        if not settings.peers:
             return None
 
         return Streams(
             settings.node,
-            settings.peers,
+            addresses,
             bind=settings.bind,
-            identity=NodeIdentity(self._keyring, settings.node, settings.peers),
+            identity=NodeIdentity(self._keyring, settings.node),
             membership=membership,
             receive=log.receive,
             on_link=log.link,

@@ -6,7 +6,15 @@ from collections.abc import Callable
 from typing import Protocol, TypeVar
 
 from caserver.errors import CommitFailed, CommitUnknown, Conflict
-from caserver.raft.ports import Committed, Leadership, NotCommitted, Outcome, OutcomeUnknown
+from caserver.raft.ports import (
+    ChangeOutcome,
+    Committed,
+    Leadership,
+    NotCommitted,
+    Outcome,
+    OutcomeUnknown,
+    ServerChange,
+)
 from caserver.raft.status import RaftStatus
 from caserver.state.commands import Command, Refused, Result
 from caserver.state.levels import require_level
@@ -48,6 +56,9 @@ class Raft(Protocol):
 
     async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
         """Hand leadership to ``to``, by default to the most advanced server. Return whether another server leads now."""
+
+    async def change_servers(self, change: ServerChange, *, deadline: float = 5.0) -> ChangeOutcome:
+        """Make one attempt to add or remove a server. It takes up to an election timeout, and ``deadline`` for the commit."""
 
 
 async def submit(log: Log, command: Command) -> Result:

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from caserver.environment import SystemClock, SystemEntropy
-from caserver.raft.links.streams import Address
+from caserver.internode.addresses import ServerAddress
 from caserver.raft.ports import Committed, Leadership
 from caserver.raft.thread import RaftSettings, RaftThread
 from scripts.benchmarks.floor import COMMAND, KEYRING, NAMES, ROUNDS, floor
@@ -103,8 +103,8 @@ def processor_seconds(pids: Iterable[int]) -> float:
 
 async def run_node(directory: str, name: str, seconds: float, ports: list[int]) -> None:
     """Run one server. The leader measures and writes the results to a file."""
-    peers: dict[str, Address] = {each: (LOOPBACK, port) for each, port in zip(NAMES, ports, strict=True)}
-    settings = RaftSettings(node=name, peers=peers, bind=peers[name], multiplier=3, data_dir=Path(directory) / name)
+    peers = {each: ServerAddress(LOOPBACK, port) for each, port in zip(NAMES, ports, strict=True)}
+    settings = RaftSettings(node=name, peers=peers, bind=peers[name][:2], multiplier=3, data_dir=Path(directory) / name)
     log: Log = RaftThread(settings, Counter(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy())
     await log.start()
     (Path(directory) / f"{name}.pid").write_text(str(os.getpid()))

@@ -46,7 +46,7 @@ def floor(directory: Path, names: Sequence[str], *, flushed: bool) -> float:
             followers.append(process)
             connection = socket.create_connection((_LOOPBACK, ours.recv()))
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            links.append(NodeIdentity(KEYRING, leader, NAMES).client_context().wrap_socket(connection))
+            links.append(NodeIdentity(KEYRING, leader).client_context().wrap_socket(connection))
         return statistics.median(lead(directory / leader, links, flushed=flushed))
     finally:
         for process in followers:
@@ -82,7 +82,7 @@ def follow(file: Path, name: str, *, port_to: Connection, flushed: bool) -> None
         port_to.send(listening.getsockname()[1])
         connection, _ = listening.accept()
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        with NodeIdentity(KEYRING, name, NAMES).server_context().wrap_socket(connection, server_side=True) as link:
+        with NodeIdentity(KEYRING, name).server_context().wrap_socket(connection, server_side=True) as link:
             waiting = 0
             while data := link.recv(4096):
                 if flushed:

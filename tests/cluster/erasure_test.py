@@ -7,8 +7,8 @@ import base64
 from pathlib import Path
 
 from caserver.environment import SystemClock, SystemEntropy
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
-from caserver.raft.links.streams import Address
 from caserver.raft.ports import Committed, Leadership, Seals
 from caserver.raft.thread import RaftSettings, RaftThread
 from caserver.state.commands import (
@@ -42,7 +42,7 @@ def _index(state: CAState, _: Leadership) -> Index:
 
 
 async def started(directory: Path) -> list[Node]:
-    addresses: dict[str, Address] = dict.fromkeys(NAMES, ("127.0.0.1", 1))
+    addresses = dict.fromkeys(NAMES, ServerAddress("127.0.0.1", 1))
     nodes = []
     for name in NAMES:
         settings = RaftSettings(
@@ -58,7 +58,7 @@ async def started(directory: Path) -> list[Node]:
         )
         await node.start()
         assert node.address is not None
-        addresses[name] = node.address
+        addresses[name] = ServerAddress(*node.address)
         nodes.append(node)
     return nodes
 

@@ -10,8 +10,8 @@ import pytest
 
 from caserver.environment import SystemClock, SystemEntropy
 from caserver.errors import Corrupt, NotLeader
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
-from caserver.raft.links.streams import Address
 from caserver.raft.ports import Committed, Leadership, NotCommitted, Seals
 from caserver.raft.thread import RaftSettings, RaftThread
 from tests.testkit.raftlab import Register, corrupting
@@ -45,7 +45,7 @@ def _last(state: State, _: Leadership) -> str | None:
 class Cluster:
     def __init__(self, directory: Path, names: str = "abc") -> None:
         self._directory = directory
-        self.addresses: dict[str, Address] = dict.fromkeys(names, NOWHERE)
+        self.addresses = dict.fromkeys(names, ServerAddress(*NOWHERE))
         self.nodes: dict[str, Thread] = {}
 
     async def start(self, name: str, *, rejoin: bool = False, machine: Register | None = None) -> Thread:
@@ -63,7 +63,7 @@ class Cluster:
         )
         await node.start()
         assert node.address is not None
-        self.addresses[name] = node.address
+        self.addresses[name] = ServerAddress(*node.address)
         self.nodes[name] = node
         return node
 

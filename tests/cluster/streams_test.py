@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.internode.membership import Membership
@@ -40,7 +41,7 @@ class Node:
 class Cluster:
     """Addresses that all nodes share, filled in as they start."""
 
-    addresses: dict[str, tuple[str, int]]
+    addresses: dict[str, ServerAddress]
 
     async def start(
         self,
@@ -56,9 +57,9 @@ class Cluster:
         node = Node(streams=None)  # type: ignore[arg-type]
         node.streams = Streams(
             name,
-            self.addresses,
+            AddressBook(name, self.addresses),
             bind=("127.0.0.1", 0),
-            identity=NodeIdentity(keyring, present_as or name, NAMES),
+            identity=NodeIdentity(keyring, present_as or name),
             membership=membership or Membership(NAMES),
             receive=lambda peer, message: node.received.append((peer, message)),
             on_link=lambda peer, up: node.links.append((peer, up)),
@@ -66,14 +67,14 @@ class Cluster:
             on_defect=node.defects.append,
         )
         await node.streams.start()
-        self.addresses[listen_as or name] = node.streams.address
+        self.addresses[listen_as or name] = ServerAddress(*node.streams.address)
         return node
 
 
 @asynccontextmanager
 async def running(*names: str, **options: Any) -> AsyncIterator[tuple[Cluster, list[Node]]]:
     # Port 9 (discard) refuses at once: a node that is not started yet.
-    cluster = Cluster(dict.fromkeys(NAMES, ("127.0.0.1", 9)))
+    cluster = Cluster(dict.fromkeys(NAMES, ServerAddress("127.0.0.1", 9)))
     nodes = [await cluster.start(name, **options) for name in names]
     try:
         yield cluster, nodes
@@ -116,7 +117,7 @@ def raw_hello(node: str, to: str, membership: Membership | None = None) -> bytes
 
 async def linked(node: Node, name: str = "n2") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """An authenticated connection to ``node`` by hand, both hellos exchanged."""
-    reader, writer = await dial(node, NodeIdentity(KEYRING, name, NAMES).client_context())
+    reader, writer = await dial(node, NodeIdentity(KEYRING, name).client_context())
     writer.write(raw_hello(name, "n1"))
     length = int.from_bytes(await reader.readexactly(4))
     await reader.readexactly(length)
@@ -200,7 +201,7 @@ async def test_another_reason_for_a_refusal_is_logged_at_once() -> None:
     with capture_logs() as logs:
         async with running("n1") as (_, (n1,)):
             for membership in (Membership(("n1", "n2")), Membership(NAMES, "1:abcdef"), Membership(("n1", "n2"))):
-                reader, writer = await dial(n1, NodeIdentity(KEYRING, "n2", NAMES).client_context())
+                reader, writer = await dial(n1, NodeIdentity(KEYRING, "n2").client_context())
                 writer.write(raw_hello("n2", "n1", membership))
                 assert await closed_by_peer(reader)
                 writer.transport.abort()
@@ -214,7 +215,7 @@ async def test_a_refusal_is_logged_once_however_often_it_happens() -> None:
     with capture_logs() as logs:
         async with running("n1") as (_, (n1,)):
             for _ in range(3):
-                reader, writer = await dial(n1, NodeIdentity(KEYRING, "n2", NAMES).client_context())
+                reader, writer = await dial(n1, NodeIdentity(KEYRING, "n2").client_context())
                 writer.write(raw_hello("n2", "n1", Membership(("n1", "n2"))))
                 assert await closed_by_peer(reader)
                 writer.transport.abort()
@@ -248,7 +249,7 @@ async def test_a_server_under_this_servers_own_name_is_refused() -> None:
 
 async def test_a_name_that_the_certificate_does_not_hold_is_refused() -> None:
     async with running("n1") as (_, (n1,)):
-        reader, writer = await dial(n1, NodeIdentity(KEYRING, "n3", NAMES).client_context())
+        reader, writer = await dial(n1, NodeIdentity(KEYRING, "n3").client_context())
         writer.write(raw_hello("n2", "n1"))
         assert await closed_by_peer(reader)
         writer.transport.abort()
@@ -258,7 +259,7 @@ async def test_a_name_that_the_certificate_does_not_hold_is_refused() -> None:
 
 async def test_a_certificate_of_the_cluster_for_a_server_that_is_not_listed_is_refused() -> None:
     async with running("n1") as (_, (n1,)):
-        reader, writer = await dial(n1, NodeIdentity(KEYRING, "n9", [*NAMES, "n9"]).client_context())
+        reader, writer = await dial(n1, NodeIdentity(KEYRING, "n9").client_context())
         writer.write(raw_hello("n9", "n1"))
         assert await closed_by_peer(reader)
         writer.transport.abort()
@@ -301,7 +302,7 @@ async def test_an_unlisted_server_and_the_one_that_refuses_it_name_the_differenc
 async def test_a_dialler_without_a_certificate_is_closed() -> None:
     from caserver.pki import tls
 
-    authorities = NodeIdentity(KEYRING, "n2", NAMES)._authorities_pem
+    authorities = NodeIdentity(KEYRING, "n2")._authorities_pem
     async with running("n1") as (_, (n1,)):
         reader, writer = await dial(n1, tls.client_context(None, None, ca_pems=authorities))
         writer.write(raw_hello("n2", "n1"))
@@ -312,7 +313,7 @@ async def test_a_dialler_without_a_certificate_is_closed() -> None:
 
 async def test_tls_below_1_3_is_not_spoken() -> None:
     async with running("n1") as (_, (n1,)):
-        context = NodeIdentity(KEYRING, "n2", NAMES).client_context()
+        context = NodeIdentity(KEYRING, "n2").client_context()
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.maximum_version = ssl.TLSVersion.TLSv1_2
 
@@ -363,7 +364,7 @@ async def test_an_invalid_message_ends_only_the_connection(sent: bytes) -> None:
 
 async def test_an_oversize_hello_is_refused_before_it_is_read() -> None:
     async with running("n1") as (_, (n1,)):
-        reader, writer = await dial(n1, NodeIdentity(KEYRING, "n2", NAMES).client_context())
+        reader, writer = await dial(n1, NodeIdentity(KEYRING, "n2").client_context())
         writer.write((1 << 20).to_bytes(4) + b"x" * 100)
 
         assert await closed_by_peer(reader)
@@ -373,7 +374,7 @@ async def test_an_oversize_hello_is_refused_before_it_is_read() -> None:
 @pytest.mark.parametrize("encrypted", [False, True], ids=["in the handshake", "in the hello"])
 async def test_a_silent_unauthenticated_connection_is_closed(encrypted: bool) -> None:
     async with running("n1", limits=Limits(hello_seconds=0.5)) as (_, (n1,)):
-        context = NodeIdentity(KEYRING, "n2", NAMES).client_context() if encrypted else None
+        context = NodeIdentity(KEYRING, "n2").client_context() if encrypted else None
         with suppress(OSError):  # closed before the handshake was done
             reader, writer = await dial(n1, context)
             assert await closed_by_peer(reader)
@@ -384,7 +385,7 @@ async def test_a_silent_unauthenticated_connection_is_closed(encrypted: bool) ->
 @pytest.mark.parametrize("encrypted", [False, True], ids=["in the handshake", "in the hello"])
 async def test_a_slow_unauthenticated_connection_is_closed(encrypted: bool) -> None:
     async with running("n1", limits=Limits(hello_seconds=0.5)) as (_, (n1,)):
-        context = NodeIdentity(KEYRING, "n2", NAMES).client_context() if encrypted else None
+        context = NodeIdentity(KEYRING, "n2").client_context() if encrypted else None
         with suppress(OSError):  # closed before the handshake was done
             reader, writer = await dial(n1, context)
             closed = asyncio.ensure_future(closed_by_peer(reader))
@@ -453,14 +454,14 @@ async def test_a_silent_link_stays_open() -> None:
 
 async def test_peers_may_be_dialled_by_host_name() -> None:
     async with running("n1", "n2") as (cluster, (n1, n2)):
-        cluster.addresses["n2"] = ("localhost", n2.streams.address[1])
+        cluster.addresses["n2"] = ServerAddress("localhost", n2.streams.address[1])
         await until(lambda: connected(n1, "n2"))
 
 
 async def test_a_host_name_that_does_not_resolve_is_tried_again() -> None:
     with capture_logs() as logs:
         async with running("n1") as (cluster, (n1,)):
-            cluster.addresses["n2"] = ("no-such-host.invalid", 8300)
+            cluster.addresses["n2"] = ServerAddress("no-such-host.invalid", 8300)
             await until(lambda: n1.streams.counts["peer_unreachable"] >= 3)
             n2 = await cluster.start("n2")
             await until(lambda: connected(n1, "n2"))

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from caserver.acl.permissions import Caller
 from caserver.config.acl_settings import ACLSettings
 from caserver.errors import CaserverError, Corrupt
+from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import FIRST_LEVEL, Release
 from caserver.node.frames import decode_request, encode_answer
@@ -296,7 +297,7 @@ class Life:
         self.engine = SimEngine(
             self,
             node=self.name,
-            peers=others,
+            addresses=AddressBook(self.name, {name: ServerAddress(name, 8300, 8303) for name in setting.names}),
             machine=self.machine,
             journal=self.journal,
             snapshot=snapshot,

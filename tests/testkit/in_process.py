@@ -21,6 +21,7 @@ from caserver.authority.authority import Authority
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import Clock, DetachedWorkers, SystemClock, SystemEntropy
 from caserver.fields import Secret
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.node.channel import Channel
@@ -216,13 +217,14 @@ async def _start(
 ) -> Member:
     # Threads, as in a real server: on the loop, the proof of a rotation would use up the deadline of every request.
     entropy, workers, keyring = SystemEntropy(), DetachedWorkers(), Keyring([SECRET])
-    raft_settings = RaftSettings(node=name, peers=servers, bind=servers[name], multiplier=MULTIPLIER, data_dir=None)
+    blocks = {each: ServerAddress(*address, forwards[each][1]) for each, address in servers.items()}
+    raft_settings = RaftSettings(node=name, peers=blocks, bind=servers[name], multiplier=MULTIPLIER, data_dir=None)
     own, log_clock = SkewedClock(clock), SkewedClock(SystemClock())
     raft: RaftThread[Command, CAState, Result] = RaftThread(
         raft_settings, CAStateMachine(), keyring=keyring, clock=log_clock, entropy=entropy, cluster_id=_cluster_id
     )
     await raft.start()
-    channel = Channel(NodeIdentity(keyring, name, servers), name, peers=forwards, bind=forwards[name])
+    channel = Channel(NodeIdentity(keyring, name), address_of=forwards.get, bind=forwards[name])
     server = assembled(
         raft,
         raft=raft,

@@ -26,7 +26,7 @@ from caserver.node import frames
 from caserver.operations.request import Failure
 from caserver.operations.table import OPERATIONS
 from caserver.raft import messages
-from caserver.raft.entries import Promotion
+from caserver.raft.entries import Configuration, Promotion
 from caserver.raft.storage.snapshot_file import Snapshot
 from caserver.state import codec, commands
 from caserver.state.machine import CAStateMachine
@@ -46,7 +46,7 @@ def shapes() -> set[str]:
     for place, kinds in (
         ("state", [commands.Command, codec._LINES.type]),
         ("frame", [Caller, Failure, *OPERATIONS, *answers]),
-        ("raft", [messages._DECODER.type, Promotion, Snapshot]),
+        ("raft", [messages._DECODER.type, Promotion, Configuration, Snapshot]),
     ):
         lines: dict[type, list[str]] = {}
         for kind in kinds:

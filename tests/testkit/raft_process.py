@@ -14,8 +14,8 @@ from pathlib import Path
 
 from caserver.environment import SystemClock, SystemEntropy
 from caserver.errors import NotLeader
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
-from caserver.raft.links.streams import Address
 from caserver.raft.ports import Committed, Leadership
 from caserver.raft.thread import RaftSettings, RaftThread
 from tests.testkit.raftlab import Register
@@ -56,14 +56,14 @@ async def _dump(node: Thread) -> None:
 
 
 async def main(directory: str, name: str, life: str, *peers: str) -> None:
-    addresses: dict[str, Address] = {}
+    addresses: dict[str, ServerAddress] = {}
     for each in peers:
         peer, port = each.split("=")
-        addresses[peer] = ("127.0.0.1", int(port))
+        addresses[peer] = ServerAddress("127.0.0.1", int(port))
     settings = RaftSettings(
         node=name,
         peers=addresses,
-        bind=addresses[name],
+        bind=addresses[name][:2],
         multiplier=1,
         data_dir=Path(directory) / name,
         snapshot_every=60,

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from caserver.errors import Corrupt
+from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.raft import messages
@@ -15,7 +16,7 @@ from caserver.raft.elections import Timing
 from caserver.raft.engine import Engine, Proposal
 from caserver.raft.entries import FIRST_INDEX, Entry
 from caserver.raft.messages import Message, Stage
-from caserver.raft.ports import Disk, Outcome, Seals
+from caserver.raft.ports import ChangeOutcome, Disk, Outcome, Seals, ServerChange
 from caserver.raft.storage.journal import Journal, Owner
 from caserver.raft.storage.snapshot_file import SnapshotFile, encode
 from tests.testkit.fakes import ManualClock, SeededEntropy, SkewedClock
@@ -39,6 +40,10 @@ def open_journal(
     on_fault: Callable[[OSError], None] = unexpected,
 ) -> Journal:
     return Journal(disk, keyring=keyring, owner=Owner(node, generation), on_fault=on_fault)
+
+
+def address_of(name: str) -> ServerAddress:
+    return ServerAddress(f"{name.lower()}.example", 8300, 8303)
 
 
 def snapshot_of(disk: Disk, *, node: str = "n1", generation: str = "0", keyring: Keyring = KEYRING) -> SnapshotFile:
@@ -80,15 +85,26 @@ class Register:
 class LabMarker:
     """The marker as a file on the server's disk."""
 
-    def __init__(self, disk: MemoryDisk) -> None:
-        self._disk = disk
+    def __init__(self, disk: MemoryDisk, first_servers: tuple[str, ...]) -> None:
+        self._disk, self.first_servers = disk, first_servers
 
     @property
     def initialised(self) -> bool:
         return self._disk.read("marker") is not None
 
-    def mark_initialised(self) -> None:
-        self._disk.replace("marker", b"1")
+    @property
+    def since(self) -> int:
+        return int(self._disk.read("marker") or 0)
+
+    @property
+    def removed(self) -> bool:
+        return self._disk.read("removed") is not None
+
+    def mark_initialised(self, since: int = 0) -> None:
+        self._disk.replace("marker", b"%d" % since)
+
+    def mark_removed(self) -> None:
+        self._disk.replace("removed", b"1")
 
 
 @dataclass
@@ -129,14 +145,15 @@ class Node:
         snapshot = snapshots.load()
         self.journal.align(None if snapshot is None else (snapshot.previous, snapshot.last))
         lab.lives += 1
+        first = lab.lists.get(name, lab.first)
         self.engine = Engine(
             node=name,
-            peers=[each for each in lab.lists.get(name, lab.names) if each != name],
+            addresses=AddressBook(name, {each: address_of(each) for each in {*first, name}} if lab.listening else {}),
             machine=self.machine,
             journal=self.journal,
             snapshot=snapshot,
             snapshots=snapshots,
-            marker=LabMarker(self.disk),
+            marker=LabMarker(self.disk, tuple(sorted(first))),
             network=LabNetwork(name, lab.wire),
             clock=lab.clocks[name],
             entropy=SeededEntropy(f"{name} {lab.lives}"),
@@ -167,6 +184,17 @@ class Node:
             self.engine.propose(Proposal(command.encode(), self.outcomes.append))
         self.engine.tick()
 
+    def change(self, change: ServerChange) -> list[ChangeOutcome]:
+        """Begin one attempt; its outcome is appended to the result."""
+        outcomes: list[ChangeOutcome] = []
+        self.engine.change_servers(change, outcomes.append)
+        self.engine.tick()
+        return outcomes
+
+    @property
+    def servers(self) -> str:
+        return "".join(self.engine.leadership().servers)
+
     def compact(self) -> None:
         draft = self.engine.compaction.draft
         while draft is not None and draft.advance():
@@ -190,7 +218,9 @@ class Lab:
         origin: int = FIRST_INDEX,
         erased: Callable[[Any, Any], bool] = lambda _before, _after: False,
         generation: str = "0",
+        listening: bool | None = None,  # by default, a single server does not listen
     ) -> None:
+        self.first, self.listening = names, len(names) > 1 if listening is None else listening
         self.origin, self.erased, self.lists, self.generation = origin, erased, lists or {}, generation
         self.names, self.snapshot_every, self.make_machine = names, snapshot_every, machine
         self.clock, self.wire, self.lives = ManualClock(elapsed=1000.0), Wire(), 0
@@ -305,6 +335,9 @@ class Lab:
         return node.disk.after_power_loss() if power_loss else node.disk
 
     def start(self, name: str, disk: MemoryDisk | None = None, *, rejoin: bool = False) -> Node:
+        if name not in self.names:
+            self.names += name
+            self.clocks[name] = SkewedClock(self.clock)
         self.nodes[name] = Node(self, name, disk=disk, rejoin=rejoin)
         for other in self.nodes:
             if other != name:

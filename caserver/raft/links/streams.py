@@ -1,8 +1,9 @@
 """The links between servers: mutual TLS 1.3 connections that carry framed ``messages``.
 
-Every server dials every peer and sends only on the connection that it dialled, so a reconnect never mixes an old and a new
-stream. A newer inbound connection of a peer replaces its older one. A link begins with a hello in each direction, and both
-ends refuse if they do not belong together (``Membership``). The certificate proves the name of the peer.
+Every server dials the servers in its address book, and those that dialled it. It sends only on the connection that it dialled,
+so a reconnect never mixes an old and a new stream. A newer inbound connection of a peer replaces its older one. A link
+begins with a hello in each direction, and both ends refuse if they do not belong together (``Membership``). The certificate
+proves the name of the peer.
 
 Unauthenticated connections cost little: few at a time, a short time each, small frames only, and one log line a minute. A
 peer that does not read what is sent to it is disconnected, so memory stays bounded.
@@ -15,7 +16,7 @@ import itertools
 import socket
 import ssl
 from collections import Counter
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
 from typing import Any
 from zlib import crc32
 
@@ -23,6 +24,7 @@ import structlog
 from msgspec import Struct
 
 from caserver.backoff import Backoff
+from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.identity import NodeIdentity, certified_name
 from caserver.internode.membership import HELLO_BYTES_MAX, Hello, Membership
 from caserver.net.acceptor import Acceptor
@@ -86,8 +88,7 @@ class _Link(Struct, frozen=True, eq=False):
 class Streams:
     """``Network`` over sockets. Everything runs on the loop that calls ``start``.
 
-    ``peers`` holds the address of each server and is read again at every attempt to dial; the entry of this server is
-    ignored. ``receive`` gets the messages of a peer in order. ``on_link`` is called when the outgoing link to a peer comes up
+    ``receive`` gets the messages of a peer in order. ``on_link`` is called when the outgoing link to a peer comes up
     or goes down, the latter also during ``send``. ``on_read`` is called after each batch of messages that arrived together.
     After ``on_defect`` the server must stop.
     """
@@ -95,7 +96,7 @@ class Streams:
     def __init__(
         self,
         node: str,
-        peers: Mapping[str, Address],
+        addresses: AddressBook,
         *,
         bind: Address,
         identity: NodeIdentity,
@@ -108,10 +109,9 @@ class Streams:
     ) -> None:
         self._node = node
         self._limits = limits or Limits()
-        self._addresses = peers
-        self._peers = sorted(set(peers) - {node})
+        self._addresses = addresses
+        self._dialled: set[str] = set()  # peers with a task that dials
         self._bind = bind
-        self._identity = identity
         self._membership = membership
         self._receive = receive
         self._on_link, self._on_read, self._on_defect = on_link, on_read, on_defect
@@ -130,8 +130,8 @@ class Streams:
         """Listen and begin to dial; OSError if the address cannot be bound."""
         listening = await _listen(self._bind)
         self._acceptor = Acceptor(listening, self._admit, lambda exc: self._notice("accept_failed", error=str(exc)))
-        for peer in self._peers:
-            self._spawn(self._keep_dialling(peer))
+        self._addresses.on_change = self._dial_all
+        self._dial_all()
 
     @property
     def address(self) -> Address:
@@ -182,32 +182,45 @@ class Streams:
 
     # -- dialling
 
+    def _dial_all(self) -> None:
+        if self._acceptor is not None:
+            for peer in sorted({*self._addresses.wanted, *self._inbound} - self._dialled):
+                self._dialled.add(peer)
+                self._spawn(self._keep_dialling(peer))
+
     async def _keep_dialling(self, peer: str) -> None:
-        backoff = Backoff(PAUSE_MIN_SECONDS, PAUSE_MAX_SECONDS)
+        """Keep a link to ``peer`` while it is wanted or has a link to this server."""
+        backoff, addresses = Backoff(PAUSE_MIN_SECONDS, PAUSE_MAX_SECONDS), self._addresses
         for attempt in itertools.count():
+            address = addresses.to_try(peer)
+            if address is None or not (peer in addresses.wanted or peer in self._inbound):
+                self._dialled.remove(peer)
+                return
             try:
                 async with asyncio.timeout(self._limits.dial_seconds):
-                    link = await self._dial(peer)
+                    link = await self._dial(peer, address)
             except _Refused as exc:
-                self._notice("peer_refused", peer, reason=str(exc), address=self._shown(peer))
+                self._notice("peer_refused", peer, reason=str(exc), address=str(address))
+                addresses.failed(peer, f"{address}: {exc}")
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
-                self._notice("peer_unreachable", peer, address=self._shown(peer), error=_sentence(exc))
+                self._notice("peer_unreachable", peer, address=str(address), error=_sentence(exc))
+                addresses.failed(peer, f"{address}: {_sentence(exc)}")
                 self._membership.lose(peer)
             else:
                 backoff.reset()
-                await self._hold(link)
+                addresses.reached(peer, address)
+                await self._hold(link, address)
             # Spread the attempts of servers that start together; a hash instead of chance keeps runs repeatable.
             spread = crc32(f"{self._node} {peer} {attempt}".encode()) / (1 << 32)
             await asyncio.sleep(backoff.next() * (1 + spread) / 2)
 
-    async def _dial(self, peer: str) -> _Link:
-        host, port = self._addresses[peer]
+    async def _dial(self, peer: str, address: ServerAddress) -> _Link:
         frames = self._frames()
         try:
             await asyncio.get_running_loop().create_connection(
-                lambda: frames, host, port, ssl=self._client_context, server_hostname=""
+                lambda: frames, address.host, address.port, ssl=self._client_context, server_hostname=""
             )
             return await self._greet(frames, peer)
         except BaseException as exc:
@@ -216,10 +229,10 @@ class Streams:
                 raise _Refused(peer, _DISTRUST) from exc
             raise
 
-    async def _hold(self, link: _Link) -> None:
+    async def _hold(self, link: _Link, address: ServerAddress) -> None:
         """Keep an outgoing link until it ends; the other end never sends anything on it."""
         self._outbound[link.peer] = link
-        _log.info("connected to a peer", peer=link.peer, address=self._shown(link.peer))
+        _log.info("connected to a peer", peer=link.peer, address=str(address))
         try:
             self._on_link(link.peer, True)
             await link.frames.deliver(_refuse)
@@ -236,10 +249,6 @@ class Streams:
             del self._outbound[link.peer]
             _log.info("disconnected from a peer", peer=link.peer)
             self._on_link(link.peer, False)
-
-    def _shown(self, peer: str) -> str:
-        host, port = self._addresses[peer]
-        return f"{host}:{port}"
 
     # -- listening
 
@@ -285,6 +294,7 @@ class Streams:
         self._inbound[link.peer] = link
         if older is not None:
             older.abort()
+        self._dial_all()
         try:
             await self._read_messages(link)
         finally:
@@ -321,11 +331,9 @@ class Streams:
         hello = Hello.decode(await _first_frame(frames))
         if dialled is None:
             transport.write(self._hello(hello.node))
-        connection = transport.get_extra_info("ssl_object")
-        peer = self._identity.peer_name(connection)
+        peer = certified_name(transport.get_extra_info("ssl_object"))
         if peer is None:
-            name = certified_name(connection)
-            raise _Refused(hello.node, f"its certificate names {name}, and there is no `peer` of that name here")
+            raise _Refused(hello.node, "its certificate names no server")
         if dialled not in {None, peer}:
             raise _Refused(peer, f"server {peer} answers there: correct the `peer` addresses")
         reason = self._mistake(hello, peer)
@@ -335,10 +343,12 @@ class Streams:
         if reason is not None:
             raise _Refused(peer, reason)
         self._membership.meet(hello)
+        if hello.address is not None:
+            self._addresses.announce(peer, hello.address)
         return _Link(peer, frames, transport, hello)
 
     def _hello(self, to: str) -> bytes:
-        return frame(self._membership.hello(self._node, to=to).encode())
+        return frame(self._membership.hello(self._node, to=to, address=self._addresses.of(self._node)).encode())
 
     def _mistake(self, hello: Hello, peer: str) -> str | None:
         """Return why names or addresses are mixed up; the certificate of the other end names ``peer``."""

@@ -42,7 +42,12 @@ _OLD = ".old"  # ending of the copies that `recover import` keeps
 _KEPT = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)
 DATA_FILES = frozenset(_KEPT + tuple(name + _OLD for name in _KEPT))  # all files that may hold data of a cluster
 _REMEDY_SINGLE = (  # -rejoin would make a second CA under the name of the first
-    "restore data_dir from a backup; or, if a new CA may replace the lost one, empty it and start without -rejoin"
+    "restore data_dir from a backup; or, if a new CA may replace the lost one, empty it and start without -rejoin. "
+    "If servers were added to it, give it a `peer` block for one of them, empty data_dir and start with -rejoin"
+)
+REMOVED = (
+    "this server was removed from its cluster by `caserver operator raft remove-peer`: shut it down; to add it again, "
+    "move the files of its data directory away, start it with -rejoin and run `caserver operator raft add-peer`"
 )
 _REMEDY_MIGRATE = (
     "stop all servers, and run `caserver operator migrate -config-file=FILE` once on each. Do not migrate if this server "
@@ -56,13 +61,15 @@ class Marker(msgspec.Struct, frozen=True):
     """The content of ``node.json``."""
 
     node: str
-    members: tuple[str, ...]  # names of all servers, sorted
+    members: tuple[str, ...]  # names of the servers that the generation began with, sorted
     generation: str | None = FIRST_GENERATION  # None: a learner that has not met its cluster yet
     initialised: bool = False  # it has a vote, so it may have voted or acknowledged entries
     rejoining: bool = False  # a learner: it lost its log, and is not promoted yet
     cluster_id: str | None = None  # None until the CA is initialized
     importing: bool = False  # `recover import` or `migrate` is at work, or was interrupted
     origin: int = FIRST_INDEX  # last index that the log began with; higher after an import
+    since: int = 0  # index of the promotion that gave it its vote
+    removed: bool = False
 
     @classmethod
     def of(cls, node: str, names: Collection[str]) -> Marker:
@@ -71,7 +78,7 @@ class Marker(msgspec.Struct, frozen=True):
 
     @property
     def single(self) -> bool:
-        """Whether there are no other servers."""
+        """Whether the generation began without other servers."""
         return self.members == (self.node,)
 
     @property
@@ -92,7 +99,7 @@ class Marker(msgspec.Struct, frozen=True):
     @property
     def has_voters_log(self) -> bool:
         """Whether its log holds every entry that it acknowledged. A migration keeps the cluster ID only for a voter."""
-        return self.initialised or (self.migrated and self.cluster_id is not None)
+        return (self.initialised and not self.removed) or (self.migrated and self.cluster_id is not None)
 
     @property
     def owner(self) -> Owner:
@@ -123,7 +130,7 @@ class DataDir:
 
     @classmethod
     def open(cls, disk: Disk, *, keyring: Keyring, node: str, names: Collection[str], rejoin: bool = False) -> DataDir:
-        """Lock the directory and check it against ``node`` and the ``names`` of all servers.
+        """Lock the directory and check it against ``node`` and the ``names`` in the ``peer`` blocks.
 
         OSError if another process holds it or it cannot be read; Corrupt, with a remedy, if this server must not run on it.
         """
@@ -131,7 +138,7 @@ class DataDir:
         fresh, keys = Marker.of(node, names), keyring.file_keys(MARKER_FILE)
         stored, fault = _look(disk, keys)
         if stored is not None and (stored.initialised or stored.imported):
-            _require_same(stored, fresh)
+            _require_own(stored, fresh)
         _require_sound(stored, fault, single=fresh.single)
         marker = _continued(stored, fresh, rejoin=rejoin)
         if fresh.single and marker.rejoining:
@@ -175,11 +182,30 @@ class DataDir:
         """Whether this server has a vote."""
         return self.marker.initialised
 
-    def mark_initialised(self) -> None:
+    @property
+    def first_servers(self) -> tuple[str, ...]:
+        """Names of the servers that the generation began with."""
+        return self.marker.members
+
+    @property
+    def since(self) -> int:
+        """Index of the promotion of this server."""
+        return self.marker.since
+
+    @property
+    def removed(self) -> bool:
+        """Whether this server was removed from its cluster."""
+        return self.marker.removed
+
+    def mark_removed(self) -> None:
+        """Keep this server from starting again, durable on return. OSError."""
+        self._store(replace(self.marker, removed=True))
+
+    def mark_initialised(self, since: int = 0) -> None:
         """Give this server a vote, durable on return and before the vote counts anywhere. OSError."""
         if self.marker.rejoining:
-            _log.info("promoted to voter", reason="the log is complete again")
-        self._store(replace(self.marker, initialised=True, rejoining=False))
+            _log.info("promoted to voter", reason="the log is complete; the vote counts while this server is listed")
+        self._store(replace(self.marker, initialised=True, rejoining=False, since=since))
 
     def mark_cluster(self, cluster_id: str) -> None:
         """Remember the cluster of this server, durable on return; Corrupt if it belongs to another. OSError."""
@@ -196,9 +222,9 @@ class DataDir:
         ``on_fault`` is called if that fails, because the link to the peer would take the error for one of the network.
         """
 
-        def learned(generation: str) -> None:
+        def learned(generation: str, names: tuple[str, ...]) -> None:
             try:
-                self._store(replace(self.marker, generation=generation))
+                self._store(replace(self.marker, generation=generation, members=names))
             except OSError as exc:
                 on_fault(exc)
                 raise
@@ -270,20 +296,22 @@ def _continued(stored: Marker | None, fresh: Marker, *, rejoin: bool) -> Marker:
     if stored is not None and stored.imported and not stored.rejoining:
         return replace(stored, rejoining=rejoin)
     if stored is not None and stored.rejoining:
-        return replace(stored, node=fresh.node, members=fresh.members)
+        return replace(stored, node=fresh.node, members=stored.members if stored.generation else fresh.members)
     return replace(fresh, generation=None, rejoining=True) if rejoin else fresh
 
 
-def _require_same(stored: Marker, fresh: Marker) -> None:
+def _require_own(stored: Marker, fresh: Marker) -> None:
     if stored.node != fresh.node:
         raise Corrupt(
             f"this data directory belongs to server {stored.node}, this is server {fresh.node}: "
             "correct node_name or data_dir; two servers must never share or swap directories"
         )
-    if stored.members != fresh.members:
+    if stored.removed:
+        raise Corrupt(REMOVED)
+    if stored.members != fresh.members and not (stored.initialised or stored.rejoining):
         raise Corrupt(
-            "this data directory belongs to a cluster of other servers than the `peer` blocks name: put the former names "
-            "back, or change the cluster with all servers stopped by `caserver operator recover export` and `import`"
+            "this data directory was imported for other servers than the `peer` blocks name: put the former names back; "
+            "once the cluster has a leader, change it with `caserver operator raft add-peer` and `remove-peer`"
         )
 
 

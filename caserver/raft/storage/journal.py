@@ -23,6 +23,7 @@ the content of the disk is unknown.
 
 from __future__ import annotations
 
+import math
 import struct
 from collections.abc import Callable, Sequence
 from hmac import compare_digest
@@ -34,7 +35,7 @@ from pysyncobj import journal as pysyncobj_journal
 from caserver.errors import Corrupt
 from caserver.internode.file_keys import KEY_ID_BYTES, MAC_BYTES, FileKey, FileKeys, Unreadable, other_format
 from caserver.internode.keyring import Keyring
-from caserver.raft.entries import FIRST_INDEX, Entry
+from caserver.raft.entries import FIRST_INDEX, LIST, Configuration, Entry, control_in
 from caserver.raft.ports import Disk
 
 JOURNAL_FILE = "raft.log"
@@ -245,6 +246,8 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
         if content is not None:
             self._contents, self.torn_bytes = _read(content, keys)
         self._take(owner)
+        self._lists: dict[int, Configuration] = {}  # by index of the entry that holds it, ascending
+        self._note_lists(self._contents.entries)
         self._pending: list[Record] = []
         self._hinted_commit = self._contents.commit
         self._visible: int | None = None  # length of the list while pysyncobj handles a message of the leader
@@ -272,6 +275,15 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
         entries = self._contents.entries
         return (entries[-1][1], entries[-1][2]) if entries else (0, 0)
 
+    def configuration(self, upto: float = math.inf) -> Configuration | None:
+        """Return the newest list of servers in the entries up to an index; None if they have none."""
+        return next((each for index, each in reversed(self._lists.items()) if index <= upto), None)
+
+    def _note_lists(self, entries: Sequence[Entry]) -> None:
+        for command, index, _ in entries:
+            if command.startswith(LIST) and isinstance(found := control_in(command, index), Configuration):
+                self._lists[index] = found
+
     @property
     def dirty(self) -> bool:
         """Whether ``sync`` has something to write."""
@@ -293,7 +305,8 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
         """Make ``entries`` the whole log, atomically and durably; term, vote and commit index stay."""
         self._require_working()
         self._contents.entries = list(entries)
-        self._visible = None
+        self._visible, self._lists = None, {}
+        self._note_lists(entries)
         self._require_committed()
         self._attempt(self._replace)
         self._hinted_commit = self._contents.commit
@@ -357,6 +370,7 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
         entries = self._contents.entries
         if entries and idx != entries[-1][1] + 1:
             raise Corrupt(f"entry {idx} cannot follow entry {entries[-1][1]}")
+        self._note_lists((entry,))
         entries.append(entry)
         self._pending.append(Added(entry))
 
@@ -426,6 +440,7 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
             raise Damaged(f"the leader contradicts entry {index}, which is committed here")
         self._pending.append(Truncated(index))
         del entries[position:]
+        self._lists = {at: each for at, each in self._lists.items() if at < index}
 
     # -- writing
 

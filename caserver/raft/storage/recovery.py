@@ -1,8 +1,8 @@
 """Moves a stopped cluster to another list of servers: export the old servers, import on every server of the new list.
 
-An export holds the state after the last entry in one server's log, committed or not. Take the exports of a majority. The one
-that ends with the highest (term, index) holds every committed entry, by the rule that elections rest on. All servers of
-the new list begin with it in the next *generation*, which is a number and the SHA-256 of the import. Servers of different
+An export holds the state after the last entry in one server's log, committed or not. Take the one that ends with the highest
+(term, index). If a majority of its list is exported, it would win an election, so it holds every committed entry. All servers
+of the new list begin with it in the next *generation*, which is a number and the SHA-256 of the import. Servers of different
 generations never talk. So a server that missed the import, or imported something else, cannot take part.
 
 Everything here works on locked directories of stopped servers. ``RecoveryRefused`` explains a misuse to the operator.
@@ -22,7 +22,7 @@ from caserver.errors import Corrupt
 from caserver.internode.file_keys import FileKeys, Unreadable
 from caserver.internode.keyring import Keyring
 from caserver.internode.membership import FIRST_GENERATION, RESTORED, generation_number, next_generation
-from caserver.raft.entries import COMMAND, CONTROL, FIRST_INDEX, Entry
+from caserver.raft.entries import COMMAND, CONTROL, FIRST_INDEX, LIST, Entry
 from caserver.raft.ports import Disk, StateMachine
 from caserver.raft.storage import data_dir, snapshot_file
 from caserver.raft.storage.data_dir import DataDir, Marker
@@ -45,7 +45,7 @@ class Export:
     """The state and log position of one server."""
 
     node: str
-    members: tuple[str, ...]  # the list of servers that it belonged to
+    members: tuple[str, ...]  # the newest list of servers in its log
     generation: str
     cluster_id: str | None  # None: the CA was not initialized there
     voter: bool  # False: it had lost its log and was not promoted yet, or never ran since its last import
@@ -92,11 +92,13 @@ def export(disk: Disk, machine: StateMachine[Any, Any, Any], keyring: Keyring) -
         )
     _replay(machine, entries, snapshot)
     # Of the previous entry, only index and term matter: a log that was shortened just there has no command either.
-    previous = (CONTROL, *entries[-2][1:])
-    content = snapshot_file.encode(previous=previous, last=entries[-1], slices=machine.dump())
+    previous, last, listed = (CONTROL, *entries[-2][1:]), entries[-1], journal.configuration()
+    if last[0].startswith(LIST):  # the next generation has a list of its own
+        last = (CONTROL, *last[1:])
+    content = snapshot_file.encode(previous=previous, last=last, slices=machine.dump())
     return Export(
         node=marker.node,
-        members=marker.members,
+        members=tuple(sorted(listed.servers)) if listed else marker.members,
         generation=marker.generation,
         cluster_id=marker.cluster_id,
         voter=marker.has_voters_log,
@@ -145,18 +147,14 @@ def choose(exports: Sequence[Export], *, survivor: bool) -> Import:
     first = exports[0]
     _require_one("clusters", {each.cluster_id for each in exports if each.cluster_id is not None})
     _require_one("generations", {each.generation for each in exports})
-    _require_one("lists of servers", {", ".join(each.members) for each in exports})
     names = [each.node for each in exports]
     if repeated := sorted({name for name in names if names.count(name) > 1}):
         raise RecoveryRefused(f"there are two exports of server {repeated[0]}: give the newer one alone")
-    if unlisted := sorted(set(names) - set(first.members)):
-        raise RecoveryRefused(f"server {unlisted[0]} is not one of the servers {', '.join(first.members)}")
-    voters = [each for each in exports if each.voter]
-    missing = tuple(sorted(set(first.members) - {each.node for each in voters}))
-    is_majority = 2 * len(voters) > len(first.members)
-    if not is_majority and not survivor:
-        raise RecoveryRefused(_too_few(len(voters), len(first.members), missing, exports))
     chosen = max(exports, key=lambda each: (each.position, each.node))
+    missing = tuple(sorted(set(chosen.members) - {each.node for each in exports if each.voter}))
+    is_majority = 2 * len(missing) < len(chosen.members)
+    if not is_majority and not survivor:
+        raise RecoveryRefused(_too_few(chosen.members, missing, exports))
     for each in exports:
         if each.position == chosen.position and each.snapshot.state_hash != chosen.snapshot.state_hash:
             raise RecoveryRefused(
@@ -181,8 +179,9 @@ def _require_one(what: str, found: set[str]) -> None:
         )
 
 
-def _too_few(count: int, total: int, missing: tuple[str, ...], exports: Sequence[Export]) -> str:
-    learners = [each.node for each in exports if not each.voter]
+def _too_few(servers: tuple[str, ...], missing: tuple[str, ...], exports: Sequence[Export]) -> str:
+    count, total = len(servers) - len(missing), len(servers)
+    learners = [each.node for each in exports if not each.voter or each.node not in servers]
     aside = f" (that of {', '.join(learners)} does not count: it had no vote)" if learners else ""
     return (
         f"{count} of {total} servers are exported{aside}, a majority of {total // 2 + 1} is needed: only the others may know some "

@@ -47,7 +47,7 @@ async def listening(limits: Limits, *, tls: bool = False, unauthenticated: bool 
         served.append(Greeting(listener, unauthenticated=unauthenticated))
         return served[-1]
 
-    context = NodeIdentity(KEYRING, "n1", NODES).server_context() if tls else None
+    context = NodeIdentity(KEYRING, "n1").server_context() if tls else None
     listener = Listening(("127.0.0.1", 0), connection=connection, limits=limits, tls=context)
     await listener.start()
     try:
@@ -69,7 +69,7 @@ async def until(holds: Callable[[], bool]) -> None:
 
 @asynccontextmanager
 async def connected(to: Listening, *, source: str = "127.0.0.1", tls: bool = False) -> AsyncIterator[Streams]:
-    context = NodeIdentity(KEYRING, "n2", NODES).client_context() if tls else None
+    context = NodeIdentity(KEYRING, "n2").client_context() if tls else None
     reader, writer = await asyncio.open_connection(
         *to.addresses[0], local_addr=(source, 0), ssl=context, server_hostname="" if tls else None
     )
@@ -315,4 +315,4 @@ async def test_tls_cannot_be_turned_on_while_the_listener_is_open() -> None:
     limits = Limits(connections=9, per_client=9)
     async with listening(limits) as server:
         with pytest.raises(ValueError, match="cannot change between plain and TLS"):
-            server.renew(limits=limits, tls=NodeIdentity(KEYRING, "n1", NODES).server_context())
+            server.renew(limits=limits, tls=NodeIdentity(KEYRING, "n1").server_context())

@@ -53,9 +53,8 @@ async def channel(
     bind: tuple[str, int] = ("127.0.0.1", 0),
 ) -> AsyncIterator[Channel]:
     started = Channel(
-        NodeIdentity(keyring, node, NODES),
-        node,
-        peers=addresses,
+        NodeIdentity(keyring, node),
+        address_of=lambda name: None if name == node else addresses.get(name),
         bind=bind,
         frame_max=frame_max,
     )
@@ -165,7 +164,7 @@ async def test_a_refused_connection_means_not_delivered() -> None:
 
 async def test_an_unknown_peer_is_not_contacted() -> None:
     async with channel("n1", {}, Authority()) as client:
-        with pytest.raises(NotLeader, match="not among the configured peers"):
+        with pytest.raises(NotLeader, match="not among the known servers"):
             await client.send("n9", b"{}", TIMEOUT)
 
 
@@ -312,7 +311,7 @@ async def test_closing_does_not_wait_long_for_a_hanging_peer() -> None:
         return socket
 
     server = web.Server(hang)
-    tls = NodeIdentity(OURS, "n2", NODES).server_context()
+    tls = NodeIdentity(OURS, "n2").server_context()
     listener = await asyncio.get_running_loop().create_server(server, "127.0.0.1", 0, ssl=tls)
     async with listener, channel("n1", {"n2": listener.sockets[0].getsockname()}, Authority()) as client:
         with pytest.raises(CommitUnknown):
@@ -327,7 +326,7 @@ async def test_the_listener_serves_no_other_path() -> None:
 
     async with channel("n2", dict.fromkeys(NODES, ("127.0.0.1", 1)), Authority()) as serving:
         host, port = serving.address
-        context = NodeIdentity(OURS, "n1", NODES).client_context()
+        context = NodeIdentity(OURS, "n1").client_context()
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context)) as session:
             async with session.get(f"https://{host}:{port}/internal") as get:
                 assert get.status == 404

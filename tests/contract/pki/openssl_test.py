@@ -158,7 +158,7 @@ def test_a_csr_from_openssl_is_accepted(tmp_path: Path):
 
 @pytest.mark.parametrize("year", [1971, 2024, 2105, 9000])
 def test_server_certificates_are_valid_at_any_time(year: int, tmp_path: Path) -> None:
-    own = NodeIdentity(Keyring([bytes(32)]), "n1", ("n1", "n2"))
+    own = NodeIdentity(Keyring([bytes(32)]), "n1")
     authority, node = tmp_path / "ca.pem", tmp_path / "node.pem"
     authority.write_text("".join(own._authorities_pem))
     node.write_text(own._chain_pem)

@@ -119,7 +119,7 @@ async def test_no_other_key_of_the_cluster_can_pose_as_a_server():
         with pytest.raises(ssl.SSLCertVerificationError):
             served(agent)
     with pytest.raises(ssl.SSLCertVerificationError):
-        connected(NodeIdentity(KEYRING, "n1", ()).server_context(), client_context(None, None, ca_pems=[CA]))
+        connected(NodeIdentity(KEYRING, "n1").server_context(), client_context(None, None, ca_pems=[CA]))
 
 
 async def test_changed_files_are_noticed_once_they_fit(tmp_path):

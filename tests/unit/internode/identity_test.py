@@ -1,10 +1,9 @@
 import ssl
-from collections.abc import Collection
 
 import pytest
 from cryptography import x509
 
-from caserver.internode.identity import NodeIdentity, node_uri
+from caserver.internode.identity import NodeIdentity, certified_name, node_uri
 from caserver.internode.keyring import Keyring
 from caserver.pki import tls
 
@@ -12,8 +11,8 @@ OLD, NEW = bytes(32), bytes([1]) * 32
 NAMES = ("n1", "n2", "an odd/näme with a % and more than the sixty-four characters of a common name")
 
 
-def identity(node: str, *secrets: bytes, peers: Collection[str] = NAMES) -> NodeIdentity:
-    return NodeIdentity(Keyring(secrets or (OLD,)), node, peers)
+def identity(node: str, *secrets: bytes) -> NodeIdentity:
+    return NodeIdentity(Keyring(secrets or (OLD,)), node)
 
 
 def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[ssl.SSLObject, ssl.SSLObject]:
@@ -37,7 +36,7 @@ def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[ssl.SSLObject
 
 def names_seen(client: NodeIdentity, server: NodeIdentity) -> tuple[str | None, str | None]:
     client_end, server_end = shake(client.client_context(), server.server_context())
-    return client.peer_name(client_end), server.peer_name(server_end)
+    return certified_name(client_end), certified_name(server_end)
 
 
 def certificate(of: NodeIdentity) -> x509.Certificate:
@@ -87,14 +86,8 @@ def test_a_client_without_a_certificate_is_refused() -> None:
         shake(anonymous, identity("n1").server_context())
 
 
-def test_an_unlisted_server_has_no_name() -> None:
-    unlisted = identity("n9", peers=("n1", "n9"))
-
-    assert names_seen(unlisted, identity("n1")) == ("n1", None)
-
-
 def test_a_missing_connection_has_no_name() -> None:
-    assert identity("n1").peer_name(None) is None
+    assert certified_name(None) is None
 
 
 def test_server_certificates_cannot_sign_and_escape_names() -> None:

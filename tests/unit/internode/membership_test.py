@@ -76,7 +76,7 @@ class TestCheck:
     @pytest.mark.parametrize(
         ("theirs", "words"),
         [
-            (Membership(("n1", "n2")), "`caserver operator recover`"),
+            (Membership(("n1", "n2")), "start an empty server with -rejoin"),
             (Membership(NAMES, "1:ab"), "generation 1:ab, this server has generation 0"),
             (Membership(NAMES, cluster_id=OTHER), f"cluster {OTHER}, this server to cluster {CLUSTER}"),
         ],
@@ -107,12 +107,29 @@ class TestAdopt:
 class TestMeet:
     def test_a_learner_adopts_the_first_generation(self) -> None:
         learned: list[str] = []
-        learner = Membership(NAMES, None, learned=learned.append)
+        learner = Membership(NAMES, None, learned=lambda generation, _: learned.append(generation))
         for generation in (None, "2:ab", "3:cd"):
             learner.meet(Membership(NAMES, generation).hello("n2", to="n1"))
 
         assert (learner.generation, learned) == ("2:ab", ["2:ab"])
         assert learner.check(Membership(NAMES, "3:cd").hello("n2", to="n1")) is not None
+
+    def test_a_learner_adopts_the_names_that_the_generation_began_with(self) -> None:
+        member, learner = Membership(NAMES), Membership(("n1", "n9"), None)
+        early = learner.hello("n9", to="n1")
+        assert member.check(early) is None
+        assert learner.check(member.hello("n1", to="n9")) is None
+
+        learner.meet(member.hello("n1", to="n9"))
+
+        assert learner.hello("n9", to="n1").names == member.digest
+        assert learner.check(Membership(("n1", "n9")).hello("n1", to="n9")) is not None
+
+    def test_other_names_are_refused_if_nobody_can_adopt_them(self) -> None:
+        learner = Membership(("n1", "n9"), None)
+
+        assert learner.check(Membership(NAMES, None).hello("n1", to="n9")) is not None
+        assert learner.check(Hello.decode(fields(generation="0"))) is not None  # the former release tells no names
 
     def test_a_server_keeps_its_generation(self) -> None:
         membership = Membership(NAMES)
@@ -121,7 +138,7 @@ class TestMeet:
         assert membership.generation == "0"
 
     def test_a_generation_that_cannot_be_stored_is_not_adopted(self) -> None:
-        def fail(generation: str) -> None:
+        def fail(generation: str, _: object) -> None:
             raise OSError(generation)
 
         learner = Membership(NAMES, None, learned=fail)

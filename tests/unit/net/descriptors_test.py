@@ -20,10 +20,9 @@ def test_the_limit_is_raised_to_the_maximum() -> None:
 
 @pytest.mark.parametrize("limit", [256, 1024, 20_000, 1 << 20])
 @pytest.mark.parametrize("listeners", [0, 1, 2])
-@pytest.mark.parametrize("peers", [0, 2, 4])
-def test_enough_remains_for_the_log_and_its_files(limit: int, listeners: int, peers: int) -> None:
-    shares = Shares.of(limit, listeners=listeners, peers=peers)
+def test_enough_remains_for_the_log_and_its_files(limit: int, listeners: int) -> None:
+    shares = Shares.of(limit, listeners=listeners)
 
-    assert listeners * shares.per_listener + 2 * peers * shares.per_peer <= max(limit * 3 // 4, limit - 2000)
+    assert listeners * shares.per_listener + 2 * shares.for_peers <= max(limit * 3 // 4, limit - 2000)
     assert shares.per_listener >= 64
-    assert shares.per_peer >= 8
+    assert shares.for_peers >= 32
