@@ -257,16 +257,6 @@ async def test_a_name_that_the_certificate_does_not_hold_is_refused() -> None:
         assert n1.streams.counts["peer_refused"] == 1
 
 
-async def test_a_certificate_of_the_cluster_for_a_server_that_is_not_listed_is_refused() -> None:
-    async with running("n1") as (_, (n1,)):
-        reader, writer = await dial(n1, NodeIdentity(KEYRING, "n9").client_context())
-        writer.write(raw_hello("n9", "n1"))
-        assert await closed_by_peer(reader)
-        writer.transport.abort()
-
-        assert not n1.received
-
-
 async def test_servers_of_another_secret_never_link_and_both_name_the_other() -> None:
     with capture_logs() as logs:
         async with running("n1") as (cluster, (n1,)):
@@ -295,8 +285,7 @@ async def test_an_unlisted_server_and_the_one_that_refuses_it_name_the_differenc
             await stop(n9)
 
     refused = {entry["peer"]: entry["reason"] for entry in logs if entry["event"] == "refused a peer"}
-    assert refused["n9"] == "its certificate names n9, and there is no `peer` of that name here"
-    assert "set the same `peer` names on every" in refused["n1"]
+    assert all("the same `peer` names on every server; to join a running one" in refused[each] for each in ("n1", "n9"))
 
 
 async def test_a_dialler_without_a_certificate_is_closed() -> None:

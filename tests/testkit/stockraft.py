@@ -46,6 +46,7 @@ class StockNode(SyncObj):  # type: ignore[misc] # pysyncobj carries no types
             leaderFallbackTimeout=10000,
             appendEntriesBatchSizeBytes=60,
             journalFile=journal,
+            dynamicMembershipChange=cluster.dynamic,
         )
         others = [Node(each) for each in cluster.lists.get(name, cluster.names) if each != name]
         super().__init__(Node(name), others, configuration, nodeClass=Node, transportClass=_Transport)
@@ -68,8 +69,9 @@ class StockCluster:
         *,
         journal: type[MemoryJournal] = MemoryJournal,
         lists: Mapping[str, str] | None = None,  # other peer lists of single servers
+        dynamic: bool = False,
     ) -> None:
-        self.lists = lists or {}
+        self.lists, self.dynamic = lists or {}, dynamic
         seam.install()
         self.clock = ManualClock(elapsed=1000.0)
         seam.bind_monotonic(self.clock.monotonic)

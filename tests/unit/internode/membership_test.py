@@ -129,7 +129,9 @@ class TestMeet:
         learner = Membership(("n1", "n9"), None)
 
         assert learner.check(Membership(NAMES, None).hello("n1", to="n9")) is not None
-        assert learner.check(Hello.decode(fields(generation="0"))) is not None  # the former release tells no names
+        assert (
+            learner.check(Hello.decode(fields(generation="0", first_servers=[]))) is not None
+        )  # the former release tells no names
 
     def test_a_server_keeps_its_generation(self) -> None:
         membership = Membership(NAMES)

@@ -49,15 +49,14 @@ def test_servers_with_lists_one_server_apart_never_link_and_elect_no_leader() ->
     assert lab.leaders() == []
 
 
-def test_a_member_does_not_start_with_another_list_nor_on_a_copy_of_another_servers_directory() -> None:
+def test_a_member_keeps_its_list_and_does_not_start_on_a_copy_of_another_servers_directory() -> None:
     disk = MemoryDisk()
     directory = DataDir.open(disk, keyring=KEYRING, node="B", names="ABC")
     directory.load(on_fault=lambda _: None)
     directory.mark_initialised()
     disk.close()
 
-    with pytest.raises(Corrupt, match="operator recover export"):
-        DataDir.open(disk, keyring=KEYRING, node="B", names="ABD")
+    assert DataDir.open(disk, keyring=KEYRING, node="B", names="ABD").first_servers == ("A", "B", "C")
     disk.close()
     with pytest.raises(Corrupt, match="belongs to server B, this is server D"):
         DataDir.open(disk, keyring=KEYRING, node="D", names="ABC")

@@ -11,7 +11,7 @@ from caserver.internode.keyring import Keyring
 from caserver.internode.membership import Membership
 from caserver.raft.storage import snapshot_file
 from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
-from caserver.raft.storage.journal import JOURNAL_FILE
+from caserver.raft.storage.journal import JOURNAL_FILE, REMEDY
 from tests.testkit.memory_disk import MemoryDisk
 from tests.testkit.raftlab import KEYRING, write_snapshot
 
@@ -176,12 +176,16 @@ class TestRefusals:
     def test_the_directory_of_another_server(self) -> None:
         self.refused(member(), "belongs to server n1, this is server n2", node="n2")
 
-    def test_another_list_of_servers(self) -> None:
-        self.refused(member(), "operator recover", names=("n1", "n2", "n3", "n4"))
-
-    def test_rejoin_does_not_help_against_a_wrong_name_or_list(self) -> None:
+    def test_rejoin_does_not_help_against_a_wrong_name(self) -> None:
         self.refused(member(), "belongs to server n1", node="n2", rejoin=True)
-        self.refused(member(), "operator recover", names=("n1",), rejoin=True)
+
+    @pytest.mark.parametrize("rejoin", [False, True])
+    def test_a_removed_server(self, rejoin: bool) -> None:
+        disk = member()
+        with opened(disk) as directory:
+            directory.mark_removed()
+
+        self.refused(disk, "was removed from its cluster", rejoin=rejoin)
 
     def test_a_member_without_its_log(self) -> None:
         disk = member()
@@ -282,7 +286,7 @@ class TestSingleNode:
         disk = member(snapshot=True, names=("n1",))
         disk.replace(name, b"CA damaged")
 
-        assert self.refused(disk, rejoin=rejoin).count("-rejoin") == 1
+        assert REMEDY not in self.refused(disk, rejoin=rejoin)
 
     def test_rejoin_leaves_a_complete_directory_alone(self) -> None:
         assert started(member(names=("n1",)), names=("n1",), rejoin=True).initialised

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from caserver.errors import Corrupt
 from caserver.internode.keyring import Keyring
+from caserver.raft.entries import Configuration, control
 from caserver.raft.storage import snapshot_file
 from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
 from caserver.raft.storage.journal import JOURNAL_FILE, Journal
@@ -48,6 +49,17 @@ def member(
     journal.setCurrentTerm(term, None)
     for index, command in enumerate([NOOP, NOOP, *[b"\x00" + each.encode() for each in commands]], start=1):
         journal.add(command, index, 0 if index == 1 else term)
+    journal.sync()
+    return disk
+
+
+def changed(node: str, *lists: str) -> MemoryDisk:
+    """The directory of a voter whose log ends with lists of servers."""
+    disk = member(node)
+    journal = open_journal(disk, node=node)
+    for servers in lists:
+        index = journal.last[0] + 1
+        journal.add(control(Configuration(index, dict.fromkeys(servers))), index, 2)
     journal.sync()
     return disk
 
@@ -177,6 +189,17 @@ class TestChoice:
         assert not plan.is_majority
         assert plan.missing == ("b", "c")
 
+    def test_the_majority_is_that_of_the_list_in_the_longest_log(self) -> None:
+        with pytest.raises(RecoveryRefused, match=r"1 of 3 servers are exported \(that of a does not count"):
+            planned(member("a"), changed("b", "abcd", "bcd"))
+
+        assert planned(member("c"), changed("b", "abcd", "bcd")).missing == ("d",)
+
+    def test_the_list_of_the_former_generation_is_not_imported(self) -> None:
+        marker, journal, _ = loaded(installed(planned(member("a"), changed("b", "ab"))))
+
+        assert (marker.members, journal.configuration()) == (NEW, None)
+
     def test_a_server_that_was_not_promoted_yet_does_not_count(self) -> None:
         learner = member("b")
         marker = replace(Marker.of("b", OLD), rejoining=True, cluster_id=CLUSTER)
@@ -192,8 +215,6 @@ class TestChoice:
             ([member("a"), member("a")], "two exports of server a"),
             ([member("a"), member("b", cluster_id=OTHER)], "different clusters"),
             ([member("a"), member("b", generation="1:aa")], "different generations"),
-            ([member("a"), member("b", names=("a", "b"))], "different lists of servers"),
-            ([member("a"), member("z")], "server z is not one of"),
             ([member("a", ["x"]), member("b", ["y"])], "different states after the same entry"),
         ],
         ids=lambda value: value if isinstance(value, str) else "",
@@ -265,7 +286,7 @@ class TestInstall:
 
     def test_it_may_start_as_a_learner(self) -> None:
         disk = installed(planned(member("a"), member("b")))
-        with pytest.raises(Corrupt, match="operator recover"):
+        with pytest.raises(Corrupt, match="imported for other servers"):
             DataDir.open(disk, keyring=KEYRING, node="d", names=OLD)
         disk.close()
         directory = DataDir.open(disk, keyring=KEYRING, node="d", names=NEW, rejoin=True)

@@ -1,0 +1,39 @@
+from caserver.internode.addresses import AddressBook, ServerAddress
+
+BLOCK, HELLO, LOG = (ServerAddress(host, 8300, 8303) for host in ("block", "hello", "log"))
+
+
+def book():
+    made = AddressBook("a", {"a": ServerAddress("own", 8300, 8303), "b": BLOCK})
+    made.announce("b", HELLO)
+    made.follow({"a": None, "b": LOG})
+    return made
+
+
+def test_all_addresses_are_tried_in_turn():
+    addresses, tried = book(), []
+    for _ in range(4):
+        tried.append(addresses.to_try("b"))
+        addresses.failed("b", "no answer")
+
+    assert tried == [BLOCK, HELLO, LOG, BLOCK]
+    assert (addresses.of("b"), addresses.to_try("c")) == (BLOCK, None)
+
+
+def test_the_address_that_answered_is_used_until_nothing_names_it():
+    addresses = book()
+    addresses.failed("b", "no answer")
+    addresses.reached("b", LOG)
+    assert (addresses.of("b"), addresses.to_try("b"), addresses.faults) == (LOG, LOG, {})
+
+    addresses.follow({"b": None})
+
+    assert addresses.of("b") == BLOCK
+
+
+def test_the_forward_port_comes_from_the_hello_if_the_operator_gave_none():
+    addresses = book()
+    addresses.follow({"c": ServerAddress("::1", 9300)})
+    addresses.announce("c", ServerAddress("::1", 9300, 9303))
+
+    assert (addresses.of("c"), str(addresses.of("c"))) == (("::1", 9300, 9303), "[::1]:9300")
