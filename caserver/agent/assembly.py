@@ -161,7 +161,9 @@ def assemble(
         tokens=tokens,
         census=receipts.census,
     )
-    cluster_servers = ClusterServers(log, raft=raft, clock=clock, problems=problems, certificates=certificates)
+    cluster_servers = ClusterServers(
+        log, raft=raft, clock=clock, problems=problems, certificates=certificates, record=audit.changed_by_caller
+    )
     handlers = {
         **authority.handlers,
         **tokens.handlers,

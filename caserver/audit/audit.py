@@ -100,6 +100,10 @@ class Audit:
         if self._trail is not None:
             self._trail.write("change", **who, **fields)
 
+    def changed_by_caller(self, fields: Mapping[str, object]) -> None:
+        """Write a change that the current request made without a command."""
+        self.changed(_caller.get()[1], fields)
+
     @property
     def blocked_by(self) -> str | None:
         """Return why no leaf may be issued: required lines cannot be written."""

@@ -47,6 +47,7 @@ class RecentEvents:
             operation, details = "DenyService" if fields["denied"] else "AllowService", [str(fields["service"])]
         if operation == "TransferLeadership":
             details.append(f"to {fields['leader']}")
+        details += [str(fields[name]) for name in ("peer", "peer_address") if fields.get(name)]
         if fields.get("outcome") == "unknown":
             details.append("outcome unknown")
         action = _words(operation) + (f": {', '.join(details)}" if details else "")

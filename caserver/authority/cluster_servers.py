@@ -1,18 +1,30 @@
-"""Operations on the servers of the cluster: read their health and certificates, and transfer leadership."""
+"""Operations on the servers of the cluster: read their health, add and remove them, and transfer leadership."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import json
+from collections.abc import Callable, Mapping, Sequence
 
 import structlog
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock
-from caserver.errors import InvalidRequest, NotLeader, Unavailable
+from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotLeader, Unavailable
+from caserver.internode.addresses import ServerAddress
 from caserver.operations.ca import Expiry, ForecastRead, ReadCertificates
-from caserver.operations.cluster import LeadershipMoved, ReadServers, ServersRead, ServerStatus, TransferLeadership
+from caserver.operations.cluster import (
+    AddPeer,
+    LeadershipMoved,
+    PeersChanged,
+    ReadServers,
+    RemovePeer,
+    ServersRead,
+    ServerStatus,
+    TransferLeadership,
+)
 from caserver.operations.table import Handlers
+from caserver.raft.ports import AddServer, ChangeAnswer, NotCommitted, OutcomeUnknown, RemoveServer, Verdict
 from caserver.raft.status import PeerStatus, RaftStatus
 from caserver.state.log import Log, Raft
 
@@ -33,20 +45,24 @@ class ClusterServers:
         clock: Clock,
         problems: Callable[[], tuple[tuple[str, str], ...]],
         certificates: Callable[[], Sequence[Expiry]],
+        record: Callable[[Mapping[str, object]], None] = lambda _: None,
     ) -> None:
         """``problems`` returns code and reason of everything that degrades the CA here.
 
-        ``certificates`` returns the expiry of this server's HTTPS certificate.
+        ``certificates`` returns the expiry of this server's HTTPS certificate. ``record`` writes to the audit trail.
         """
         self._log = log
         self._raft = raft
         self._clock = clock
         self._problems = problems
         self._certificates = certificates
+        self._record = record
         self.handlers: Handlers = {
             ReadServers: self._read,
             ReadCertificates: self._read_certificates,
             TransferLeadership: self._transfer,
+            AddPeer: self._add,
+            RemovePeer: self._remove,
         }
 
     async def _read(self, _caller: Caller, request: ReadServers) -> ServersRead:
@@ -59,6 +75,42 @@ class ClusterServers:
 
     async def _read_certificates(self, _caller: Caller, _request: ReadCertificates) -> ForecastRead:
         return ForecastRead(tuple(self._certificates()))
+
+    async def _add(self, _caller: Caller, request: AddPeer) -> PeersChanged:
+        leadership, address = self._log.leadership, ServerAddress(request.host, request.port)
+        for name, each in leadership.addresses.items():
+            if name != request.name and name in leadership.servers and str(each).lower() == str(address).lower():
+                raise Conflict(f"{name} has the address {address}: give another one, or first remove {name}")
+        answer = await self._change("AddPeer", AddServer(request.name, address), str(address))
+        if answer.verdict is Verdict.WAITING:
+            return PeersChanged(tuple(self._log.leadership.servers), answer.reason)
+        return PeersChanged(tuple(sorted({*self._log.leadership.servers, answer.name})))
+
+    async def _remove(self, _caller: Caller, request: RemovePeer) -> PeersChanged:
+        address = request.address or str(self._log.leadership.addresses.get(request.name, ""))
+        answer = await self._change("RemovePeer", RemoveServer(request.name, request.address), address)
+        if answer.verdict is Verdict.WAITING:
+            raise CommitFailed(f"not committed: {answer.reason}")
+        if answer.verdict is Verdict.UNKNOWN_SERVER:
+            key, value = ("address", request.address) if request.address else ("id", request.name)
+            raise InvalidRequest(f"{key} {json.dumps(value)} was not found in the Raft configuration")  # Consul's text
+        return PeersChanged(tuple(each for each in self._log.leadership.servers if each != answer.name))
+
+    async def _change(self, operation: str, change: AddServer | RemoveServer, address: str) -> ChangeAnswer:
+        """Make one attempt, and record it if it has changed the list or may have."""
+        fields = {"operation": operation, "peer": change.name, "peer_address": address}
+        outcome = await self._raft.change_servers(change)
+        if isinstance(outcome, NotCommitted):
+            raise CommitFailed(f"not committed: {outcome.reason}")
+        if isinstance(outcome, OutcomeUnknown):
+            self._record({**fields, "outcome": "unknown"})
+            raise CommitUnknown(f"{outcome.reason}; it is safe to repeat the request")
+        if outcome.verdict in {Verdict.REFUSED, Verdict.NO_MAJORITY}:
+            raise Conflict(outcome.reason)
+        if outcome.verdict is Verdict.CHANGED:
+            self._record({**fields, "peer": outcome.name})
+            _log.info("list of servers changed", operation=operation, peer=outcome.name, address=address)
+        return outcome
 
     async def _transfer(self, caller: Caller, request: TransferLeadership) -> LeadershipMoved:
         leadership = self._log.leadership

@@ -59,8 +59,8 @@ class API:
             settings = replace(settings, token=None)
         elif file := parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE"):
             settings = replace(settings, token=_read_token(file))
-        self._client = Client(settings)
-        self._query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}
+        self.client = Client(settings)
+        self.query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}
         self._stale = {"stale": ""} if parsed.switch("stale") else {}
 
     def call(
@@ -74,9 +74,9 @@ class API:
         into: BinaryIO | None = None,
     ) -> Answer:
         """Send one request; CommandFailed with ``failure`` in front if it does not succeed."""
-        merged = {**self._query, **(self._stale if method == "GET" else {}), **(query or {})}
+        merged = {**self.query, **(self._stale if method == "GET" else {}), **(query or {})}
         try:
-            return self._client.call(method, path, query=merged, body=body, into=into)
+            return self.client.call(method, path, query=merged, body=body, into=into)
         except ClientError as exc:
             raise CommandFailed(described(exc, failure)) from exc
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from caserver.cli.api import API, api_flags, client_settings
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed
-from caserver.cli.output import format_flag, say, show, table
+from caserver.cli.api import API, api_flags, client_settings, described
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
+from caserver.cli.output import complain, format_flag, say, show, table
+from caserver.client import ClientError, UnexpectedResponse
 from caserver.client.files import replacing
+from caserver.fields import go_duration
 from caserver.pem import certificates
 from caserver.text_files import read_text
 
@@ -52,13 +55,46 @@ def _transfer_leader(parsed: Parsed, environ: Mapping[str, str]) -> None:
     say("Success")
 
 
+def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    if len(parsed.arguments) != 1 or not parsed.text("address"):
+        raise UsageError("give the name of one server, and its -address")
+    name, address, given = parsed.arguments[0], parsed.text("address"), parsed.text("timeout")
+    try:
+        timeout = go_duration(given or "10m")
+    except ValueError as exc:
+        raise UsageError(f'invalid value "{given}" for -timeout: use a duration, such as 90s or 10m') from exc
+    api = API(parsed, environ)
+    try:
+        servers = api.client.add_peer(name, address, timeout=timeout, progress=complain, **api.query).json()["Servers"]
+    except ClientError as exc:
+        raise _failed("Error adding peer", exc) from exc
+    say(f'Added peer "{name}". The servers are {", ".join(servers)}.')
+    say(f"Copy the `peer` block of {name} into the files of the other servers; they need no restart.")
+    if len(servers) % 2 == 0:
+        complain(f"Warning: {len(servers)} servers tolerate no more failures than {len(servers) - 1}; use 3 or 5")
+
+
+def _failed(failure: str, exc: ClientError) -> CommandFailed:
+    """Return the error of a change of the list. Former releases have no route to add, and refuse to remove."""
+    if isinstance(exc, UnexpectedResponse) and (
+        exc.status == HTTPStatus.METHOD_NOT_ALLOWED or exc.text.startswith("a running cluster cannot remove")
+    ):
+        steps = "Upgrade every server, then run `caserver operator upgrade finish`"
+        return CommandFailed(f"{failure}: the release of this server is older than 0.2.0\n{steps}")
+    return CommandFailed(described(exc, failure))
+
+
 def _remove_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     given = {name: parsed.text(name) for name in ("address", "id") if parsed.text(name)}
     if not given:
         raise CommandFailed("Error removing peer: an address or id is required for the peer to remove")
     if len(given) > 1:
         raise CommandFailed("Error removing peer: cannot give both an address and id")
-    API(parsed, environ).call("Error removing peer", "DELETE", "/v1/operator/raft/peer", query=given)
+    api = API(parsed, environ)
+    try:
+        api.client.remove_peer(**api.query, **given)
+    except ClientError as exc:
+        raise _failed("Error removing peer", exc) from exc
     ((name, value),) = given.items()
     say(f'Removed peer with {name} "{value}"')
 
@@ -154,6 +190,22 @@ COMMANDS = (
         run=_keyring_status,
     ),
     Command(
+        words="operator raft add-peer",
+        description="Add a server to the running cluster. First start it with -rejoin. The command waits until the "
+        "server has caught up and votes. It is safe to repeat.",
+        usage="[options] NAME",
+        example="caserver operator raft add-peer ca4 -address=10.0.0.4",
+        flags=api_flags(
+            Flag(
+                "address",
+                "Raft address of the server. The default port is that of the agent.",
+                placeholder="host[:port]",
+            ),
+            Flag("timeout", "How long to wait. The default is 10m.", placeholder="duration"),
+        ),
+        run=_add_peer,
+    ),
+    Command(
         words="operator raft list-peers",
         description="List the servers and the leader.",
         flags=api_flags(_FORMAT),
@@ -161,8 +213,8 @@ COMMANDS = (
     ),
     Command(
         words="operator raft remove-peer",
-        description="Explain how to remove a server. Servers are removed from the peer blocks of the configuration files "
-        "while all servers are stopped, so the cluster refuses this command and says what to do.",
+        description="Remove a server from the running cluster. Its process ends. It may be the leader, but a majority "
+        "of the remaining servers must answer. The command is safe to repeat.",
         example="caserver operator raft remove-peer -id=ca3",
         flags=api_flags(
             Flag("address", "Raft address of the server.", placeholder="address"),

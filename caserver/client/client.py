@@ -10,8 +10,9 @@ import os
 import re
 import socket
 import ssl
+import time
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
@@ -36,7 +37,8 @@ CONNECT_TIMEOUT = 5.0  # seconds
 READ_TIMEOUT = 60.0
 ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
-_HTTP_OK, _HTTP_ERROR = 200, 400
+_HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
+_RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TOKEN = re.compile(r"[\x20-\x7e]*")
 _UNFIT = re.compile(r"[\x00-\x20\x7f]")  # in an address; urlsplit silently drops some of them
@@ -124,10 +126,14 @@ class Answer:
 
     def json(self) -> Any:
         """Return the decoded body; ClientError if it is not JSON."""
-        try:
-            return json.loads(self.body)
-        except ValueError as exc:
-            raise ClientError("the answer is not JSON", "is this the address of a caserver or Consul agent?") from exc
+        return _decoded(self.body)
+
+
+def _decoded(body: bytes | str) -> Any:
+    try:
+        return json.loads(body)
+    except ValueError as exc:
+        raise ClientError("the answer is not JSON", "is this the address of a caserver or Consul agent?") from exc
 
 
 class Client:
@@ -225,8 +231,41 @@ class Client:
         """Let the agent read its settings and TLS files again."""
         return self.call("PUT", "/v1/agent/reload")
 
+    def add_peer(
+        self,
+        name: str,
+        address: str,
+        *,
+        timeout: float = 600.0,
+        progress: Callable[[str], None] | None = None,
+        **query: str,
+    ) -> Answer:
+        """Add a running server, and wait until it is listed; no attempt begins after ``timeout`` seconds.
+
+        It tries again after elections and unknown outcomes. ``progress`` gets each new reason for the wait.
+        """
+        until, reason = time.monotonic() + timeout, ""
+        while True:
+            before = reason
+            try:
+                return self.call("PUT", "/v1/operator/raft/peer", query={**query, "id": name, "address": address})
+            except UnexpectedResponse as exc:
+                if exc.status != _HTTP_ACCEPTED and exc.status < _HTTP_FAILED:
+                    raise
+                reason = _decoded(exc.text)["Progress"] if exc.status == _HTTP_ACCEPTED else str(exc)
+            except ConnectionFailed as exc:
+                if not reason:  # this agent has never answered
+                    raise
+                reason = str(exc)
+            if time.monotonic() >= until:
+                remedy = "repeat the command until it succeeds, and keep the data_dir of the new server until then"
+                raise ClientError(f"the addition of {name} is not confirmed after {timeout:g} s: {reason}", remedy)
+            if progress is not None and reason != before:
+                progress(reason)
+            time.sleep(_RETRY_PAUSE)
+
     def remove_peer(self, **query: str) -> Answer:
-        """Ask to remove a server by ``id`` or ``address``. caserver refuses, and names the procedure."""
+        """Remove a server by ``id`` or ``address``."""
         return self.call("DELETE", "/v1/operator/raft/peer", query=query)
 
     def members(self, **query: str) -> Answer:

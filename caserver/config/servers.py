@@ -84,6 +84,11 @@ def _peer(reader: ConfigReader, name: str, fields: Fields) -> Peer:
     return peer
 
 
+def name_fault(name: str) -> str:
+    """Return why a server cannot have this name; empty if it can."""
+    return "" if _NAME.fullmatch(name) else _NAME_REMEDY
+
+
 def read_own_address(reader: ConfigReader, top: Fields, own: Peer | None, *, bind_addr: str) -> str:
     """Return the address of this server for clients, from its peer block, ``advertise_addr`` or ``bind_addr``."""
     if own is not None:

@@ -16,6 +16,8 @@ from caserver.operations.request import (
     operation,
 )
 
+_LIST_TIMEOUT = 15.0  # seconds: the longest election timeout, then one command through the log
+
 
 class ReadAt(Answer, frozen=True):
     """A server that has applied ``index`` may answer the read from its own state."""
@@ -82,6 +84,30 @@ class TransferLeadership(Request[LeadershipMoved], frozen=True):
 
     to: str | None
     away_from: str  # the leader when the client asked: a retry detects that the transfer is done
+
+
+class PeersChanged(Answer, frozen=True):
+    """The list of servers is as requested, unless the new server is still ``waiting``."""
+
+    servers: tuple[str, ...]
+    waiting: str = ""  # its progress
+
+
+@operation(OPERATOR_WRITE, _LIST_TIMEOUT, keep_unknown=True, level=2)
+class AddPeer(Request[PeersChanged], frozen=True):
+    """Make one attempt to put a running server on the list."""
+
+    name: str
+    host: str
+    port: int
+
+
+@operation(OPERATOR_WRITE, _LIST_TIMEOUT, keep_unknown=True, level=2)
+class RemovePeer(Request[PeersChanged], frozen=True):
+    """Take a server off the list, by name or otherwise by ``host:port``."""
+
+    name: str
+    address: str = ""
 
 
 class UpgradeFinished(Answer, frozen=True):

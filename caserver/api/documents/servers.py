@@ -126,6 +126,13 @@ class RaftConfiguration(Document, frozen=True):
         return cls(servers=tuple(servers), index=0)
 
 
+class PeerAdded(Document, frozen=True):
+    """Result of one attempt to add a server."""
+
+    servers: Annotated[tuple[str, ...], Meta(description="Names of the listed servers.")]
+    progress: Annotated[str, Meta(description="Why the server is not listed yet; empty once it is.")]
+
+
 class ServerHealth(Document, frozen=True):
     """Health of one server as the leader sees it."""
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import re
 from http import HTTPStatus
 
 from msgspec.structs import replace
@@ -17,17 +19,34 @@ from caserver.api.documents.servers import (
     Health,
     Keyring,
     Live,
+    PeerAdded,
     RaftConfiguration,
     contact_text,
 )
 from caserver.api.freshness import fresh_state
 from caserver.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
-from caserver.environment import epoch_seconds
+from caserver.config.addresses import is_host, is_wildcard
+from caserver.config.servers import PORT_MAX, name_fault
+from caserver.environment import epoch_seconds, first
 from caserver.errors import CaserverError, InvalidRequest, NoLeader
-from caserver.operations.cluster import ReadAudit, ReadBackups, ReadServers, ServersRead, TransferLeadership
+from caserver.net.host_port import host_port
+from caserver.operations.cluster import (
+    AddPeer,
+    PeersChanged,
+    ReadAudit,
+    ReadBackups,
+    ReadServers,
+    RemovePeer,
+    ServersRead,
+    TransferLeadership,
+)
+from caserver.raft.ports import Leadership
 from caserver.state.key_change import keyring_status, steps_for_clients
 
 AUDIT_ENTRIES = 20  # in an answer, by default
+_GIVEN_MAX = 300  # characters of a name or an address; valid ones are shorter
+_HOST_PORT = re.compile(r"(?:\[(.+)\]|([^:]+))(?::([0-9]{1,5}))?")
+_HOST = re.compile(r"[^%]+|.*:.*%[\w.-]{1,15}", re.ASCII)  # only an IPv6 address has a zone
 
 
 async def get_leader(node: NodeView, call: Call) -> Reply:
@@ -85,14 +104,58 @@ async def transfer_leader(node: NodeView, call: Call) -> Reply:
     return json_reply(node, call, Success())
 
 
-async def remove_peer(node: NodeView, call: Call) -> Reply:
-    """Refuse to remove a server, and explain how the list of servers changes."""
+async def add_peer(node: NodeView, call: Call) -> Reply:
+    """Add a running server to the list; 202 with its progress until it has caught up."""
     call.check_datacenter(node)
-    raise InvalidRequest(
-        "a running cluster cannot remove servers: its servers are the peer blocks of the configuration files\n"
-        "to replace a dead server, start the replacement under the same name with -rejoin\n"
-        "to run fewer servers, stop all, then use `caserver operator recover export`, and `import` with the shorter list"
-    )
+    name, given = (call.options.flags.get(each, "") for each in ("id", "address"))
+    if remedy := name_fault(name):
+        raise InvalidRequest(f"id {json.dumps(name[:_GIVEN_MAX])} is not a valid name of a server: {remedy}")
+    if (address := _address(node, given)) is None:
+        raise InvalidRequest(
+            f"address {json.dumps(given[:_GIVEN_MAX])} is not valid: give the IP address or DNS name that the other "
+            "servers connect to, as HOST, HOST:PORT or [IPv6]:PORT"
+        )
+    found = await _change_peers(node, call, AddPeer(name, *address))
+    status = HTTPStatus.ACCEPTED if found.waiting else HTTPStatus.OK
+    return json_reply(node, call, PeerAdded(found.servers, found.waiting), status=status)
+
+
+async def remove_peer(node: NodeView, call: Call) -> Reply:
+    """Remove a server from the list; its process then ends."""
+    call.check_datacenter(node)
+    name, given = (call.options.flags.get(each, "")[:_GIVEN_MAX] for each in ("id", "address"))
+    if name and given:
+        raise InvalidRequest("Must specify only one of ?id or ?address")
+    if not (name or given):
+        raise InvalidRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
+    address = host_port(*found) if (found := _address(node, given)) else given
+    if name == node.node_name or address == node.cluster.raft_address(node.node_name):
+        # A removed server stops, so it may not live to get the answer of the leader.
+        await first(node.log.changed(_is_removed, seen=False), _change_peers(node, call, RemovePeer(node.node_name)))
+    else:
+        await _change_peers(node, call, RemovePeer(name, address))
+    return Reply()
+
+
+def _is_removed(_: object, leadership: Leadership) -> bool:
+    return leadership.is_removed
+
+
+def _address(node: NodeView, given: str) -> tuple[str, int] | None:
+    """Return host and port, by default the server port of this server; None if no server can have the address."""
+    found = _HOST_PORT.fullmatch(given)
+    host, port = (found[1] or found[2], found[3]) if found else (given, None)
+    number = int(port) if port else node.cluster.addresses[node.node_name][1]
+    is_valid = is_host(host) and _HOST.fullmatch(host) and not is_wildcard(host) and 0 < number <= PORT_MAX
+    return (host, number) if is_valid else None
+
+
+async def _change_peers(node: NodeView, call: Call, request: AddPeer | RemovePeer) -> PeersChanged:
+    try:
+        return await node.leader.execute(call.caller(node), request)
+    except NoLeader as exc:
+        remedy = "only a majority of the servers can change their list; start them, or see `caserver help recovery`"
+        raise NoLeader(f"{exc.detail}: {remedy}") from exc
 
 
 async def get_autopilot_health(node: NodeView, call: Call) -> Reply:

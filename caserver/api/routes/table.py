@@ -46,6 +46,7 @@ from caserver.api.documents.servers import (
     Live,
     Member,
     Node,
+    PeerAdded,
     RaftConfiguration,
     Readiness,
 )
@@ -77,6 +78,7 @@ _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
 _Refused = Annotated[str, Meta(max_length=0)]
 
 _IGNORED = "Of Consul; has no effect."
+_PEER = (Parameter("id", "Name of the server."), Parameter("address", "Its Raft address, as HOST or HOST:PORT."))
 _CACHED = Parameter("cached", _IGNORED, Present)
 _FILTER = Parameter("filter", "Of Consul; refused.", _Refused)
 _CHANGE = (
@@ -282,13 +284,11 @@ ROUTES: tuple[Route, ...] = (
         protected=True,
     ),
     _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
-    Route(
-        "DELETE",
-        "/v1/operator/raft/peer",
-        operator.remove_peer,
-        None,  # the refusal is the same for everybody
-        parameters=(Parameter("id", _IGNORED), Parameter("address", _IGNORED)),
+    replace(
+        _action("/v1/operator/raft/peer", operator.add_peer, cluster.AddPeer, PeerAdded, *_PEER),
+        other_statuses={HTTPStatus.ACCEPTED: "The server is not listed yet; repeat the request."},
     ),
+    replace(_action("/v1/operator/raft/peer", operator.remove_peer, cluster.RemovePeer, None, *_PEER), method="DELETE"),
     *(
         Route(
             method,

@@ -83,7 +83,7 @@ def test_leader_and_peers(consul: Any, node: Node, open_consul: Any) -> None:
     assert (server["Node"], server["Leader"], server["Voter"]) == ("n1", True, True)
     assert consul.operator.autopilot_health()["Healthy"] is True
     assert consul.operator.autopilot_configuration()["MaxTrailingLogs"] == 250
-    with pytest.raises(BadRequest, match="a running cluster cannot remove servers"):
+    with pytest.raises(BadRequest, match='id "n9" was not found in the Raft configuration'):
         consul.operator.raft_remove_peer(peer_id="n9")
 
 

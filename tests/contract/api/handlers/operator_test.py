@@ -166,14 +166,6 @@ async def test_an_unknown_format_of_metrics_is_refused() -> None:
         assert (await world.fetch("GET", f"{METRICS}?format=xml")).status == 400
 
 
-async def test_a_server_is_not_removed_while_the_cluster_runs() -> None:
-    async with running(dev=False) as world:
-        answered = await world.fetch("DELETE", "/v1/operator/raft/peer?id=n2")
-
-    assert answered.status == 400
-    assert "start the replacement under the same name with -rejoin" in answered.text
-
-
 async def test_recent_changes_and_refusals_come_from_the_leader() -> None:
     async with running(dev=False, node="n1", leader="n2") as world:
         body = json.dumps({"Provider": "consul", "Config": {"LeafCertTTL": "24h"}}).encode()
