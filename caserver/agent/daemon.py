@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from caserver.node.channel import Channel
 
 EXIT_OK = 0
+EXIT_REMOVED = 78  # EX_CONFIG; the unit of systemd does not start the server again
 GRACE_AFTER_FAILURE = 0.5  # seconds for requests in progress when the agent cannot continue
 WORKERS = 4  # threads for key generation and slow signatures
 
@@ -70,7 +71,7 @@ def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, r
         return asyncio.run(_serve(config, read or (lambda: config), restore))
     except (CaserverError, Corrupt, JournalFailed, OSError, ValueError) as exc:
         _log.error("the agent cannot run", reason=explain(exc))
-        return EXIT_FAILED
+        return EXIT_REMOVED if str(exc) == REMOVED else EXIT_FAILED
 
 
 async def _serve(config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> int:
