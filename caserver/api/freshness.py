@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from functools import partial, wraps
+from functools import cache, partial, wraps
 
 from msgspec.structs import replace
 
@@ -30,6 +30,8 @@ WAIT_MAX = 600.0  # seconds (Consul: MaxQueryTime)
 APPLY_DEADLINE = 5.0  # seconds for the local state to reach an index that the leader named
 FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 CONTACT_MAX = 31536000.0  # seconds; the headers show this if the leader was never heard
+
+IndexOf = Callable[[CAState, Leadership], int]
 
 
 def is_fresh(node: NodeView, options: Options) -> bool:
@@ -87,7 +89,7 @@ async def initialized(node: NodeView, call: Call) -> CAState:
     return state
 
 
-async def block(node: NodeView, call: Call, index_of: Callable[[CAState, Leadership], int]) -> bool:
+async def block(node: NodeView, call: Call, index_of: IndexOf) -> bool:
     """Wait until the index passes the caller's, or until the caller's wait ends, then ``refresh``; return whether it waited."""
     options = call.options
     if not options.index or index_of(node.log.state, node.log.leadership) > options.index:
@@ -99,6 +101,17 @@ async def block(node: NodeView, call: Call, index_of: Callable[[CAState, Leaders
                 await passed(node.log, index_of, options.index)
         await refresh(node, options)
     return True
+
+
+def with_servers(node: NodeView, options: Options, index_of: IndexOf) -> IndexOf:
+    """Return ``index_of``. With ``?servers=INDEX``, another list of servers ends the wait, too."""
+    seen, present = options.flags.get("servers"), node.log.leadership.list_index
+    return index_of if seen is None else _while_listed(index_of, present if seen == str(present) else None)
+
+
+@cache  # queries with the same selector share the work of waiting
+def _while_listed(index_of: IndexOf, list_index: int | None) -> IndexOf:
+    return lambda state, leadership: index_of(state, leadership) if leadership.list_index == list_index else 1 << 64
 
 
 def confirmed(handler: Handler) -> Handler:

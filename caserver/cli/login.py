@@ -246,7 +246,7 @@ def _create_join_token(acl: ACL) -> None:
                 "Set tls { auto = true } there, or use the JoinToken that this command prints without -out and -server"
             )
         if servers:
-            host["Join"] = replace(parse_join(host["Join"]), servers=servers).reveal()
+            host["Join"] = replace(parse_join(host["Join"]), servers=servers, fixed=True).reveal()
         return host
 
     acl.create(request, _host_text, "Join", "JoinToken")
@@ -401,7 +401,10 @@ COMMANDS = (
         DESCRIPTION,
         Flag("ttl", "Time in which the host must join: 1m to 24h. The default is 1h."),
         Flag(
-            "server", "Address at which the host reaches HTTPS. The default is all servers.", Takes.VALUES, "host:port"
+            "server",
+            "Fixed address at which the host reaches HTTPS. By default, it follows the list of servers.",
+            Takes.VALUES,
+            "host:port",
         ),
         OUT,
         FORMAT[0],

@@ -1,6 +1,8 @@
 """The join string: everything that a host needs to join a cluster, in one word that a shell leaves alone.
 
 ``caserver-join-1/SERVER,.../FINGERPRINT,.../SERVICE,.../HOST/EXPIRY/SECRET/CHECKSUM``
+
+The word ``only`` before the servers keeps the host from learning others.
 """
 
 from __future__ import annotations
@@ -17,9 +19,10 @@ from caserver.text_files import Unreadable, read_text
 
 NEW_ONE = "create another one with `caserver acl join-token create`"
 _PREFIX = "caserver-join-"
+_ONLY = "only,"
 _SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):([0-9]{1,5})")
 _WORD = re.compile(rf"{_PREFIX}[0-9]+/[\w.:,/\[\]-]*", re.ASCII)
-_FIELDS = re.compile(rf"{_PREFIX}1/([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
+_FIELDS = re.compile(rf"{_PREFIX}1/({_ONLY})?([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
 
 
 class JoinString(Struct, frozen=True):
@@ -31,11 +34,12 @@ class JoinString(Struct, frozen=True):
     host: str  # beginning of the ID that the host gets
     expires_at: int  # epoch seconds
     secret: Secret
+    fixed: bool = False  # the operator has named the servers
 
     def reveal(self) -> str:
         """Return the string, which contains the secret."""
-        lists = map(",".join, (self.servers, self.fingerprints, self.services))
-        body = "/".join((f"{_PREFIX}1", *lists, self.host, str(self.expires_at), self.secret.reveal()))
+        lists = "/".join(map(",".join, (self.servers, self.fingerprints, self.services)))
+        body = f"{_PREFIX}1/{_ONLY if self.fixed else ''}{lists}/{self.host}/{self.expires_at}/{self.secret.reveal()}"
         return f"{body}/{_checksum(body)}"
 
 
@@ -57,9 +61,9 @@ def parse_join(text: str) -> JoinString:
     found = _FIELDS.fullmatch(body)
     if found is None or checksum != _checksum(body):
         raise ValueError("has a join string that was cut or changed")
-    *lists, host, expires_at, secret = found.groups()
+    only, *lists, host, expires_at, secret = found.groups()
     servers, fingerprints, services = (tuple(filter(None, each.split(","))) for each in lists)
-    return JoinString(servers, fingerprints, services, host, int(expires_at), Secret(secret))
+    return JoinString(servers, fingerprints, services, host, int(expires_at), Secret(secret), bool(only))
 
 
 def read_join(path: Path) -> JoinString:

@@ -27,6 +27,7 @@ from caserver.client.client import (
     UnexpectedResponse,
     variable,
 )
+from caserver.client.join_string import is_server
 from caserver.fields import Secret
 from caserver.quoting import without_password
 from caserver.text_files import Unreadable, read_text
@@ -109,24 +110,27 @@ class Servers:
         credentials: Credentials | None = None,
         start: int = 0,
         authorities: Authorities | None = None,
+        on_list: Callable[[], object] | None = None,
     ) -> None:
         """``settings`` are those of every server; their address and token are ignored. ClientError for a wrong address.
 
-        ``start`` is the index of the first server to call, so that many clients can begin at different ones.
+        ``start`` is the index of the first server to call, so that many clients can begin at different ones. With
+        ``on_list``, ``addresses`` follows the list of the cluster, and any thread calls it after a change.
         """
         self._settings = settings or ClientSettings()
-        self._addresses = tuple(addresses)
+        self.addresses = tuple(dict.fromkeys(addresses))
+        self._on_list, self._list_index = on_list, ""
         self._credentials = credentials or FixedToken(None)
         self.authorities = authorities or Authorities()
-        self._current = start % len(self._addresses)
+        self._current = self.addresses[start % len(self.addresses)]
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
-        self._checked: int | None = None  # the server that has passed the check, and not failed since
+        self._checked: str | None = None  # the server that has passed the check, and not failed since
         self._token: Secret | None = None  # the last one; asking the credentials may take long
         self._wait = _WAIT
-        self._timeout = _FIRST_ANSWER_TIME if len(self._addresses) > 1 else _ANSWER_TIME
-        self._calling: dict[Client, int | None] = {}  # with the server whose failure ends the call
+        self._timeout = _FIRST_ANSWER_TIME if len(self.addresses) > 1 else _ANSWER_TIME
+        self._calling: dict[Client, str | None] = {}  # with the server whose failure ends the call
         self._closed = False
-        for each in self._addresses:
+        for each in self.addresses:
             self._client(each, None, 0)
 
     @classmethod
@@ -140,11 +144,10 @@ class Servers:
 
     def roots(self) -> Answer:
         """Return the first acceptable roots that any server shows, and use that server from now on."""
-        count, first = len(self._addresses), self._current
         clients: list[Client] = []
-        idle, failures = deque((first + step) % count for step in range(count)), dict[int, ClientError]()
-        results = queue.SimpleQueue[tuple[int, _Shown | ClientError]]()
-        is_due = True
+        idle, failures = self._in_turn(self._current), dict[str, ClientError]()
+        results = queue.SimpleQueue[tuple[str, _Shown | ClientError]]()
+        count, is_due = len(idle), True
         try:
             while len(failures) < count:
                 if idle and (is_due or idle[0] not in failures):
@@ -158,6 +161,7 @@ class Servers:
                 if not isinstance(result, ClientError):
                     answer, self.authorities.pems = result
                     self._use(at, failures)
+                    self._follow_list(at, answer)
                     return answer
                 failures[at], is_due = result, False
                 idle.append(at)  # it may recover while another one hangs
@@ -173,9 +177,10 @@ class Servers:
         if at is not None:
             try:
                 # Roots need no token, but servers prefer clients with one.
-                client = self._client(self._addresses[at], self._token, self._wait + _LATE)
+                client = self._client(at, self._token, self._wait + _LATE)
                 answer = self._roots_of(client, at, {"index": str(index), "wait": f"{self._wait}s"})
                 if not self.authorities.is_outdated(answer):
+                    self._follow_list(at, answer)
                     return answer
             except ClientError as exc:
                 if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT:
@@ -206,10 +211,10 @@ class Servers:
         Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds.
         """
         token = None if anonymous else self.log_in()
-        for _ in self._addresses:
+        for _ in self.addresses:
             at = self._usable()
             try:
-                client = self._client(self._addresses[at], token, timeout or self._timeout)
+                client = self._client(at, token, timeout or self._timeout)
                 return self._call_one(client, at, method, path, query=None, body=body)
             except ClientError as exc:
                 if not anonymous and is_unknown_token(exc):
@@ -228,7 +233,7 @@ class Servers:
         for client in tuple(self._calling):
             client.interrupt()
 
-    def _usable(self) -> int:
+    def _usable(self) -> str:
         """Return the server for the next call."""
         while self.check is not None:
             if (at := self._checked) is not None:
@@ -236,20 +241,36 @@ class Servers:
             self.roots()
         return self._current
 
-    def _use(self, at: int, failures: Mapping[int, ClientError]) -> None:
+    def _in_turn(self, first: str) -> deque[str]:
+        found = deque(self.addresses)
+        found.rotate(-found.index(first) if first in found else 0)
+        return found
+
+    def _follow_list(self, at: str, roots: Answer) -> None:
+        """Take the servers from checked roots, whose sender the leader has just confirmed to be up to date."""
+        self._list_index = roots.headers.get("X-Caserver-Servers-Index", "")
+        named = roots.headers.get("X-Caserver-Servers", "").split(",")
+        is_verified = self._settings.verify and at.startswith("https://")
+        if self._on_list is not None and is_verified and all(map(is_server, named)):
+            found = {at, *(f"https://{each}" for each in named)}  # this host may reach none of the others
+            if found != set(self.addresses) and not self._closed:
+                self.addresses = tuple(sorted(found))
+                self._on_list()
+
+    def _use(self, at: str, failures: Mapping[str, ClientError]) -> None:
         self._current = self._checked = at
         for other, failure in failures.items():
             if not is_outage(failure):
-                _log.warning("skipped the server %s: %s", without_password(self._addresses[other]), failure)
+                _log.warning("skipped the server %s: %s", without_password(other), failure)
 
-    def _leave(self, at: int, *, interrupt: bool = True) -> None:
+    def _leave(self, at: str, *, interrupt: bool = True) -> None:
         if self._current == at:  # otherwise another thread has already left it
-            self._current, self._checked = (at + 1) % len(self._addresses), None
+            self._current, self._checked = next((each for each in self._in_turn(at) if each != at), at), None
             for client, server in tuple(self._calling.items()):
                 if interrupt and server == at:
                     client.interrupt()
 
-    def _ask(self, at: int, clients: list[Client], report: Callable[[tuple[int, _Shown | ClientError]], None]) -> None:
+    def _ask(self, at: str, clients: list[Client], report: Callable[[tuple[str, _Shown | ClientError]], None]) -> None:
         """Report the roots and the CAs of one server. The caller can interrupt the ``clients``."""
 
         def call(client: Client, method: str, path: str, *, query: Mapping[str, str]) -> Answer:
@@ -257,7 +278,7 @@ class Servers:
             return self._call_one(client, None, method, path, query=query, body=None)
 
         result: _Shown | ClientError = ClientError("unexpected error")
-        settings = replace(self._settings, address=self._addresses[at], token=None, read_timeout=_ANSWER_TIME)
+        settings = replace(self._settings, address=at, token=None, read_timeout=_ANSWER_TIME)
         try:
             pems = self.authorities.of_server(settings, call)
             clients.append(client := Client(replace(settings, ca_pems=pems)))
@@ -267,7 +288,9 @@ class Servers:
         finally:
             report((at, result))
 
-    def _roots_of(self, client: Client, at: int | None, query: Mapping[str, str] | None) -> Answer:
+    def _roots_of(self, client: Client, at: str | None, query: Mapping[str, str] | None) -> Answer:
+        if self._on_list is not None:
+            query = {**(query or {}), "servers": self._list_index}
         answer = self._call_one(client, at, "GET", _ROOTS, query=query, body=None)
         if self.check is not None:
             self.check(answer)
@@ -276,7 +299,7 @@ class Servers:
     def _call_one(
         self,
         client: Client,
-        at: int | None,
+        at: str | None,
         method: str,
         path: str,
         *,

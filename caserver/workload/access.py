@@ -45,6 +45,8 @@ class Access(Struct, frozen=True):
     client: ClientSettings  # TLS, and the token if there are no other credentials
     credentials: Path | PlatformLogin | HostKey | JoinedHost | None = None  # a path is that of a file with the token
     authorities: tuple[str, ...] = ()  # of a joined host
+    host: str = ""  # names the join string that it applied last
+    follows: bool = False  # whether it learns the servers from the cluster
 
 
 def check_tls(access: Access) -> None:
@@ -57,12 +59,20 @@ def check_tls(access: Access) -> None:
 
 
 def servers_of(
-    access: Access, credentials: Credentials | None = None, authorities: Authorities | None = None
+    access: Access,
+    credentials: Credentials | None = None,
+    authorities: Authorities | None = None,
+    on_list: Callable[[], object] | None = None,
 ) -> Servers:
-    """Return the servers. Each host begins at another one."""
+    """Return the servers. Each host begins at another one. With ``on_list``, they follow the list of the cluster."""
     start = int(SystemEntropy().uniform(0, len(access.servers)))
     return Servers(
-        access.servers, settings=access.client, credentials=credentials, start=start, authorities=authorities
+        access.servers,
+        settings=access.client,
+        credentials=credentials,
+        start=start,
+        authorities=authorities,
+        on_list=on_list,
     )
 
 

@@ -6,7 +6,10 @@ Each join string is applied once, so a file that stays on the host never brings 
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+import fcntl
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
 from pathlib import Path
@@ -35,8 +38,11 @@ class _Joined(Struct, frozen=True):
     authorities: tuple[str, ...]  # PEM; none if the servers have certificates of the operator
     trust_domain: str
     hosts: tuple[str, ...]  # of all join strings that were applied
+    fixed: bool = False  # the join string allows no other servers
 
     def __post_init__(self) -> None:
+        if not (self.servers and self.hosts):
+            raise ValueError("a list is empty")
         for each in self.authorities:
             fingerprint(each)  # ValueError if it is damaged
 
@@ -80,7 +86,10 @@ def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
             _check_time(roots, given, join_file)
             _send(ca, given, join_file, state_dir)
         pems = ca.authorities.pems if given.fingerprints else ()
-        _write(state_dir, _Joined(addresses, pems, found, (*(before.hosts if before else ()), given.host)))
+        with _locked(state_dir):
+            _write(
+                state_dir, _Joined(addresses, pems, found, (*(before.hosts if before else ()), given.host), given.fixed)
+            )
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
     return True
@@ -91,14 +100,30 @@ def joined_access(access: Access, state_dir: Path) -> Access:
     joined = _read(state_dir)
     if joined is None:
         raise ClientError(f"this host has not joined: there is no {state_dir / _JOINED}", "give it -join-file")
-    return msgspec.structs.replace(access, servers=access.servers or joined.servers, authorities=joined.authorities)
+    servers, follows = access.servers or joined.servers, not (access.servers or joined.fixed)
+    return msgspec.structs.replace(
+        access, servers=servers, authorities=joined.authorities, host=joined.hosts[-1], follows=follows
+    )
 
 
-def save_authorities(state_dir: Path, pems: tuple[str, ...]) -> None:
-    """Store other CAs of the servers; OSError or ClientError if that fails."""
-    joined = _read(state_dir, repair=True)
-    if joined is not None and joined.authorities:
-        _write(state_dir, msgspec.structs.replace(joined, authorities=pems))
+def save_learned(state_dir: Path, host: str, learned: Mapping[str, tuple[str, ...]]) -> None:
+    """Store other ``servers`` or ``authorities``, unless a join string has replaced ``host``; OSError or ClientError."""
+    with _locked(state_dir):
+        joined = _read(state_dir, repair=True)
+        if joined is not None and joined.hosts[-1] == host:
+            _write(state_dir, msgspec.structs.replace(joined, **learned))
+
+
+@contextmanager
+def _locked(state_dir: Path) -> Iterator[None]:
+    """Exclude other writers, such as ``caserver install`` beside a running agent."""
+    descriptor = os.open(state_dir, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # NFS cannot lock a directory
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def _write(state_dir: Path, joined: _Joined) -> None:

@@ -11,6 +11,7 @@ import os
 import signal
 import socket
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
@@ -159,6 +160,7 @@ class _Agent:
         self._feed: Feed | None = None
         self._access: tuple[Access, Credentials] | None = None
         self._authorities, self._saved_authorities = Authorities(), tuple[str, ...]()
+        self._saved_servers, self._new_servers = tuple[str, ...](), asyncio.Event()
         self._saving, self._is_unsaved = asyncio.Lock(), False  # of the state file
         self._stopping, self._reloading = asyncio.Event(), asyncio.Event()
 
@@ -205,14 +207,15 @@ class _Agent:
     async def _keep_state(self) -> None:
         while True:
             version = self._newest.identities.version
+            self._new_servers.clear()
             await self._save_state()
-            await wait_at_most(self._clock, CHECK, self._newest.changed(version))
+            await wait_at_most(self._clock, CHECK, first(self._newest.changed(version), self._new_servers.wait()))
 
     async def _save_state(self) -> None:
         async with self._saving:
             try:
                 await self._workers.run(remember, self._settings, self._newest.identities)
-                await self._save_authorities()
+                await self._save_learned()
             except (ClientError, OSError) as exc:
                 if not self._is_unsaved:
                     error = exc.strerror if isinstance(exc, OSError) else str(exc)
@@ -221,14 +224,20 @@ class _Agent:
             else:
                 self._is_unsaved = False
 
-    async def _save_authorities(self) -> None:
-        host, pems = self._settings.access.credentials, self._authorities.pems
-        if isinstance(host, JoinedHost) and self._saved_authorities not in ((), pems):
-            from caserver.workload.joining import save_authorities  # noqa: PLC0415 - as in ``_joined``
+    async def _save_learned(self) -> None:
+        access, pems, servers = self._settings.access, self._authorities.pems, self._ca.addresses
+        learned = {"authorities": pems} if self._saved_authorities not in ((), pems) else {}
+        learned |= {"servers": servers} if access.follows and servers != self._saved_servers else {}
+        if learned and isinstance(access.credentials, JoinedHost):
+            from caserver.workload.joining import save_learned  # noqa: PLC0415 - as in ``_joined``
 
-            await self._workers.run(save_authorities, host.state_dir, pems)
-            self._saved_authorities = pems
-            _log.info("the CAs of the servers have changed", count=len(pems))
+            await self._workers.run(save_learned, access.credentials.state_dir, access.host, learned)
+            if "authorities" in learned:
+                self._saved_authorities = pems
+                _log.info("the CAs of the servers have changed", count=len(pems))
+            if "servers" in learned:
+                self._saved_servers = servers
+                _log.info("the servers have changed", servers=", ".join(servers))
 
     async def _notify_ready(self) -> None:
         """Tell the service manager when services can start."""
@@ -274,14 +283,19 @@ class _Agent:
 
     def _start_feed(self, settings: Settings, start_with: Identities, *, renew: bool = False) -> None:
         """Follow the identities of all services; ``start_with`` are those of an earlier time."""
-        if self._access is None or self._access[0] != settings.access:
-            self._access = settings.access, credentials_of(settings.access, self._send_login)
+        access, before = settings.access, self._access and self._access[0]
+        self._saved_servers = access.servers
+        if before and before.follows and access.follows and before.host == access.host:
+            access = replace(access, servers=self._ca.addresses)  # the file may be older, or read-only
+        if self._access is None or replace(self._access[0], servers=access.servers) != access:
+            self._access = access, credentials_of(access, self._send_login)
         if settings.access.authorities != self._saved_authorities:  # otherwise the learned ones outlast a reload
             self._saved_authorities = settings.access.authorities
             self._authorities = Authorities(settings.access.authorities)
         self._access[1].renew()  # there may be a new join token
         loop, services = asyncio.get_running_loop(), [each.service for each in settings.workloads]
-        self._settings, self._ca = settings, servers_of(settings.access, self._access[1], self._authorities)
+        on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
+        self._settings, self._ca = settings, servers_of(access, self._access[1], self._authorities, on_list)
         self._feed = Feed(self._ca, services, start_with=start_with, renew=renew, trust_domain=settings.trust_domain)
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)

@@ -6,6 +6,7 @@ Several servers can share one ``FakeCA``. It signs with the keys of ``tests/test
 from __future__ import annotations
 
 import json
+import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -137,7 +138,7 @@ class FakeCA:
 
 
 @contextmanager
-def serving(ca: FakeCA) -> Iterator[str]:
+def serving(ca: FakeCA, tls: ssl.SSLContext | None = None) -> Iterator[str]:
     """Serve the API of ``ca``, and return the address. At the end, blocking queries lose their connection."""
     stopping = threading.Event()
 
@@ -186,9 +187,10 @@ def serving(ca: FakeCA) -> Iterator[str]:
             pass
 
     with ThreadingHTTPServer((LOOPBACK, 0), Handler) as server:
+        server.socket = tls.wrap_socket(server.socket, server_side=True) if tls else server.socket
         threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
         try:
-            yield f"http://{LOOPBACK}:{server.server_address[1]}"
+            yield f"{'https' if tls else 'http'}://{LOOPBACK}:{server.server_address[1]}"
         finally:
             with ca.changed:
                 stopping.set()

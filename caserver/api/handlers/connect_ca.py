@@ -87,7 +87,7 @@ def ready_roots(node: NodeView, call: Call) -> Reply | None:
     if state is None:
         return None
     reply = _roots_reply(node, call, state)
-    if call.options.stale:  # X-Consul-Lastcontact changes all the time
+    if call.options.stale or "servers" in call.options.flags:  # their headers change without the roots
         return reply
     return replace(reply, is_current=lambda: same_roots(node.log.state, state))
 
@@ -106,9 +106,19 @@ def same_roots(state: CAState, other: CAState) -> bool:
 
 def _roots_reply(node: NodeView, call: Call, state: CAState) -> Reply:
     headers = metadata(node, state.roots_index, stale=call.options.stale) | _signing_facts(node, state)
+    if "servers" in call.options.flags:
+        headers["X-Caserver-Servers"] = ",".join(https_servers(node))
+        headers["X-Caserver-Servers-Index"] = str(node.log.leadership.list_index)
     if call.options.flag("pem"):
         return Reply(Body(documents.pem_bundle(state)), headers, content_type=PEM_TYPE)
     return Reply(roots_body(node, state, pretty=call.is_pretty(node)), headers)
+
+
+def https_servers(node: NodeView) -> tuple[str, ...]:
+    """Return host and port of HTTPS at the servers that are listed now."""
+    leadership = node.log.leadership
+    known = leadership.addresses
+    return node.settings().https_servers([known[each].host for each in leadership.servers if each in known])
 
 
 def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:

@@ -22,6 +22,7 @@ from caserver.api.documents.login import (
 )
 from caserver.api.freshness import reached
 from caserver.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
+from caserver.api.handlers.connect_ca import https_servers
 from caserver.client.join_string import JoinString
 from caserver.errors import InvalidRequest
 from caserver.fields import Secret
@@ -174,7 +175,7 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
 
 def _join(node: NodeView, host: Host, secret: Secret) -> str:
     config = node.settings()
-    if not (servers := config.https_servers):
+    if not (servers := https_servers(node)):
         return ""
     known = node.https_ca.fingerprints if config.auto_tls else ()
     return JoinString(servers, known, host.services, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()

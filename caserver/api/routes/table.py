@@ -122,7 +122,13 @@ ROUTES: tuple[Route, ...] = (
         connect_ca.get_roots,
         answer=Roots,
         media_answer=connect_ca.PEM_TYPE,
-        parameters=(*READ, Parameter("pem", "Answers with one PEM file.", _Flag)),
+        parameters=(
+            *READ,
+            Parameter("pem", "Answers with one PEM file.", _Flag),
+            Parameter(
+                "servers", "Names the servers in headers; waits only while X-Caserver-Servers-Index has this value."
+            ),
+        ),
         metadata=True,
         ready=connect_ca.ready_roots,
         fresh=True,

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from caserver.acl.permissions import Resource
 from caserver.api import status
 from caserver.api.call import Call, NodeView, Reply
-from caserver.api.freshness import block, confirm, is_fresh, metadata, refresh
+from caserver.api.freshness import block, confirm, is_fresh, metadata, refresh, with_servers
 from caserver.api.http.front import Connection
 from caserver.api.http.incoming import Request
 from caserver.api.http.origin import Hosts, Restrictions
@@ -226,9 +226,9 @@ class Responder:
 
     def _must_block(self, plan: Plan, route: Route) -> bool:
         log = self._node.log
-        if self._closing is not None:
+        if self._closing is not None or route.index is None or not plan.options.index:
             return False
-        return route.index is not None and 0 < plan.options.index >= route.index(log.state, log.leadership)
+        return plan.options.index >= with_servers(self._node, plan.options, route.index)(log.state, log.leadership)
 
     async def _block(self, read: _Read) -> None:
         """Wait until there is a newer answer to a blocking query, or until its time is over, then answer it."""
@@ -244,7 +244,7 @@ class Responder:
         if route is None or route.index is None:
             return
         await refresh(self._node, call.options)
-        await block(self._node, call, route.index)
+        await block(self._node, call, with_servers(self._node, call.options, route.index))
 
     # -- requests with a task
 

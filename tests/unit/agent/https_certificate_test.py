@@ -185,7 +185,7 @@ def test_settings_that_do_not_fit_are_refused(flags, fault):
 def test_a_single_server_names_an_address_that_hosts_can_reach(flags, servers):
     settings = config(tls__auto=True, http_config__allow_unauthenticated_https=True, **flags)
 
-    assert settings.https_servers == servers
+    assert settings.https_servers() == servers
 
 
 async def test_a_lost_ca_file_without_effect_stops_no_renewal(tmp_path):

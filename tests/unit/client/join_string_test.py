@@ -1,6 +1,7 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.client import ClientError, Secret
 from caserver.client.join_string import JoinString, parse_join, read_join
@@ -20,6 +21,11 @@ def test_the_string_is_found_as_people_save_it(tmp_path, text, encoding):
     (tmp_path / "join").write_text(text, encoding)
 
     assert read_join(tmp_path / "join") == JOIN
+
+
+def test_the_string_says_whether_its_servers_are_fixed():
+    for each in (replace(JOIN, fixed=True), replace(JOIN, servers=("only:8501",))):
+        assert parse_join(each.reveal()) == each
 
 
 def test_every_cut_and_every_changed_character_is_noticed():

@@ -1,4 +1,6 @@
+import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 from email.message import Message
 from email.utils import formatdate
 from pathlib import Path
@@ -6,8 +8,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from caserver.client import Answer, ClientError
+from caserver.client import Answer, ClientError, ClientSettings
 from caserver.workload import joining
+from caserver.workload.access import Access
+from tests.unit.client.authorities_test import NEW, cas
 from tests.unit.client.join_string_test import JOIN
 
 
@@ -18,3 +22,45 @@ def test_a_wrong_clock_is_not_reported_as_a_used_or_expired_string(ahead):
 
     with pytest.raises(ClientError, match="the clock of this host shows"):
         joining._check_time(Answer(headers, b""), replace(JOIN, expires_at=now), Path("web.join"))
+
+
+def joined(directory, **members):
+    content = {"servers": ["https://ca1:8501"], "authorities": [], "trust_domain": "a.consul", "hosts": ["a", "b"]}
+    (directory / "joined.json").write_text(json.dumps(content | members))
+
+
+def access(directory, *servers):
+    return joining.joined_access(Access(servers, ClientSettings()), directory)
+
+
+def test_servers_of_the_settings_or_of_the_operator_are_not_replaced(tmp_path):
+    joined(tmp_path)
+    assert access(tmp_path).follows
+    assert not access(tmp_path, "https://lb:8501").follows
+    joined(tmp_path, fixed=True)
+    assert not access(tmp_path).follows
+
+
+def test_two_writers_keep_the_changes_of_each_other(tmp_path):
+    changes = {"servers": ("https://ca4:8501",)}, {"authorities": cas(NEW)}
+    with ThreadPoolExecutor() as pool:
+        for _ in range(10):
+            joined(tmp_path)
+            list(pool.map(lambda each: joining.save_learned(tmp_path, "b", each), changes))
+
+            assert (access(tmp_path).servers, access(tmp_path).authorities) == (("https://ca4:8501",), cas(NEW))
+
+
+def test_a_running_agent_does_not_overwrite_a_newer_join(tmp_path):
+    joined(tmp_path)
+    joining.save_learned(tmp_path, "a", {"servers": ("https://ca4:8501",)})
+
+    assert access(tmp_path).servers == ("https://ca1:8501",)
+
+
+@pytest.mark.parametrize("member", ["servers", "hosts"])
+def test_an_empty_list_is_damage(tmp_path, member):
+    joined(tmp_path, **{member: []})
+
+    with pytest.raises(ClientError, match="is damaged"):
+        access(tmp_path)
