@@ -6,7 +6,7 @@ data_dir   = "/var/lib/caserver"
 # One secret for all servers, from `caserver keygen`. With deploy/caserver.service leave this line out.
 # cluster_secret_file = "/etc/caserver/cluster_secret"
 
-# Addresses of all servers, the same blocks on every server.
+# The first servers of a new cluster, the same on each. Later, `caserver operator raft add-peer` changes the list.
 peer "ca1" {
   address = "10.0.0.1"
 }

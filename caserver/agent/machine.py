@@ -71,6 +71,7 @@ async def start_log(
         multiplier=config.raft_multiplier,
         data_dir=config.data_dir,
         rejoin=config.rejoin,
+        join_existing=config.join_existing,
         frames=frames.VERSION,
     )
     log: RaftLog = RaftThread(

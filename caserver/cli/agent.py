@@ -93,7 +93,8 @@ _SETTINGS = (
     Flag("node", "Name of this server. The default is the host name.", key="node_name"),
     Flag(
         "rejoin",
-        "Start although this server has lost its data. It becomes a voter again when it has caught up with its peers.",
+        "Join a running cluster with an empty data_dir. A server that has lost its data votes again when it has caught up; a "
+        "new one also needs `caserver operator raft add-peer`. The setting join_existing does the same, and can stay.",
         takes=Takes.NOTHING,
         key="rejoin",
     ),

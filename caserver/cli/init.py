@@ -1,4 +1,4 @@
-"""The verb ``init``: write the files of a new cluster, one folder for each server."""
+"""The verb ``init``: write the files of a new cluster, one folder for each server, or the folders of further servers."""
 
 from __future__ import annotations
 
@@ -12,15 +12,17 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from caserver.cli.agent import listed
+from caserver.cli.agent import SOURCES, listed, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say
 from caserver.config.addresses import is_host, is_loopback
 from caserver.errors import InvalidConfig
+from caserver.net.host_port import host_port
 from caserver.quoting import printable
 
 if TYPE_CHECKING:
     from caserver.config.agent_config import AgentConfig
+    from caserver.config.servers import Peer
 
 _ENV, _CA, _TOKEN = "admin.env", "https-ca.pem", "management.token"
 _SETTINGS = (
@@ -38,22 +40,21 @@ datacenter          = "{config.datacenter}"
 data_dir            = "${{dir}}/data"
 cluster_secret_file = "${{dir}}/cluster_secret"
 
-# All servers, the same on each of them.
+# The first servers of a new cluster. Later they are only first contacts: the cluster keeps the list of its servers.
 {peers}
 
 # Other servers connect to bind_addr, and clients to HTTPS. "0.0.0.0" is all of IPv4, "::" all of IPv6.
 bind_addr = "{listen}"
 addresses {{ https = "{listen}", http = "{local}" }}
-ports     {{ https = {config.ports.https}, http = {config.ports.http} }}
+ports     {{ https = {config.ports.https}, http = {http} }}
 
 # The server issues and renews its HTTPS certificate. Add the names of a load balancer.
 tls {{ auto = true, names = {names} }}
 
-# Requests need a token. The first one is also in management.token.
+# Requests need a token. The first one is in management.token.
 acl {{
   enabled        = true
-  default_policy = "deny"
-  tokens {{ initial_management = "{token}" }}
+  default_policy = "deny"{tokens}
 }}
 
 connect {{ enabled = true }}
@@ -62,6 +63,7 @@ audit   {{ file = "${{dir}}/audit.log" }}
 # Hourly backups. Copy them to another machine, and keep the cluster secret in a third place.
 snapshot {{ dir = "${{dir}}/backups" }}
 """
+_JOIN = "\n\n# With an empty data_dir, join the running cluster instead of beginning one.\njoin_existing = true"
 
 
 def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
@@ -122,24 +124,42 @@ def _checked(parsed: Parsed, secret: str) -> AgentConfig:
     return config
 
 
-def _files(config: AgentConfig, names: Sequence[str], out: Path, token: str) -> dict[str, str]:
-    """Return the texts of all files, by their paths in ``out``."""
-    from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
-    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415
-
-    secret, files = config.cluster_secrets[0].reveal(), {}
-    ports = f"server_port = {config.ports.server}, forward_port = {config.ports.forward}"
-    peers = "\n".join(f'peer "{each.name}" {{ address = "{each.address}", {ports} }}' for each in config.peers.values())
+def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = ()) -> dict[str, str]:
+    """Return the texts of the files of each server, by their paths. The servers join the ``others``, if there are any."""
+    blocks = [(each, each.server_port, each.forward_port) for each in others]
+    blocks += [(each, config.ports.server, config.ports.forward) for each in config.peers.values()]
+    peers = "\n".join(
+        f'peer "{each.name}" {{ address = "{each.address}", server_port = {server}, forward_port = {forward} }}'
+        for each, server, forward in blocks
+    ) + (_JOIN if others else "")
+    names, files = json.dumps(config.tls.names if config.tls else ()), {}
+    tokens = token and f'\n  tokens {{ initial_management = "{token}" }}'
     for name, peer in config.peers.items():
         # Not the address itself: it is not local behind NAT, and Debian maps the own host name to 127.0.1.1.
         listen, local = "::" if ":" in peer.address else "0.0.0.0", "127.0.0.1"  # noqa: S104
         if is_loopback(peer.address):
             listen = local = peer.address
         files[f"{name}/agent.hcl"] = _AGENT.format(
-            name=name, config=config, peers=peers, listen=listen, local=local, names=json.dumps(names), token=token
+            name=name,
+            config=config,
+            peers=peers,
+            listen=listen,
+            local=local,
+            names=names,
+            tokens=tokens,
+            http=config.ports.http or -1,
         )
-        files[f"{name}/cluster_secret"] = f"{secret}\n"
-    urls = [f"https://{each}" for each in config.https_servers]
+        files[f"{name}/cluster_secret"] = "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
+    return files
+
+
+def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
+    """Return the texts of all files of a new cluster, by their paths in ``out``."""
+    from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
+    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415
+
+    secret, files = config.cluster_secrets[0].reveal(), _folders(config, token=token)
+    urls = [f"https://{each}" for each in config.https_servers()]
     variables = {"HTTP_ADDR": urls[0], "CACERT": out / _CA, "HTTP_TOKEN_FILE": out / _TOKEN}
     lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
     lines += [f"# Another server: {each}" for each in urls[1:]]
@@ -165,20 +185,81 @@ def _write(out: Path, files: Mapping[str, str]) -> None:
         undo.pop_all()
 
 
-def _init(parsed: Parsed, _: Mapping[str, str]) -> None:
+def add_peer_command(peer: Peer, port: int) -> str:
+    """Return the command that makes a running server a voter."""
+    return f"caserver operator raft add-peer {peer.name} -address={shlex.quote(host_port(peer.address, port))}"
+
+
+def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str, AgentConfig, dict[str, Peer]]:
+    """Return the source of the cluster's settings, these settings, and all servers that it names."""
+    remedy = "on a running server, add -config-dir=/etc/caserver/conf.d"
+    if given := parsed.texts("config-file"):
+        configs = {", ".join(given): load(parsed, environ, initialized=True)}
+    else:
+        files = sorted(out.glob("*/agent.hcl"), key=lambda each: (each.stat().st_mtime, each))
+        configs = {str(each): load(Parsed(), {}, [str(each)], initialized=True) for each in files}
+    if not configs:
+        raise CommandFailed(
+            f"-out: {out} has no folder of a server; give the directory of the first init, or, {remedy}"
+        )
+    source, config = [*configs.items()][-1]
+    if differing := [name for name, each in configs.items() if each.cluster_secrets != config.cluster_secrets]:
+        raise CommandFailed(f"{differing[0]} and {source} have different cluster secrets; correct them, or, {remedy}")
+    is_closed = config.acl.enabled and not config.acl.default_allow and not (config.tls and config.tls.verify_incoming)
+    if not (config.peers and config.auto_tls and config.https_servers() and is_closed):
+        raise CommandFailed(
+            f"{source}: -add needs peer blocks, and tls and acl as init writes them; copy this configuration instead, "
+            "and set node_name, a peer block for the new server and join_existing = true"
+        )
+    return source, config, {name: peer for each in configs.values() for name, peer in each.peers.items()}
+
+
+def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path) -> None:
+    """Write the folders of the servers in ``new``, with the settings of their cluster."""
+    from msgspec.structs import replace  # noqa: PLC0415
+
+    if taken := [name for name in new.peers if os.path.lexists(out / name)]:
+        raise CommandFailed(f"{out / taken[0]} exists, and init never overwrites; choose another name, or move it away")
+    source, present, known = _present(parsed, environ, out)
+    if is_loopback(new.own_address) != is_loopback(present.own_address):
+        raise CommandFailed(f"{source} has {present.own_address}; use loopback for all servers or for none")
+    addresses = {each.address for each in new.peers.values()}
+    others = [each for each in known.values() if each.name not in new.peers and each.address not in addresses]
+    if not others:
+        raise CommandFailed(f"{source} has no other server to join; give the new one its own name and address")
+    config = replace(present, peers=new.peers)
+    _write(Path(os.path.realpath(out)), _folders(config, others=others))
+    for each in known.values():
+        if each not in others:
+            complain(f"Warning: left out {each.name} at {each.address}, whose name or address a new server takes")
+    say(f"Wrote {', '.join(str(out / name) for name in new.peers)}, with the cluster secret of {source}.")
+    say("Repeat there any later change of the secret, and your own settings in agent.hcl.\n")
+    _say_steps(config, out, [add_peer_command(each, config.ports.server) for each in new.peers.values()])
+
+
+def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
     from caserver.environment import SystemEntropy  # noqa: PLC0415
     from caserver.internode.keyring import generate_secret  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
 
     if not parsed.text("out") or not parsed.arguments:
         raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
+    if parsed.switch("add") and (given := [each.name for each in _SETTINGS if each.name in parsed.given]):
+        raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
+    if parsed.texts("config-file") and not parsed.switch("add"):
+        raise UsageError("-config-file and -config-dir need -add")
     entropy, out = SystemEntropy(), Path(parsed.text("out"))
     config = _checked(parsed, generate_secret(entropy))
     try:
+        if parsed.switch("add"):
+            _add(parsed, environ, config, out)
+            return
         if out.exists() and {each.name for each in out.iterdir()} - {"lost+found"}:
-            raise CommandFailed(f"-out: {out} is not empty, and init never overwrites; give a new or empty directory")
+            raise CommandFailed(
+                f"-out: {out} is not empty, and init never overwrites; give a new or empty directory, or -add"
+            )
         whole = Path(os.path.realpath(out))
-        _write(whole, _files(config, parsed.texts("name"), whole, cluster_id_from(entropy.bytes(16))))
+        _write(whole, _files(config, whole, cluster_id_from(entropy.bytes(16))))
     except OSError as exc:
         raise CommandFailed(f"-out: cannot write {out} ({exc.strerror}); correct that, or give another path") from exc
     if len(config.peers) % 2 == 0:
@@ -186,6 +267,10 @@ def _init(parsed: Parsed, _: Mapping[str, str]) -> None:
             f"Warning: {len(config.peers)} servers tolerate no more failures than {len(config.peers) - 1}; use 3 or 5"
         )
     say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n")
+    _say_steps(config, out, ["caserver connect ca doctor", "caserver acl join-token create -service=web -out=web.join"])
+
+
+def _say_steps(config: AgentConfig, out: Path, commands: Sequence[str]) -> None:
     if is_loopback(config.own_address):
         say("Start the servers:")
         steps = [f"caserver agent -config-file={shlex.quote(f'{out}/{name}/agent.hcl')} &" for name in config.peers]
@@ -193,23 +278,34 @@ def _init(parsed: Parsed, _: Mapping[str, str]) -> None:
         ports = f"{config.ports.server} and {config.ports.forward} between the servers, and {config.ports.https}"
         say(f"Open the ports {ports} for clients.\nCopy each folder to its server, and run there as root:")
         steps = [f"caserver install {name}    # on {peer.address}" for name, peer in config.peers.items()]
-    steps += ["\nThen, on this machine:", f". {shlex.quote(str(whole / _ENV))}", "caserver connect ca doctor"]
-    steps.append("caserver acl join-token create -service=web -out=web.join")
+    env = Path(os.path.realpath(out)) / _ENV
+    steps += ["\nThen, on this machine:", f". {shlex.quote(str(env))}"] if env.exists() else [f"\nThen, with {_ENV}:"]
+    steps += commands
     say("\n".join(each if each.startswith("\n") else f"    {each}" for each in steps))
 
 
 COMMANDS = (
     Command(
         words="init",
-        usage="-out=DIR [options] NAME=ADDRESS...",
+        usage="[-add] -out=DIR [options] NAME=ADDRESS...",
         description="Write the files of a new cluster. HTTPS, ACLs, the audit trail and backups are on.\n\n"
         "Name one, three or five servers, each with the IP address or DNS name that the others connect to. For DNS names "
         'without IPv4, change "0.0.0.0" to "::" in agent.hcl. To try it on one machine, use 127.0.0.1, 127.0.0.2 and '
         "127.0.0.3.\n\n"
         "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver agent "
-        f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the first server, {_CA} and {_TOKEN}.",
-        example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3",
-        flags=options(Flag("out", "New or empty directory for the files.", placeholder="path"), *_SETTINGS),
+        f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the first server, {_CA} and {_TOKEN}.\n\n"
+        "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
+        "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server.",
+        example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.4",
+        flags=(
+            *options(
+                Flag("out", "Directory for the files; new or empty, except with -add.", placeholder="path"), *_SETTINGS
+            ),
+            (
+                "For further servers",
+                (Flag("add", "Write folders for a running cluster.", takes=Takes.NOTHING), *SOURCES[:2]),
+            ),
+        ),
         run=_init,
     ),
 )

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.init import add_peer_command
 from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
 from caserver.client import ClientSettings
@@ -118,7 +119,7 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
     machine.require("/root", "/home", "/run/user", *_PRIVATE)
     _refuse_another_server(machine, config, text, secret)
-    if start:
+    if start and not config.join_existing:
         _refuse_second_ca(machine)
     if machine.execute(["getent", "group", "caserver"])[0]:
         machine.command("groupadd", "--system", "caserver")
@@ -135,6 +136,9 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     machine.shipped("caserver.logrotate", "/etc/logrotate.d/caserver")
     machine.apply(restart=False, start=start)
     if start and not machine.dry_run:
+        if config.join_existing:
+            command = add_peer_command(config.peers[config.node_name], config.ports.server)
+            say(f"If this server is new to the cluster, run with admin.env: {command}")
         say("When all servers run, check the cluster with: caserver connect ca doctor")
     if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
         say(f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}")

@@ -63,6 +63,7 @@ KEYS = Keys(
         "unix_sockets.mode",
         "cluster_secret",
         "cluster_secret_file",
+        "join_existing",
         "log_level",
         "log_json",
         "ca_file",
@@ -144,12 +145,12 @@ class AgentConfig(msgspec.Struct, frozen=True):
     datacenter: str
     data_dir: Path | None  # None: everything stays in memory (-dev)
     dev: bool
-    rejoin: bool  # start although this server has lost its data and its peers know it
+    rejoin: bool  # without a vote in its data directory, this server begins as a learner
     bind_addr: str
     own_address: str  # address of this server in answers to clients
     listen: ListenOn
     ports: Ports
-    peers: Mapping[str, Peer]  # by name, this server included; empty: a single server
+    peers: Mapping[str, Peer]  # by name: this server and its first contacts; empty: a single server
     cluster_secrets: tuple[Secret, ...]  # the first seals and issues; empty: a single server that generates its own
     connect: ConnectSettings
     acl: ACLSettings
@@ -163,19 +164,19 @@ class AgentConfig(msgspec.Struct, frozen=True):
     log_json: bool
     warnings: tuple[str, ...] = ()
     snapshot: SnapshotSettings = SnapshotSettings()
+    join_existing: bool = False  # like ``rejoin``, but only for an empty data directory
 
     @property
     def auto_tls(self) -> bool:
         """Whether this server issues the certificate of HTTPS itself."""
         return self.tls is not None and self.tls.cert_file is None
 
-    @property
-    def https_servers(self) -> tuple[str, ...]:
-        """Address and port of HTTPS at all servers, if they have the same port; none without HTTPS."""
+    def https_servers(self, listed: Sequence[str] = ()) -> tuple[str, ...]:
+        """Return the ``listed`` hosts, or those of the settings, with this server's port of HTTPS; none without HTTPS."""
         own = [each for each in self.listen.https if isinstance(each, str)]
         if self.ports.https is None or not own:
             return ()
-        hosts = [each.address for each in self.peers.values()] or [self.own_address]
+        hosts = listed or [each.address for each in self.peers.values()] or [self.own_address]
         if not self.peers and is_loopback(self.own_address):  # nobody has named an address for clients
             hosts = [machine_address() if is_wildcard(each) else each for each in self.public_https] or own
         return tuple(dict.fromkeys(host_port(each, self.ports.https) for each in hosts))
@@ -242,7 +243,8 @@ def _texts(given: object) -> tuple[str, ...]:
 
 def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | None, *, rejoin: bool) -> AgentConfig:
     top, given = reader.top(), reader.settings.values
-    peers = read_peers(reader, top.mapping("peer"))
+    join_existing = top.flag("join_existing")
+    peers = read_peers(reader, top.mapping("peer"), join_existing=join_existing)
     node_name = read_node_name(reader, top, peers)
     check_joins(reader, {key: given[key] for key in JOIN_KEYS if key in given}, peers, node_name)
     tls = read_tls(reader, top, check_tls)
@@ -254,6 +256,7 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
         data_dir=_data_dir(reader, top),
         dev=reader.dev,
         rejoin=rejoin,
+        join_existing=join_existing,
         bind_addr=bind_addr,
         own_address=read_own_address(reader, top, peers.get(node_name), bind_addr=bind_addr),
         listen=read_listen_on(reader, top),

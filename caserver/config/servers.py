@@ -42,13 +42,13 @@ def read_node_name(reader: ConfigReader, top: Fields, peers: Mapping[str, Peer])
         top.fault(
             "node_name",
             f'"{name}" has no peer block (there are {", ".join(sorted(peers))})',
-            f'set node_name to one of them, or add peer "{name}" {{ address = "..." }} on every server',
+            f'set node_name to one of them, or add peer "{name}" {{ address = "..." }}',
         )
     return name
 
 
-def read_peers(reader: ConfigReader, given: Mapping[str, object]) -> dict[str, Peer]:
-    """Read the ``peer`` blocks by name. A single server has none."""
+def read_peers(reader: ConfigReader, given: Mapping[str, object], *, join_existing: bool) -> dict[str, Peer]:
+    """Read the ``peer`` blocks by name: the servers of a new cluster, and later the first contacts."""
     peers: dict[str, Peer] = {}
     for name, body in given.items():
         where = f"peer.{name}"
@@ -61,9 +61,13 @@ def read_peers(reader: ConfigReader, given: Mapping[str, object]) -> dict[str, P
     if peers and reader.dev:
         reader.faults.append(Fault("peer", "-dev starts a single server", "remove the peer blocks or -dev"))
     _check_endpoints(reader, peers)
-    if peers and len(peers) % 2 == 0:
+    if join_existing and len(given) <= 1 and not reader.incomplete:
+        remedy = "add peer blocks for this server and for one of the cluster, or remove join_existing"
+        reader.faults.append(Fault("join_existing", "no other server has a peer block", remedy))
+    if peers and len(peers) % 2 == 0 and not join_existing:
         reader.warnings.append(
-            f"peer: {len(peers)} servers tolerate no more failures than {len(peers) - 1}; use 3 or 5"
+            f"peer: {len(peers)} servers tolerate no more failures than {len(peers) - 1}; begin a cluster with 3 or 5, "
+            "or set join_existing = true if it exists already"
         )
     return peers
 
@@ -135,7 +139,7 @@ def check_joins(reader: ConfigReader, joins: Mapping[str, object], peers: Mappin
         Fault(
             next(iter(meant)),
             f"servers find each other by peer blocks, not by {', '.join(meant)}, and there are none",
-            "write one block for every server, this one included, the same on every server:\n\n"
+            "for a new cluster, give every server these blocks, one for each server:\n\n"
             + _suggested_blocks(meant, node_name),
         )
     )

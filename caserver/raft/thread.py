@@ -73,6 +73,7 @@ class RaftSettings(Struct, frozen=True):
     multiplier: float = 3.0  # of the election timeout (0.3 to 0.6 s) and the heartbeat (60 ms)
     data_dir: Path | None = None  # None: memory only
     rejoin: bool = False  # the log of this server is lost; it catches up from the others
+    join_existing: bool = False  # the same, but only for a data directory without data
     snapshot_every: int = SNAPSHOT_EVERY
     frames: int = FIRST_FRAMES  # version of forwarded requests; peers with another one are refused
 
@@ -305,7 +306,14 @@ class RaftThread(Generic[Command, State, Result]):
         workers = InlineWorkers() if settings.data_dir is None else ThreadWorkers(1)
         try:
             names = {settings.node, *settings.peers}
-            data = DataDir.open(disk, keyring=self._keyring, node=settings.node, names=names, rejoin=settings.rejoin)
+            data = DataDir.open(
+                disk,
+                keyring=self._keyring,
+                node=settings.node,
+                names=names,
+                rejoin=settings.rejoin,
+                join_existing=settings.join_existing,
+            )
             log: ReplicatedLog[Command, State, Result] = ReplicatedLog(
                 self._machine, clock=self._clock, workers=workers, on_change=self._notice_change
             )

@@ -202,3 +202,16 @@ def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
     assert first.run(roots) == before
     for name in SERVERS:
         site[name].run("\n".join(finish))
+
+
+def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(site):
+    first, removed, new = site["ca1"], site["ca2"], site["web"]
+    for name, printed in TYPED.findall(section("production.md#add-or-replace-a-server")):
+        command = printed.replace("10.0.0.5", new.address)
+        copy(site, first, command) if command.startswith("scp ") else site.get(name, new).run(command)
+
+    wait_until_healthy(first)
+    wait_for("the end of ca2", lambda: "inactive" in removed.attempt("systemctl is-active caserver").stdout or None)
+    assert removed.attempt("systemctl start caserver").returncode
+    assert "SubState=failed" in removed.run("systemctl show -p SubState caserver")  # not auto-restart
+    wait_for("the host to know ca4", lambda: new.address in new.run("cat /var/lib/caserver-workload/*.json") or None)

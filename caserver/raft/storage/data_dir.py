@@ -129,7 +129,16 @@ class DataDir:
         self.marker = marker
 
     @classmethod
-    def open(cls, disk: Disk, *, keyring: Keyring, node: str, names: Collection[str], rejoin: bool = False) -> DataDir:
+    def open(
+        cls,
+        disk: Disk,
+        *,
+        keyring: Keyring,
+        node: str,
+        names: Collection[str],
+        rejoin: bool = False,
+        join_existing: bool = False,
+    ) -> DataDir:
         """Lock the directory and check it against ``node`` and the ``names`` in the ``peer`` blocks.
 
         OSError if another process holds it or it cannot be read; Corrupt, with a remedy, if this server must not run on it.
@@ -140,7 +149,8 @@ class DataDir:
         if stored is not None and (stored.initialised or stored.imported):
             _require_own(stored, fresh)
         _require_sound(stored, fault, single=fresh.single)
-        marker = _continued(stored, fresh, rejoin=rejoin)
+        is_empty = stored is None or not (stored.initialised or stored.imported or stored.migrated)
+        marker = _continued(stored, fresh, rejoin=rejoin or (join_existing and is_empty))
         if fresh.single and marker.rejoining:
             raise Corrupt(f"there are no other servers to rejoin, this is a single server; {_REMEDY_SINGLE}")
         if stored is not None and stored.node != node:  # it never had a vote, and its log belongs to the former name

@@ -10,7 +10,7 @@ import pytest
 
 from caserver.cli import main
 from caserver.config.agent_config import AgentConfig
-from tests.testkit.cluster import agent_command, free_ports, wait_for
+from tests.testkit.cluster import agent_command, free_ports, keygen, wait_for
 
 PORTS = ("http", "https", "server", "forward")
 
@@ -123,3 +123,69 @@ def test_a_failed_write_leaves_nothing(tmp_path):
 
     assert (done.returncode, list(tmp_path.iterdir())) == (1, [])
     assert "File too large" in done.stderr
+
+
+@pytest.fixture
+def cluster(tmp_path, capsys):
+    settings = "-datacenter=east", "-name=lb.example.com", "-https-port=9501", "-server-port=9300"
+    assert main(["init", f"-out={tmp_path}/cluster", *settings, "ca1=192.0.2.1", "ca2=192.0.2.2"], {}) == 0
+    capsys.readouterr()
+    return tmp_path / "cluster"
+
+
+def contents(directory):
+    return {each: each.is_file() and each.read_bytes() for each in directory.rglob("*")}
+
+
+def test_further_servers_get_the_settings_of_the_cluster_and_no_token(cluster, capsys):
+    before = contents(cluster)
+    for each in ("ca3=192.0.2.3", "ca4=[2001:db8::4]"):
+        assert main(["init", "-add", f"-out={cluster}", each], {}) == 0
+
+    first, new = loaded(cluster / "ca1"), loaded(cluster / "ca4")
+    for field in ("cluster_secrets", "datacenter", "ports", "tls"):
+        assert getattr(new, field) == getattr(first, field)
+    assert ([*new.peers], new.bind_addr, new.warnings) == (["ca1", "ca2", "ca3", "ca4"], "::", ())
+    assert (new.join_existing, first.join_existing, new.acl.initial_management) == (True, False, None)
+    assert before.items() < contents(cluster).items()
+    assert {each.stat().st_mode & 0o77 for each in cluster.glob("ca4/*")} == {0}
+    printed = capsys.readouterr()
+    assert "add-peer ca4 -address='[2001:db8::4]:9300'" in printed.out
+    assert printed.err == ""
+
+
+def test_the_configuration_of_a_server_replaces_outdated_folders(cluster, capsys):
+    secret = cluster / "ca2/cluster_secret"
+    secret.write_text(f"{keygen()}\n{secret.read_text()}")
+
+    assert main(["init", "-add", f"-out={cluster}", "ca3=192.0.2.1"], {}) == 1
+    assert "different cluster secrets" in capsys.readouterr().err
+    assert main(["init", "-add", f"-out={cluster}", f"-config-dir={cluster}/ca2", "ca3=192.0.2.1"], {}) == 0
+
+    assert (cluster / "ca3/cluster_secret").read_text() == secret.read_text()
+    assert [*loaded(cluster / "ca3").peers] == ["ca2", "ca3"]
+    assert "left out ca1 at 192.0.2.1" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "fault"),
+    [
+        ("-add -out=. ca3=192.0.2.3 ca1=192.0.2.4", "ca1 exists, and init never overwrites"),
+        ("-add -out=. ca3=127.0.0.3", "use loopback for all servers or for none"),
+        ("-add -out=. ca3=192.0.2.1 ca4=192.0.2.2", "no other server to join"),
+        ("-add -out=. ../ca3=192.0.2.3", "not a valid name"),
+        ("-add -out=. -datacenter=west ca3=192.0.2.3", "remove -datacenter"),
+        ("-add -out=new ca3=192.0.2.3", "has no folder of a server"),
+        ("-add -out=new -config-dir=ca1 -config-file=open.hcl ca3=192.0.2.3", "tls and acl as init writes them"),
+        ("-add -out=new -config-file=missing.hcl ca3=192.0.2.3", "missing.hcl"),
+        ("-out=new -config-dir=ca1 ca3=192.0.2.3", "need -add"),
+    ],
+)
+def test_a_refused_addition_writes_nothing(cluster, words, fault, monkeypatch, capsys):
+    monkeypatch.chdir(cluster)
+    (cluster / "open.hcl").write_text('acl { enabled = false }\naddresses { https = "127.0.0.1" }')
+    before = contents(cluster)
+
+    assert main(["init", *words.split()], {}) == 1
+    assert fault in capsys.readouterr().err
+    assert contents(cluster) == before

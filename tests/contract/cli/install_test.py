@@ -380,3 +380,14 @@ def test_install_advises_to_delete_a_copied_folder_but_not_the_original(system, 
 
     system.server(folder.rename(tmp_path / "ca1"))
     assert f"rm -r {tmp_path}/ca1" in capsys.readouterr().out
+
+
+def test_a_further_server_is_installed_to_join_even_beside_old_backups(system, folder, capsys):
+    assert main(["init", "-add", f"-out={folder.parent}", "ca2=192.0.2.2"], {}) == 0
+    capsys.readouterr()
+    system.write("var/lib/caserver-backups/old.snap", "")
+
+    system.server(folder.parent / "ca2")
+
+    assert read(system.root / AGENT).values["join_existing"] is True
+    assert "add-peer ca2 -address=192.0.2.2:8300" in capsys.readouterr().out

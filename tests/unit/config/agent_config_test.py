@@ -348,7 +348,7 @@ def test_a_server_without_its_own_peer_block_is_refused(tmp_path: Path) -> None:
     assert found == [
         (
             '0.json: node_name: "n9" has no peer block (there are n1, n2, n3); '
-            'set node_name to one of them, or add peer "n9" { address = "..." } on every server'
+            'set node_name to one of them, or add peer "n9" { address = "..." }'
         )
     ]
 
@@ -409,6 +409,15 @@ def test_join_keys_are_ignored_beside_peer_blocks(tmp_path: Path) -> None:
     config = load({**CLUSTER, "retry_join": ["10.0.0.1"], "bootstrap_expect": 3}, at=tmp_path)
 
     assert config.warnings == ("ignored settings of Consul, which have no meaning here: bootstrap_expect, retry_join",)
+
+
+def test_a_server_that_joins_needs_one_other_peer_block(tmp_path):
+    own, other = list(PEERS.items())[:2]
+    joining = {**CLUSTER, "node_name": own[0], "join_existing": True}
+
+    assert load({**joining, "peer": dict([own, other])}, at=tmp_path).warnings == ()
+    with pytest.raises(InvalidConfig, match="join_existing: no other server has a peer block"):
+        load({**joining, "peer": dict([own])}, at=tmp_path)
 
 
 def test_two_servers_and_exposed_http_give_warnings(tmp_path: Path) -> None:

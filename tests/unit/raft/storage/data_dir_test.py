@@ -33,10 +33,10 @@ def opened(
     keyring: Keyring = KEYRING,
     node: str = "n1",
     names: Collection[str] = NAMES,
-    rejoin: bool = False,
+    **options: bool,
 ) -> Iterator[DataDir]:
     try:
-        yield DataDir.open(disk, keyring=keyring, node=node, names=names, rejoin=rejoin)
+        yield DataDir.open(disk, keyring=keyring, node=node, names=names, **options)
     finally:
         disk.close()
 
@@ -360,3 +360,24 @@ class TestRejoin:
 
         assert (directory.initialised, directory.marker.rejoining) == (True, False)
         assert [entry["event"] for entry in logs] == ["ignored -rejoin"]
+
+
+@pytest.mark.parametrize(
+    ("stored", "is_learner"),
+    [
+        (None, True),
+        ({}, True),  # started once without the setting
+        ({"initialised": True}, False),
+        ({"origin": 9}, False),  # imported or restored
+        ({"generation": "1-migrated"}, False),
+    ],
+)
+def test_join_existing_makes_a_learner_only_of_an_empty_directory(stored, is_learner):
+    disk = MemoryDisk()
+    if stored is not None:
+        started(disk)
+        disk.replace(MARKER_FILE, Marker("n1", NAMES, **stored).encode(KEYRING.file_keys(MARKER_FILE)))
+
+    with capture_logs() as logs:
+        assert started(disk, join_existing=True).marker.rejoining == is_learner
+    assert logs == []
