@@ -14,6 +14,9 @@ peer "caserver-2" {
 }
 bind_addr = "0.0.0.0"
 
+# Set it to true when the cluster runs: a server with an empty volume then joins the others, and never begins a new CA.
+join_existing = false
+
 # Clients use HTTPS. HTTP answers only inside the pod, for `kubectl exec` and `kubectl port-forward`.
 addresses {
   http  = "127.0.0.1"

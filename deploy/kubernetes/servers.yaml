@@ -4,6 +4,7 @@ kind: StatefulSet
 metadata:
   name: caserver
 spec:
+  # Another number also needs add-peer or remove-peer; see `caserver help containers`.
   replicas: 3
   serviceName: caserver-peers
   # The first election waits for all servers, so they start together. Later changes replace one pod at a time,
@@ -135,7 +136,7 @@ spec:
     - name: https
       port: 8501
 ---
-# The cluster works as long as two of three servers run.
+# The cluster works as long as most servers run.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -238,10 +238,12 @@ def test_images_have_the_version_of_the_package() -> None:
 @pytest.mark.parametrize("down", ["none", "caserver-0", "caserver-1", "caserver-2"])
 def test_a_rollout_begins_only_while_every_server_is_ready(down: str) -> None:
     text = (
-        section("containers.md#upgrade-back-up-repair") + UPGRADE.partition("$ kubectl -n caserver rollout")[0] + "```"
+        MANUAL[MANUAL.index("## Upgrade and back up") :] + UPGRADE.partition("$ kubectl -n caserver rollout")[0] + "```"
     )
     typed = re.sub(r"^\$ ", "", "".join(re.findall(r"```console\n(.+?)```", text, re.DOTALL)), flags=re.MULTILINE)
-    kubectl = f'kubectl() {{ echo "$*"; [[ "$*" != *" wait "*"pod/{down}"* ]]; }}\ndocker() {{ :; }}\n'
+    kubectl = (
+        f'kubectl() {{ echo "$*"; [[ "$*" != *" wait "*"pod/{down}"* ]]; }}\ndocker() {{ :; }}\ncaserver() {{ :; }}\n'
+    )
 
     ran = subprocess.run(["bash", "-c", kubectl + typed], capture_output=True, text=True, check=False).stdout
 
