@@ -2,6 +2,8 @@
 
     scripts/sim --seed 17                      one run of 200 steps with three servers
     scripts/sim --seeds 1-500 --nodes 5        many runs, until one violates an invariant
+    scripts/sim --seeds 1-500 --members        add and remove servers, too; begin with 1, 3, 4 or 5 of them
+    scripts/sim --seeds 1-50 --plant NAME      run with a bug of tests/sim/planted.py, until a run finds it
     scripts/sim --seed 17 --trace FILE         write every message, fault and log line of the run
     scripts/sim --seeds 1-20 --twice           run each seed twice and compare the traces
     scripts/sim --seeds 1-9 --years 50         rotate the root of one CA automatically for years, and check every day
@@ -14,6 +16,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import shlex
 import sys
 import time
 from collections import Counter
@@ -36,17 +39,21 @@ def seeds_of(text: str) -> range:
     return range(int(first), int(last or first) + 1)
 
 
-def parse() -> argparse.Namespace:
+def parse(bugs: list[str]) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(
         prog="scripts/sim", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--seed", "--seeds", type=seeds_of, required=True, help="one seed, or FIRST-LAST")
     parser.add_argument("--steps", type=int, default=200, help="steps of clients and faults (default 200)")
-    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3)
+    parser.add_argument(
+        "--nodes", type=int, choices=(1, 3, 4, 5), help="default 3; with --members it depends on the seed"
+    )
     parser.add_argument("--years", type=int, help="years of automatic rotations instead of steps")
     parser.add_argument("--trace", type=Path, help="write the trace of the last run to this file")
     parser.add_argument("--restores", action="store_true", help="let clients save and restore snapshots, too")
+    parser.add_argument("--members", action="store_true", help="let operators add and remove servers, too")
+    parser.add_argument("--plant", choices=bugs, metavar="NAME", help=f"plant a bug: {'; '.join(bugs)}")
     parser.add_argument("--twice", action="store_true", help="run each seed twice and compare")
     return parser.parse_args()
 
@@ -67,9 +74,12 @@ def rotate_for_years(seeds: range, years: int) -> int:
 
 def main() -> int:
     """Run all seeds."""
+    from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES  # noqa: PLC0415 - after fix_hashes
     from tests.sim.world import simulate  # noqa: PLC0415 - after fix_hashes
 
-    options = parse()
+    bugs = PLANTED | PLANTED_IN_CHANGES
+    options = parse(list(bugs))
+    members = options.members or options.plant in PLANTED_IN_CHANGES
     if options.years:
         return rotate_for_years(options.seed, options.years)
     began, counts, virtual = time.monotonic(), Counter[str](), 0.0
@@ -79,8 +89,10 @@ def main() -> int:
                 seed,
                 steps=options.steps,
                 nodes=options.nodes,
+                parts=bugs.get(options.plant),
                 keep_trace=options.trace is not None,
                 restores=options.restores,
+                members=members,
             )
             for _ in range(2 if options.twice else 1)
         ]
@@ -94,7 +106,8 @@ def main() -> int:
             print(f"the two runs of seed {seed} differ")
             return 1
         if report.violation:
-            print(f"{report.traceback}repeat with: {report.command}")
+            planted = f" --plant {shlex.quote(options.plant)}" if options.plant else ""
+            print(f"{report.traceback}repeat with: {report.command}{planted}")
             return 1
     print(f"{len(options.seed)} seeds, {virtual:.0f} virtual seconds in {time.monotonic() - began:.1f}")
     print(*(f"{count:>8} {event}" for event, count in sorted(counts.items())), sep="\n")

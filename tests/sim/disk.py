@@ -51,6 +51,8 @@ class Durable:
         self.contents = Contents()
         self.snapshot: tuple[int, int] = (0, 0)  # index and term of the last entry in it
         self.voter = False
+        self.since = 0  # index of its promotion
+        self.removed = False
         self._read_to = 0
 
     def journal(self, content: bytearray, durable: int) -> None:
@@ -125,7 +127,12 @@ class Platter:
             last: Entry = decode_snapshot(bytes(file.content[HEAD_BYTES:])).last
             self.durable.snapshot = (last[1], last[2])
         elif name == MARKER_FILE:
-            self.durable.voter = Marker.decode(bytes(file.content), self._keyring().file_keys(MARKER_FILE)).initialised
+            marker = Marker.decode(bytes(file.content), self._keyring().file_keys(MARKER_FILE))
+            self.durable.voter, self.durable.since, self.durable.removed = (
+                marker.initialised,
+                marker.since,
+                marker.removed,
+            )
             self.lost = self.lost and not self.durable.voter
 
 

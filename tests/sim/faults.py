@@ -10,11 +10,10 @@ from dataclasses import dataclass, field
 
 from caserver.raft.messages import Stage
 from tests.sim.disk import Death
+from tests.sim.fleet import ENTRIES_MIN, Fleet
 from tests.sim.network import LATE_SECONDS
 from tests.sim.node import TIMING, Life, Node, Setting
 from tests.sim.operators import Operators
-
-ENTRIES_MIN = 5  # of a generation before a server may lose its disk
 
 
 @dataclass
@@ -26,6 +25,7 @@ class Faults:
     chance: random.Random
     skewed: bool  # whether wall clocks go wrong in this run
     rolling: bool  # whether the cluster secret is changed in this run
+    fleet: Fleet | None = None  # if the servers change in this run
     clocks_set: int = 0
     quiet_for: float = 0.0  # seconds without faults and clients
     slept: float = 0.0  # seconds that passed for all wall clocks at once
@@ -38,9 +38,9 @@ class Faults:
             (self.crash_soon, 14),
             (self.start, 40),
             (self.pause, 8),
-            (self.cut, 9),
+            (self.cut, 9 if len(self.nodes) > 1 else 0),
             (self.isolate, 5),
-            (self.split, 4),
+            (self.split, 4 if len(self.nodes) > 1 else 0),
             (self.repair, 16),
             (self.reset_link, 5),
             (self.noise, 4),
@@ -53,14 +53,14 @@ class Faults:
             (self.lull, 4),
             (self.wall_clock, 4 if self.skewed else 0),
             (self.hours_pass, 3 if self.skewed else 0),
-            (self.operators.recover, 3),
+            (self.operators.recover, 3 if self.fleet is None else 6),
             (self.operators.roll, 60 if self.rolling else 0),
         )
         (kind,) = self.chance.choices([each for each, _ in kinds], weights=[weight for _, weight in kinds])
         kind()
 
     def __post_init__(self) -> None:
-        self.operators = Operators(self.setting, self.nodes, self.chance, self._note)
+        self.operators = Operators(self.setting, self.nodes, self.chance, self._note, self.fleet)
 
     def lull(self) -> None:
         """Start a pause without faults or clients, so that scheduled work runs."""
@@ -131,6 +131,8 @@ class Faults:
         crash_in = self.chance.randint(1, 6) if self.chance.random() < 0.1 else None
         # Operators sometimes forget the flag; then the server must refuse to start.
         rejoin = node.platter.lost and (node.stop_reason is not None or self.chance.random() < 0.7)
+        if self.fleet is not None and self.fleet.would_form_a_cluster(node):
+            rejoin = True
         node.start(rejoin=rejoin, crash_in=crash_in)
 
     def stop(self) -> None:
@@ -239,6 +241,9 @@ class Faults:
 
     def wipe(self) -> None:
         """Erase the disk of a server; never of a majority at a time, and only after initialization."""
+        if self.fleet is not None:
+            self.fleet.lose(for_good=False)
+            return
         may_lose = (len(self.nodes) - 1) // 2
         lost = [node for node in self.nodes.values() if node.platter.lost]
         formed = [node for node in self.nodes.values() if node.platter.durable.voter]
@@ -278,7 +283,7 @@ class Faults:
         """Split the servers into two groups; sometimes one server reaches both."""
         names = sorted(self.nodes)
         self.chance.shuffle(names)
-        bridge = {names.pop()} if self.chance.random() < 0.3 else set()
+        bridge = {names.pop()} if self.chance.random() < 0.3 and len(names) > 2 else set()
         one = set(names[: self.chance.randint(1, len(names) - 1)])
         self._note(f"split {sorted(one)} {sorted(bridge)}")
         for a, b in self._pairs():

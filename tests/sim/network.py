@@ -3,7 +3,7 @@
 A link has one direction and keeps its order. It breaks by a reset, by the death of an end, or after the TCP timeout
 without progress. A cut has one direction, too: messages wait, and arrive if it ends in time. Beyond TCP, messages may get
 lost, repeat, or arrive from a broken link after newer ones. Hellos and pieces of snapshots are spared, because ``Streams``
-drops the rest of an old link.
+drops the rest of an old link. Like ``Streams``, a process dials the servers in its address book, and those that dialled it.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 from zlib import crc32
 
 from caserver.errors import CommitUnknown, NotLeader
+from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.membership import Hello, Membership
 from caserver.raft import messages
 from caserver.raft.messages import Heartbeat, Message, ServerReport, SnapshotChunk
@@ -65,6 +66,7 @@ class Wires:
         self.doubled = 0.0
         self.late = LATE_SECONDS  # maximum delay of the second one
         self.observers: list[Callable[[str, str, Message], None]] = []
+        self.losses: list[Callable[[str, Message], bool]] = []  # choose lost messages by receiver and content
 
     def is_open(self, a: str, b: str) -> bool:
         """Whether messages from ``a`` reach ``b``."""
@@ -138,22 +140,23 @@ class SimNetwork:
         process: Process,
         wires: Wires,
         *,
-        peers: list[str],
+        addresses: AddressBook,
         membership: Membership,
         receive: Callable[[str, Message], None],
         on_link: Callable[[str, bool], None],
     ) -> None:
-        self.node, self.process, self._wires, self._peers = node, process, wires, peers
+        self.node, self.process, self._wires, self.addresses = node, process, wires, addresses
         self.membership, self._receive, self._on_link = membership, receive, on_link
         self.outbound: dict[str, Link] = {}
         self.inbound: dict[str, Link] = {}
         self._attempts: dict[str, int] = {}
+        self._dialled: dict[str, ServerAddress | None] = {}  # peers that it keeps dialling, with the last address
         self._closed = False
 
     def start(self) -> None:
         """Start to connect to the peers."""
-        for peer in self._peers:
-            self._dial_in(peer, self._wires.chance.uniform(0.0, 0.02))
+        self.addresses.on_change = self._dial_all
+        self._dial_all()
 
     # -- Network
 
@@ -171,12 +174,13 @@ class SimNetwork:
         if not wires.is_open(self.node, peer):
             link.waiting.append(payload)
             return True
-        self._put(link, payload, fragile=_is_fragile(message))
+        self._put(link, payload, message)
         return True
 
-    def _put(self, link: Link, payload: bytes, *, fragile: bool) -> None:
-        wires, chance = self._wires, self._wires.chance
-        if not fragile and chance.random() < wires.lost:
+    def _put(self, link: Link, payload: bytes, message: Message) -> None:
+        wires, chance, fragile = self._wires, self._wires.chance, _is_fragile(message)
+        chosen = any(loses(link.receiver.node, message) for loses in wires.losses)
+        if not fragile and (chosen or chance.random() < wires.lost):
             wires.note(f"lost {self.node}>{link.receiver.node} {crc32(payload):08x}")
             return
         wires.carry(link, payload)
@@ -197,6 +201,14 @@ class SimNetwork:
 
     # -- dialling
 
+    def _dial_all(self) -> None:
+        for peer in sorted({*self.addresses.wanted, *self.inbound} - self._dialled.keys()):
+            self._dialled[peer] = None
+            self._dial_in(peer, self._wires.chance.uniform(0.0, 0.02))
+
+    def _hello(self, to: str) -> Hello:
+        return self.membership.hello(self.node, to=to, address=self.addresses.of(self.node))
+
     def _dial_in(self, peer: str, seconds: float) -> None:
         self._attempts[peer] = attempt = self._attempts.get(peer, 0) + 1
         self._wires.loop.call_later(seconds, self._dial, peer, attempt, context=self.process.context)
@@ -205,12 +217,17 @@ class SimNetwork:
         if self._closed or not self.process.alive or peer in self.outbound or self._attempts[peer] != attempt:
             return
         wires = self._wires
+        address = self._dialled[peer] = self.addresses.to_try(peer)
+        if address is None or not (peer in self.addresses.wanted or peer in self.inbound):
+            del self._dialled[peer]
+            return
         there = wires.endpoints.get(peer)
-        if there is None or not wires.open_both(self.node, peer):
+        if there is None or not there.network.is_at(address) or not wires.open_both(self.node, peer):
+            self.addresses.failed(peer, "no answer")
             self._dial_in(peer, wires.chance.uniform(0.05, 0.5))
             return
         self._attempts[peer] = attempt = attempt + 1
-        hello = self.membership.hello(self.node, to=peer)
+        hello = self._hello(peer)
         wires.loop.call_later(
             wires.latency(), there.network.welcome, self, hello, attempt, context=there.process.context
         )
@@ -218,7 +235,13 @@ class SimNetwork:
 
     def _give_up(self, peer: str, attempt: int) -> None:
         if self._attempts[peer] == attempt and peer not in self.outbound:
+            self.addresses.failed(peer, "no answer in time")
             self._dial_in(peer, 0.05)
+
+    def is_at(self, address: ServerAddress) -> bool:
+        """Whether this process listens at ``address``."""
+        own = self.addresses.of(self.node)
+        return own is not None and own[:2] == address[:2]
 
     def welcome(self, dialler: SimNetwork, hello: Hello, attempt: int) -> None:
         """Accept a link after its hello."""
@@ -227,7 +250,7 @@ class SimNetwork:
             return
         self.membership.hear(hello)
         reason = self.membership.check(hello)
-        answer = self.membership.hello(self.node, to=dialler.node)
+        answer = self._hello(dialler.node)
         link = Link(dialler, self)
         if reason is None and not self._meets(hello):
             return
@@ -236,6 +259,7 @@ class SimNetwork:
             if older is not None:
                 wires.break_link(older, leaks=wires.chance.random() < 0.5)
             self.inbound[dialler.node] = link
+            self._dial_all()
         wires.loop.call_later(
             wires.latency(), dialler.opened, link, answer, reason, attempt, context=dialler.process.context
         )
@@ -246,6 +270,8 @@ class SimNetwork:
             self.membership.meet(hello)
         except OSError:
             return False
+        if hello.address is not None:
+            self.addresses.announce(hello.node, hello.address)
         return True
 
     def opened(self, link: Link, hello: Hello, reason: str | None, attempt: int) -> None:
@@ -258,12 +284,14 @@ class SimNetwork:
         if refused is not None or not link.up:
             self._wires.note(f"refused {self.node}>{peer} {refused}")
             self._wires.break_link(link, leaks=False)
+            self.addresses.failed(peer, refused or "the connection broke")
             self._dial_in(peer, 2.0 if refused else 0.05)
             return
         if not self._meets(hello):
             self._wires.break_link(link, leaks=False)
             return
         self.outbound[peer] = link
+        self.addresses.reached(peer, cast("ServerAddress", self._dialled[peer]))
         self._wires.note(f"link {self.node}>{peer}")
         self._on_link(peer, True)
 

@@ -32,7 +32,7 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.raft.elections import Timing
 from caserver.raft.engine import Engine
 from caserver.raft.messages import Message
-from caserver.raft.ports import Committed, NotCommitted, Outcome, Seals
+from caserver.raft.ports import ChangeOutcome, Committed, Leadership, NotCommitted, Outcome, Seals, ServerChange
 from caserver.raft.replicated_log import ReplicatedLog
 from caserver.raft.status import RaftStatus
 from caserver.raft.storage.data_dir import DataDir
@@ -162,6 +162,9 @@ class SimRaft:
     async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
         return await self._log.transfer_leadership(to, deadline=deadline)
 
+    async def change_servers(self, change: ServerChange, *, deadline: float = 5.0) -> ChangeOutcome:
+        return await self._log.change_servers(change, deadline=deadline)
+
 
 class SimLeader(LeaderClient):
     """Reports received leaves to the witness."""
@@ -196,7 +199,7 @@ class Setting:
     wires: Wires
     witness: Witness
     chance: random.Random
-    names: tuple[str, ...]
+    names: tuple[str, ...]  # of the first servers
     seed: int
     snapshot_every: int
     parts: Parts
@@ -210,12 +213,18 @@ class Node:
     def __init__(self, name: str, setting: Setting) -> None:
         self.name, self.setting = name, setting
         self.secrets: tuple[bytes, ...] = (SECRET,)  # the cluster secrets in its configuration
+        self.blocks = {each: address_of(each) for each in setting.names}  # its ``peer`` blocks
+        self.is_scrapped = False  # it never runs again with this disk
         self.platter = Platter(lambda: self.keyring)
         self.clock = SimClock(setting.loop)
         self.life: Life | None = None
         self.lives = 0
         self.former_lives = 0  # so many of its first processes announce the former release
         self.stop_reason: str | None = None  # of its last process, if that stopped by itself
+
+    @property
+    def address(self) -> ServerAddress:
+        return self.blocks[self.name]
 
     @property
     def keyring(self) -> Keyring:
@@ -271,10 +280,10 @@ class Life:
         """Start the parts in the order of ``RaftThread`` and the agent."""
         setting, clock = self.setting, self.node.clock
         entropy = SeededEntropy(hash_of(setting.seed, self.name, self.number))
-        others = [name for name in setting.names if name != self.name]
+        addresses = AddressBook(self.name, self.node.blocks)
         keyring = self.keyring = self.node.keyring
         data = setting.parts.data_dir.open(
-            self.disk, keyring=keyring, node=self.name, names=setting.names, rejoin=rejoin
+            self.disk, keyring=keyring, node=self.name, names=self.node.blocks, rejoin=rejoin
         )
         self.workers = SimWorkers(random.Random(hash_of(setting.seed, self.name, self.number, "workers")))
         log = self.log = SimLog(self.machine, clock=clock, workers=self.workers)
@@ -287,7 +296,7 @@ class Life:
             self.name,
             self.process,
             setting.wires,
-            peers=others,
+            addresses=addresses,
             membership=membership,
             receive=self._receive,
             on_link=log.link,
@@ -297,7 +306,7 @@ class Life:
         self.engine = SimEngine(
             self,
             node=self.name,
-            addresses=AddressBook(self.name, {name: ServerAddress(name, 8300, 8303) for name in setting.names}),
+            addresses=addresses,
             machine=self.machine,
             journal=self.journal,
             snapshot=snapshot,
@@ -338,6 +347,15 @@ class Life:
         self._supervise("keys", self._watch_keys(stored))
         self._start_authority(entropy, keyring)
         setting.parts.change_life(self)
+        if self.witness.lists.may_change:
+            setting.loop.create_task(self._end_when_removed())
+
+    async def _end_when_removed(self) -> None:
+        """Stop like the agent, which first answers the requests in progress."""
+        await self.log.changed(_is_removed, seen=False)
+        await self.node.clock.sleep(self.setting.chance.choice((0.0, 0.05, 1.0)))
+        self.witness.count("removed server ended")
+        self.die(Death.KILLED)
 
     async def _watch_keys(self, stored: StoredKeys[CAState]) -> None:
         while True:
@@ -442,6 +460,15 @@ class Life:
         for reply in tuple(self.replies):
             if not reply.done():
                 reply.set_exception(ConnectionResetError("the node died"))
+
+
+def _is_removed(_state: CAState, leadership: Leadership) -> bool:
+    return leadership.is_removed
+
+
+def address_of(host: str) -> ServerAddress:
+    """Return the address of a server with the default ports."""
+    return ServerAddress(host, 8300, 8303)
 
 
 @cache

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from caserver.state.machine import CAStateMachine
 from tests.sim.disk import Death, SimDisk
 
 if TYPE_CHECKING:
+    from tests.sim.fleet import Fleet
     from tests.sim.node import Life, Node, Setting
 
 _ENTRIES_MIN = 5  # of an initialized cluster
@@ -27,6 +29,7 @@ class Operators:
     nodes: dict[str, Node]
     chance: random.Random
     note: Callable[[str], None]
+    fleet: Fleet | None = None  # if the servers change in this run
     secrets: list[bytes] = field(default_factory=lambda: [bytes(range(32))])  # all that were ever in use
 
     @property
@@ -49,6 +52,9 @@ class Operators:
             return
         for life in self._lives:
             life.die(Death.KILLED)
+        if self.fleet is not None:
+            self._recover_with_any_list(self.fleet)
+            return
         # A server with an empty log has nothing to export.
         voters = [name for name in voters if len(self.nodes[name].platter.durable.contents.entries) > 1]
         if len(voters) <= len(names) // 2:
@@ -70,10 +76,41 @@ class Operators:
                 if name in imported:
                     self.nodes[name].platter.clear()
                 recovery.install(self._disk(name), plan, keyring=self.nodes[name].keyring, node=name, names=names)
+        self._imported(plan, exports, names)
+
+    def _recover_with_any_list(self, fleet: Fleet) -> None:
+        """Give ``choose`` one export after the other until it accepts them, and import on old and new machines."""
+        exports = {}
+        for name in self.chance.sample(sorted(self.nodes), len(self.nodes)):
+            with suppress(recovery.RecoveryRefused):  # its log is empty
+                exports |= {name: self._export(name)} if self.nodes[name].platter.files else {}
+        plans = []
+        for count in range(1, len(exports) + 1):
+            with suppress(recovery.RecoveryRefused):
+                plans.append(self._plan(dict(list(exports.items())[:count])))
+        if not plans:
+            return
+        names = fleet.regroup()
+        for plan in plans[0], self._plan(exports):
+            self.note(f"recover {names} from {[each.node for each in plan.exports]}: {plan.chosen.node}")
+            imported: list[str] = []
+            with suppress(recovery.RecoveryRefused):  # a server has more entries than the exports
+                for name in self.chance.sample(names, len(names)):
+                    recovery.install(self._disk(name), plan, keyring=self.nodes[name].keyring, node=name, names=names)
+                    imported.append(name)
+                self._imported(plan, exports, names)
+                return
+            for name in imported:
+                self.nodes[name].platter.clear()
+        self.setting.witness.fail("the import of all exports is refused")
+
+    def _imported(
+        self, plan: recovery.Import, exports: dict[str, tuple[recovery.Export, list[Entry]]], names: list[str]
+    ) -> None:
         for name in names:
             self.nodes[name].platter.lost = False  # it has data again
-        term = max(each.node_term for each, _ in exports.values())
-        self.setting.witness.imported(plan.chosen.node, exports[plan.chosen.node][1], term=term)
+        term = max(each.node_term for each in plan.exports)
+        self.setting.witness.imported(plan.chosen.node, exports[plan.chosen.node][1], term=term, names=names)
 
     def _some(self, voters: list[str]) -> list[str]:
         """Choose a majority or more."""
@@ -129,6 +166,9 @@ class Operators:
         (leader, *_) = leading
         status = keyring_status(leader.state, leader.log.leadership)
         current = leader.keyring.key_ids[0]
+        unlisted = [life.engine.members.keys for life in self._lives if life.name not in status.nodes]
+        if any({*keys.stored} - {current} for keys in unlisted):
+            return False  # the status shows only listed servers
         return all(not key.needed for key in status.keys if key.key_id != current) and any(
             key.key_id == current for key in status.keys
         )

@@ -12,8 +12,8 @@ from caserver.acl.permissions import Caller
 from caserver.operations.ca import SignLeaves
 from caserver.operations.request import Answer, Request
 from caserver.raft.engine import Engine
-from caserver.raft.messages import AppendReply, Vote
-from caserver.raft.ports import Committed, Leadership, Outcome
+from caserver.raft.messages import AppendReply, ConfirmLeader, Vote
+from caserver.raft.ports import ChangeAnswer, Committed, Leadership, Outcome, RemoveServer, Verdict
 from caserver.raft.storage.data_dir import DataDir
 from caserver.raft.storage.journal import Journal, Truncated
 from caserver.raft.storage.snapshot_file import Snapshot
@@ -100,6 +100,52 @@ def _counts_votes_twice(engine: Engine) -> None:
         believe(peer, vote)
 
     engine._handlers[Vote] = recount
+
+
+def _changes_before_its_term(engine: Engine) -> None:
+    """A new leader changes the servers before an entry of its term is committed, as in the first description of Raft."""
+    core, members, reads = engine._core, engine.members, engine._reads
+    ask = reads.run
+
+    def run() -> None:
+        ask()
+        if engine._changes._attempts and core.is_leader() and not core.term_applied():
+            reads.last_round += 1  # reads still wait; only changes get their confirmations
+            for peer in members.peers:
+                engine._outbox.send(peer, ConfirmLeader(core.term(), reads.last_round))
+
+    reads.run = run  # type: ignore[method-assign]
+    members.is_settled = lambda: core.commit_index() >= members.configuration.index  # type: ignore[method-assign]
+
+
+def _changes_two_at_once(engine: Engine) -> None:
+    """A leader begins a change before the former one is committed."""
+    engine.members.is_settled = engine._core.term_applied  # type: ignore[method-assign]
+
+
+def _lists_without_a_vote(engine: Engine) -> None:
+    """A leader lists a new server without waiting for it."""
+    changes: Any = engine._changes
+    against = changes._against_adding
+
+    def without_waiting(*args: object) -> ChangeAnswer | None:
+        answer: ChangeAnswer | None = against(*args)
+        return None if answer is not None and answer.verdict is Verdict.WAITING else answer
+
+    changes._against_adding = without_waiting
+
+
+def _removes_blindly(engine: Engine) -> None:
+    """A leader removes a server although the rest may have no majority."""
+    changes: Any = engine._changes
+    decide = changes._answer
+
+    def blindly(attempt: Any, *args: object) -> ChangeAnswer | None:
+        answer: ChangeAnswer | None = decide(attempt, *args)
+        is_refused = answer is not None and answer.verdict is Verdict.NO_MAJORITY
+        return None if is_refused and isinstance(attempt.change, RemoveServer) else answer
+
+    changes._answer = blindly
 
 
 class _DropsARoot(CAStateMachine):
@@ -215,6 +261,13 @@ PLANTED: dict[str, Parts] = {
     "a barrier without a quorum": Parts(change_engine=_reads_without_quorum),
     "a leader that counts answers of an earlier term": Parts(change_engine=_counts_stale_answers),
     "a candidate that counts a vote twice": Parts(change_engine=_counts_votes_twice),
+}
+
+PLANTED_IN_CHANGES: dict[str, Parts] = {
+    "servers changed before the term has begun": Parts(change_engine=_changes_before_its_term),
+    "two changes at once": Parts(change_engine=_changes_two_at_once),
+    "a listed server without a vote": Parts(change_engine=_lists_without_a_vote),
+    "removal without a look at the others": Parts(change_engine=_removes_blindly),
 }
 
 DEFECTS: dict[str, Parts] = {

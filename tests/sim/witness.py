@@ -6,6 +6,8 @@ Raft
     log matching          entries with equal index and term are equal, and so are all entries before them
     leader completeness   a leader has every entry that was committed in earlier terms
     durability            a vote, an acknowledgement and a commit need data that survives a loss of power
+    lease                 no server is elected while a former leader answers reads without asking
+    lists                 majorities are those of the list in force (``lists.py`` has more)
 
 State
     equal replicas        equal entries have equal results and lead to equal states
@@ -25,7 +27,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -35,8 +37,9 @@ from caserver.errors import Corrupt
 from caserver.operations.ca import IssuedLeaf, LeavesSigned
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.dns_names import dns_names
-from caserver.raft.entries import COMMAND
+from caserver.raft.entries import COMMAND, LIST
 from caserver.raft.messages import AppendReply, Message, Vote, VoteRequest
+from caserver.raft.storage.data_dir import REMOVED
 from caserver.state.apply import apply
 from caserver.state.codec import decode_command, encode_state
 from caserver.state.commands import (
@@ -50,6 +53,7 @@ from caserver.state.commands import (
 from caserver.state.model import CAState
 from tests.sim.bundles import Bundles
 from tests.sim.defects import DefectWatch
+from tests.sim.lists import Lists
 from tests.testkit.nodes import split_chain
 
 if TYPE_CHECKING:
@@ -96,6 +100,7 @@ class Witness:
     """Observes all processes, messages and clients."""
 
     def __init__(self, loop: VirtualLoop, nodes: dict[str, Node], *, note: Callable[[str], None]) -> None:
+        """``nodes`` has the latest machine of every name, also of former servers."""
         self._loop, self._nodes, self._note = loop, nodes, note
         self.violation: Violation | None = None
         self.defects = DefectWatch(self.fail)
@@ -103,6 +108,7 @@ class Witness:
         self._views: dict[Life, _View] = {}
         self._by_process: dict[Process, Life] = {}
         # The log
+        self.lists = Lists(nodes, self.fail, self.count)
         self._entries: dict[tuple[int, int], tuple[bytes, int]] = {}  # (index, term) -> command, term before it
         self._committed: dict[int, _Commitment] = {}
         self.newest = 0  # highest committed index of the log
@@ -142,14 +148,19 @@ class Witness:
         """Observe a new process and the data on its disk."""
         self._views[life] = _View()
         self._by_process[life.process] = life
+        if life.node.platter.durable.removed:
+            self.fail(f"{life.name} starts again after its removal")
         self._look(life)
 
     def died(self, life: Life) -> None:
         self._views.pop(life, None)
         self._by_process.pop(life.process, None)
+        self.lists.check_removal(life.node)
 
     def stopped(self, life: Life, exc: BaseException) -> None:
-        """A process may stop by itself only if its disk was lost or is full."""
+        """A process may stop by itself only if its disk was lost or is full, or if it was removed."""
+        if str(exc) == REMOVED and life.node.platter.durable.removed:
+            return
         if isinstance(exc, Corrupt) and life.node.platter.lost and "start it with -rejoin" in str(exc):
             return
         if "space left on the simulated device" in str(exc):
@@ -185,6 +196,7 @@ class Witness:
             view.led = term
             self.count("election")
             self._election_safety(life, term)
+            self._no_lease(life, term)
             self._leader_completeness(life, term, view)
         self._no_step_back(life, view, core.applied_index())
 
@@ -194,9 +206,16 @@ class Witness:
         other = self._leaders.setdefault(term, life.name)
         if other != life.name:
             self.fail(f"{other} and {life.name} both lead term {term}")
-        voters = sorted(voter for (when, voter), whom in self._votes.items() if (when, whom) == (term, life.name))
-        if 2 * len(voters) <= len(self._nodes):
-            self.fail(f"{life.name} leads term {term} with only the votes of {voters}")
+        servers = self.lists.in_force(life)
+        voters = [name for name in servers if self._votes.get((term, name)) == life.name or servers == (life.name,)]
+        if life.name not in servers or 2 * len(voters) <= len(servers):
+            self.fail(f"{life.name} leads term {term} with only the votes of {voters} among {servers}")
+
+    def _no_lease(self, life: Life, term: int) -> None:
+        for other in self._views:
+            known = other.log.leadership
+            if known.is_leader and known.term < term and self._loop.time() < known.fresh_until:
+                self.fail(f"{life.name} leads term {term} while {other.name} relies on its lease of term {known.term}")
 
     def _leader_completeness(self, life: Life, term: int, view: _View) -> None:
         first = life.engine._core.first()[1]
@@ -216,6 +235,8 @@ class Witness:
                 break
             view.terms[index] = term
             if position:
+                if command.startswith(LIST) and (index, term) not in self._entries:
+                    self.lists.appended(life, entries[position])
                 known = self._entries.setdefault((index, term), (command, entries[position - 1][2]))
                 if known != (command, entries[position - 1][2]):
                     self.fail(f"the log of {life.name} does not match at index {index} of term {term}")
@@ -225,7 +246,7 @@ class Witness:
 
     def _followers_have_what_the_leader_counts(self, life: Life) -> None:
         core = life.engine._core
-        for peer in life.engine.members.peers:
+        for peer in life.engine.members.others:
             index = core.match_index(peer)
             entry = core.entry(index)
             platter = self._nodes[peer].platter
@@ -261,7 +282,8 @@ class Witness:
     def hears(self, life: Life, peer: str) -> tuple[int, int, int]:
         """Return term, progress of ``peer`` and number of votes before a message."""
         core = life.engine._core
-        return core.term(), core.match_index(peer), core._SyncObj__votesCount
+        match = core.match_index(peer) if peer in life.engine.members.peers else 0
+        return core.term(), match, core._SyncObj__votesCount
 
     def heard(self, life: Life, peer: str, message: Message, before: tuple[int, int, int]) -> None:
         """Check that old acknowledgements and repeated votes changed nothing."""
@@ -288,9 +310,12 @@ class Witness:
             self.fail(f"{life.name} commits entry {index} after entry {self.newest}")
         self.newest = max(self.newest, index)
         self._committed[index] = _Commitment(term, command, life.engine._core.term())
-        holders = [name for name in self._nodes if self._is_durable_at(name, index, term)]
-        if index > 1 and 2 * len(holders) <= len(self._nodes):
-            self.fail(f"{life.name} commits entry {index} of term {term}, which is durable only at {holders}")
+        holders = {name for name in self._nodes if self._is_durable_at(name, index, term)}
+        # A follower applies an entry first if the leader died just before. The list of that leader is unknown.
+        lists = [self.lists.in_force(life)] if life.engine._core.is_leader() else self.lists.possible()
+        if index > 1 and all(2 * len(holders & {*servers}) <= len(servers) for servers in lists):
+            self.fail(f"{life.name} commits entry {index} of term {term}, which is durable only at {sorted(holders)}")
+        self.lists.commit((command, index, term))
 
     def _is_durable_at(self, name: str, index: int, term: int) -> bool:
         """Return whether a voter has the entry. An acknowledgement before the loss of its disk counts."""
@@ -313,7 +338,9 @@ class Witness:
     def level_raised(self) -> None:
         """Check that no server runs the former release, or last ran it."""
         self.count("level raised")
-        if former := [name for name, node in self._nodes.items() if node.lives <= node.former_lives]:
+        if former := [
+            name for name, node in self._nodes.items() if 0 < node.lives <= node.former_lives and not node.is_scrapped
+        ]:
             self.fail(f"the level was raised before {former} knew it")
 
     def _no_step_back(self, life: Life, view: _View, applied: int) -> None:
@@ -339,8 +366,8 @@ class Witness:
         if not same:
             self.fail(f"after entry {index} the state of {life.name} differs from that of the first server")
 
-    def imported(self, node: str, entries: list[tuple[bytes, int, int]], *, term: int) -> None:
-        """Begin a new generation with the log of ``node``. It must contain everything that was committed."""
+    def imported(self, node: str, entries: list[tuple[bytes, int, int]], *, term: int, names: Collection[str]) -> None:
+        """Begin a new generation of the servers ``names`` with the log of ``node``. It must contain everything that was committed."""
         if not entries or entries[-1][1] < self.newest:
             self.fail(f"the import from {node} ends before the committed entry {self.newest}")
             return
@@ -353,6 +380,9 @@ class Witness:
             if index == self.newest + 1:
                 self._adopt(node, command, index, entry_term, under=term)
         self.began = self.newest
+        self.lists.begin(names)
+        if entries[-1][0].startswith(LIST):  # the import has an empty entry in its place
+            del self._entries[entries[-1][1:]]
 
     def _adopt(self, node: str, command: bytes, index: int, term: int, *, under: int) -> None:
         """Treat an imported entry as committed."""

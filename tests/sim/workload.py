@@ -209,9 +209,9 @@ class Clients:
 
     async def servers(self, life: Life) -> None:
         """Read the status of the servers from the leader."""
-        consistent = self.chance.random() < 0.5
+        consistent, lists = self.chance.random() < 0.5, self.setting.witness.lists
         answer = await self.ask(life, lambda: life.leader.execute(life.caller(), ReadServers(consistent=consistent)))
-        if sorted(each.name for each in answer.servers) != sorted(self.setting.names):
+        if not lists.may_change and tuple(sorted(each.name for each in answer.servers)) not in lists.seen:
             self.setting.witness.fail(f"{life.name} lists the servers {answer.servers}")
 
     async def finish_upgrade(self, life: Life) -> None:
@@ -223,7 +223,7 @@ class Clients:
         leader = life.log.leadership.leader
         if leader is None:
             return
-        to = self.chance.choice((None, *self.setting.names))
+        to = self.chance.choice((None, *self.setting.witness.lists.servers))
         request = TransferLeadership(to=to, away_from=leader)
         moved = await self.ask(life, lambda: life.leader.execute(life.caller(), request))
         if to is not None and moved.leader != to:

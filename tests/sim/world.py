@@ -4,8 +4,8 @@ Clients and faults act in random steps. Then all faults end, and the cluster mus
 same state and serves leaves. Equal arguments give an equal run, message by message, if PYTHONHASHSEED is equal, too
 (``scripts/sim`` sets it).
 
-Read on in this order: ``node`` (a server), ``workload`` (clients), ``faults``, ``witness`` (the invariants). ``loop``,
-``network``, ``disk`` and ``server`` are the simulated world below them.
+Read on in this order: ``node`` (a server), ``workload`` (clients), ``faults``, ``witness`` (the invariants). ``members``,
+``fleet`` and ``lists`` add changes of the servers. ``loop``, ``network``, ``disk`` and ``server`` are the simulated world below them.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
 import pysyncobj.syncobj
@@ -33,7 +34,9 @@ from caserver.raft.seam import bind_monotonic, install
 from caserver.state.lifecycle import due
 from tests.sim.defects import named, traced
 from tests.sim.faults import Faults
+from tests.sim.fleet import Fleet
 from tests.sim.loop import OWNER, VirtualLoop
+from tests.sim.members import ListOperators
 from tests.sim.network import Wires
 from tests.sim.node import EPOCH, Life, Node, Parts, Setting, hash_of
 from tests.sim.server import SimServer
@@ -42,12 +45,15 @@ from tests.sim.workload import Clients, GaveUp
 from tests.testkit.fakes import SeededEntropy
 
 STEP_MEAN = 0.04  # seconds between two steps
+CHANGES = 0.12  # share of steps that are followed by a change of the servers, if enabled
+UPGRADED = 0.8  # share of such runs without a server of the former release
 BURST_MEAN = 0.02  # seconds between two requests of a burst
 CLIENTS = 0.8  # share of steps in which a client acts; the others cause or end a fault
 RECOVERY_SECONDS = 150.0  # for a cluster without faults; clocks that jumped are not trusted for 60
 GUARDED = 0.25  # share of runs with ACLs
 MASTER = Secret("6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57")
 STEPS = 200
+FIRST_SERVERS = (1, 4, 3, 5)  # by seed, if the servers change
 SERVER_LATENCY = 0.003  # seconds of a request to the external server
 COUNTED = frozenset(
     {
@@ -77,6 +83,7 @@ class Report:
     step: int = 0  # of the violation
     kept: list[str] = field(default_factory=list)
     restores: bool = False
+    members: bool = False
 
     @property
     def verdict(self) -> str:
@@ -87,8 +94,8 @@ class Report:
 
     @property
     def command(self) -> str:
-        restores = " --restores" if self.restores else ""
-        return f"scripts/sim --seed {self.seed} --steps {self.steps} --nodes {self.nodes}{restores}"
+        flags = " --restores" * self.restores + " --members" * self.members
+        return f"scripts/sim --seed {self.seed} --steps {self.steps} --nodes {self.nodes}{flags}"
 
 
 class _Trace:
@@ -133,15 +140,24 @@ class World:
     """One simulation; call ``run`` once."""
 
     def __init__(
-        self, seed: int, *, steps: int, nodes: int, parts: Parts, keep_trace: bool = False, restores: bool = False
+        self,
+        seed: int,
+        *,
+        steps: int,
+        nodes: int,
+        parts: Parts,
+        keep_trace: bool = False,
+        restores: bool = False,
+        members: bool = False,
     ) -> None:
         self.seed, self.steps = seed, steps
         self.loop = VirtualLoop()
         self.trace = _Trace(self.loop, keep=keep_trace)
         self.chance = random.Random(hash_of(seed, "world"))
         wires = Wires(self.loop, random.Random(hash_of(seed, "wires")), note=self.trace.note)
-        self.nodes: dict[str, Node] = {}
-        self.witness = Witness(self.loop, self.nodes, note=self.trace.note)
+        self.nodes: dict[str, Node] = {}  # in service
+        machines: dict[str, Node] = {}  # also the scrapped ones
+        self.witness = Witness(self.loop, machines, note=self.trace.note)
         wires.observers.append(self.witness.sent)
         if self.chance.random() < GUARDED and not parts.acl.enabled:
             parts = replace(parts, acl=ACLSettings(enabled=True, default_allow=False, initial_management=MASTER))
@@ -164,16 +180,22 @@ class World:
             ),
         )
         self.nodes.update({name: Node(name, self.setting) for name in names})
+        machines.update(self.nodes)
+        self.witness.lists.begin(names)
+        self.witness.lists.may_change = members
         releases = random.Random(hash_of(seed, "releases"))
-        for node in self.nodes.values():
-            node.former_lives = releases.choice((0, 0, 1))
+        if not members or releases.random() > UPGRADED:
+            for node in self.nodes.values():
+                node.former_lives = releases.choice((0, 0, 1))
+        fleet = Fleet(self.setting, self.nodes, machines, random.Random(hash_of(seed, "fleet"))) if members else None
         skewed, rolling = self.chance.random() < 0.3, self.chance.random() < 0.3
-        self.faults = Faults(self.setting, self.nodes, self.chance, skewed=skewed, rolling=rolling)
+        self.faults = Faults(self.setting, self.nodes, self.chance, skewed=skewed, rolling=rolling, fleet=fleet)
         entropy = SeededEntropy(hash_of(seed, "clients"))
         self.clients = Clients(self.setting, self.chance, entropy, lambda: self.faults.clocks_set)
         self.clients.guarded = parts.acl.enabled
         if restores:
             self.clients.restores = random.Random(hash_of(seed, "restores"))
+        self.operators = None if fleet is None else ListOperators(fleet, self.faults, self.clients)
         self.step = 0
 
     def run(self) -> Report:
@@ -194,12 +216,13 @@ class World:
         return Report(
             seed=self.seed,
             steps=self.steps,
-            nodes=len(self.nodes),
+            nodes=len(self.setting.names),
             trace=self.trace.digest(),
             lines=self.trace.lines,
             seconds=self.loop.time(),
             counts=self.witness.counts,
             restores=self.clients.restores is not None,
+            members=self.operators is not None,
             violation=None if violation is None else str(violation),
             traceback="" if violation is None else violation.traceback,
             step=self.step,
@@ -237,6 +260,8 @@ class World:
                 self.faults.act()
                 await self.faults.pass_lull()
                 await self._burst()
+            if self.operators is not None and self.chance.random() < CHANGES:
+                await self.operators.act()
         await self._recover()
 
     async def _burst(self) -> None:
@@ -268,6 +293,8 @@ class World:
         self.trace.note("heal")
         self.faults.heal()
         self.setting.server.heal()
+        if self.operators is not None:
+            await self.operators.finish(partial(self._until, seconds=RECOVERY_SECONDS))
         await self._until(self.faults.start_all, seconds=RECOVERY_SECONDS, event="all servers as members")
         await self._until(self._is_ready, seconds=RECOVERY_SECONDS, event="a leader with a root")
         await self._until(lambda: not self.clients.running, seconds=60.0, event="answers to all clients")
@@ -378,12 +405,26 @@ def simulate(
     seed: int,
     *,
     steps: int = STEPS,
-    nodes: int = 3,
+    nodes: int | None = None,
     parts: Parts | None = None,
     keep_trace: bool = False,
     restores: bool = False,
+    members: bool = False,
 ) -> Report:
-    """Run one simulation. ``parts`` replaces parts of every server, ``restores`` lets clients restore snapshots."""
-    world = World(seed, steps=steps, nodes=nodes, parts=parts or Parts(), keep_trace=keep_trace, restores=restores)
+    """Run one simulation.
+
+    ``parts`` replaces parts of every server, ``restores`` lets clients restore snapshots, and ``members`` lets operators
+    add and remove servers.
+    """
+    nodes = nodes or (FIRST_SERVERS[seed % len(FIRST_SERVERS)] if members else 3)
+    world = World(
+        seed,
+        steps=steps,
+        nodes=nodes,
+        parts=parts or Parts(),
+        keep_trace=keep_trace,
+        restores=restores,
+        members=members,
+    )
     with _quiet(world):
         return world.run()
