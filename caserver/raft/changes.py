@@ -159,7 +159,7 @@ class Changes:
             reason = f"{name} is not connected: {members.addresses.faults.get(name, 'no attempt has ended yet')}"
         elif self._replication.next_indexes.get(name, 0) <= attempt.commit_index:
             reason = f"{name} catches up: {self._replication.progress(name)}"
-        elif name not in present or not members.has_log(name):
+        elif name not in present or not members.has_log(name) or not members.knows_its_removal(name):
             reason = f"{name} has caught up, and waits for its vote"
         else:
             return None

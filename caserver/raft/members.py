@@ -187,6 +187,7 @@ class Members:
 
     def _send_list(self, peer: str) -> None:
         committed = self._committed()
+        self._notice_removal(committed)  # first: ``knows_its_removal`` relies on this order
         if committed.index or peer not in committed.servers:  # otherwise its release may not know the message
             servers = {name: self.addresses.of(name) or address for name, address in committed.servers.items()}
             self._outbox.send(peer, ServerList(replace(committed, servers=servers)))
@@ -232,6 +233,11 @@ class Members:
     def has_log(self, peer: str) -> bool:
         """Whether ``peer`` reported that it has a vote, and so remembers its promises."""
         return self.peers[peer].stage in _WITH_VOTE
+
+    def knows_its_removal(self, peer: str) -> bool:
+        """Whether ``peer`` has seen the latest removal of its name, if any. Until then, its vote may be about to end."""
+        removal, heard = self.configuration.removed.get(peer), self.peers[peer].committed
+        return removal is None or (heard is not None and heard.index >= removal.index)
 
     def is_voter(self, peer: str) -> bool:
         """Whether ``peer`` counts."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 import pytest
 from pysyncobj.node import Node as StockPeer
 
@@ -371,6 +373,36 @@ def test_a_name_is_added_again_and_only_its_former_process_ends():
 
     assert lab["C"].engine.leadership().is_removed
     assert not lab["A"].engine.status().peers["C"].voter
+
+
+def test_a_server_is_not_listed_while_its_removal_is_on_its_way():
+    lab = led("AB")
+    spare(lab, "C")
+
+    removal, addition = lab["A"].change(RemoveServer("C")), lab["A"].change(adding("C"))
+    lab.run(2 * TIMEOUT)
+
+    assert removal == [ChangeAnswer(Verdict.CHANGED, "C")]
+    assert addition[0].verdict is Verdict.WAITING
+    assert lab["C"].engine.leadership().is_removed
+    assert lab["A"].servers == "AB"
+
+
+def test_a_server_notes_its_removal_before_it_passes_that_list_on():
+    lab = led("ABC")
+    spare(lab, "D")
+    lab["A"].change(RemoveServer("D"))
+    for _ in range(5):
+        lab.exchange("A", "BC")
+        lab.clock.elapsed += 0.01
+
+    lab.wire.queues["A", "D"] = deque(each for each in lab.wire.queues["A", "D"] if not isinstance(each, ServerList))
+    lab.deliver("A", "D")  # committed there, and not applied yet
+    lab.link("A", "D")
+    lab.deliver("D", "A")
+
+    assert lab["A"].engine.members.knows_its_removal("D")
+    assert not lab["A"].engine.members.has_log("D")
 
 
 def test_only_the_newest_removals_are_kept():
