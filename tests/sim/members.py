@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
 from caserver.errors import CaserverError
-from caserver.operations.cluster import FinishUpgrade
+from caserver.operations.cluster import AddPeer, FinishUpgrade, RemovePeer
 from caserver.raft.entries import LIST
 from caserver.raft.messages import AppendEntries, Message
 from caserver.raft.ports import AddServer, ChangeAnswer, RemoveServer, ServerChange, Verdict
@@ -25,6 +25,7 @@ SERVERS_MAX = 6
 GIVE_UP_SECONDS = 5.0  # after which an operator leaves a change as it is
 FAULT_AT_ENTRY = 0.3  # share of new lists that a fault follows at once
 DIRECT = 0.2  # share of requests that go straight to the engine of a server that believes to lead
+BY_ADDRESS = 0.2  # share of the other removals
 _DONE = {Verdict.CHANGED, Verdict.UNCHANGED, Verdict.UNKNOWN_SERVER}
 
 
@@ -52,7 +53,8 @@ class ListOperators:
         self._tasks = [task for task in self._tasks if not task.done()]
         size = len(self._lists.servers)
         if self._chance.random() < 0.3:
-            await self._play(self._chance.choice((self._rivals, self._shrink_alone, self._shrink_after_a_loss)))
+            scenarios = (self._rivals, self._rivals, self._shrink_alone, self._shrink_after_a_loss)
+            await self._play(self._chance.choice(scenarios))
         elif len(self._tasks) < AT_ONCE:
             kinds = {
                 self._add: 9 if size < 3 else 3 if size < SERVERS_MAX else 0,
@@ -100,10 +102,11 @@ class ListOperators:
             self._faults.start_node(node)
         return node
 
-    async def _remove(self) -> bool:
-        """Remove a lost machine or any other one, listed or not."""
-        lost = self._lost() if self._chance.random() < 0.7 else []
-        node = self._fleet.machines[self._chance.choice(lost or sorted({*self._lists.servers, *self._fleet.nodes}))]
+    async def _remove(self, *, listed: bool = False) -> bool:
+        """Remove a lost machine or any other one; unless ``listed``, also one that is not on the list."""
+        lost = self._lost() if listed or self._chance.random() < 0.7 else []
+        names = lost or sorted({*self._lists.servers, *(() if listed else self._fleet.nodes)})
+        node = self._fleet.machines[self._chance.choice(names)]
         is_done = await self._change(RemoveServer(node.name))
         if is_done and self._chance.random() < 0.2 and not self._fleet.is_needed(node.name):
             self._fleet.scrap(node)
@@ -135,21 +138,38 @@ class ListOperators:
         """Repeat a request until the list is as requested; False if the operator gives up."""
         end, was_over = self._loop.time() + seconds, self._is_over
         while self._loop.time() < end and self._is_over == was_over:
-            with suppress(CaserverError, GaveUp):
+            try:
                 if self._faults.lives and await self._request(change):
                     return True
+            except (CaserverError, GaveUp) as exc:
+                self._fleet.setting.note(f"{change}: {type(exc).__name__}: {exc}")
             await asyncio.sleep(self._chance.choice((0.001, 0.02, 0.3)))
         return False
 
     async def _request(self, change: ServerChange) -> bool:
-        leading = [life for life in self._faults.lives if life.engine._core.is_leader()]
+        """Send one request to any server; whether the list is as requested."""
+        life, since = self._chance.choice(self._faults.lives), len(self._lists.history)
+        leading = [each for each in self._faults.lives if each.engine._core.is_leader()]
         if not leading:
             return False
-        life = self._chance.choice(leading)
-        if life.state.level < LEVEL:
-            await self._upgrade(life)
+        if all(each.state.level < LEVEL for each in leading):
+            await self._upgrade(leading[0])
             return False
-        return await self._attempt(life, change)
+        if self._chance.random() < DIRECT:
+            return await self._attempt(self._chance.choice(leading), change)
+        if life.log.leadership.leader is None:
+            return False  # the request would only wait there
+        request: AddPeer | RemovePeer = RemovePeer(change.name)
+        if isinstance(change, AddServer):
+            request = AddPeer(change.name, change.address.host, change.address.port)
+        elif change.name in self._lists.servers and self._chance.random() < BY_ADDRESS:
+            request = RemovePeer("", str(self._fleet.machines[change.name].address))
+        self._fleet.setting.note(f"{request} at {life.name}")
+        answer = await self._clients.ask(life, lambda: life.leader.execute(life.caller(), request))
+        self._fleet.setting.note(f"{request} at {life.name}: {answer}")
+        if not answer.waiting:
+            self._lists.told(change.name, listed=isinstance(change, AddServer), since=since)
+        return not answer.waiting
 
     async def _upgrade(self, life: Life) -> None:
         for former in [each for each in self._faults.lives if each.is_former]:
@@ -186,12 +206,17 @@ class ListOperators:
         self._is_calm = False
 
     async def _resize(self, sizes: Collection[int]) -> Life | None:
-        """Bring the list to one of these sizes, and return its leader."""
-        while len(self._lists.servers) not in sizes:
-            if not await (self._add() if len(self._lists.servers) < min(sizes) else self._remove()):
+        """Bring the list to one of these sizes without a lost machine, and return its leader."""
+        lists = self._lists
+        while len(lists.servers) not in sizes or self._lost():
+            if not await (self._add() if len(lists.servers) < min(sizes) else self._remove(listed=True)):
                 return None
+        await self._found(
+            lambda: not any(self._fleet.machines[name].platter.lost for name in lists.servers), seconds=2.0
+        )
+        leader = await self._found(lambda: self._leader(lists.servers), seconds=2.0)
         await asyncio.sleep(0.1)
-        return await self._found(lambda: self._leader(self._lists.servers), seconds=2.0)
+        return leader
 
     async def _shrink_after_a_loss(self) -> None:
         """A machine is lost, and an operator removes the healthy servers."""
@@ -229,20 +254,28 @@ class ListOperators:
         rest = [name for name in self._lists.servers if old is not None and name != old.name]
         if old is None or len(rest) != 3:
             return
-        voter, other, _ = self._chance.sample(rest, 3)
+        other = self._chance.choice(rest)
         change = RemoveServer(other) if node is None else AddServer(node.name, node.address)
-        self._fleet.note(f"rivals {old.name} with {change}, and {voter}")
+        self._fleet.note(f"rivals {old.name} with {change}")
         with self._cut_off_with_its_list(old):
-            self._begin(self._change(change, seconds=1.0))
-            await self._found(lambda: self._lists.possible()[1:], seconds=1.5)
-        self._wires.losses.append(
-            lambda to, sent: to == voter and isinstance(sent, AppendEntries) and bool(sent.entries)
-        )
+            for _ in range(1 if node is None else 3):
+                self._begin(self._attempt(old, change))
+                if await self._found(lambda: self._lists.possible()[1:], seconds=0.6):
+                    break
+        voter: list[str] = []  # chosen when the second leader is known
+
+        def loses(to: str, message: Message) -> bool:
+            has_entries = isinstance(message, AppendEntries) and bool(message.entries)
+            if has_entries and not voter and to in rest and to != other:
+                voter.append(to)
+            return has_entries and to in voter
+
+        self._wires.losses.append(loses)
         new = await self._found(lambda: self._leader(rest), seconds=2.0)
         if new is not None:
             self._begin(self._attempt(new, RemoveServer(old.name)))
             await asyncio.sleep(0.2)
-        self._divide([old.name, voter, *([] if node is None else [node.name])])
+        self._divide([old.name, *voter, *([] if node is None else [node.name])])
         self._wires.losses.clear()
         await asyncio.sleep(self._chance.uniform(1.0, 2.0))
 
@@ -276,7 +309,7 @@ class ListOperators:
 
     async def _found(self, find: Callable[[], T], *, seconds: float) -> T:
         end = self._loop.time() + seconds
-        while not (found := find()) and self._loop.time() < end:
+        while not (found := find()) and self._loop.time() < end:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(0.01)
         return found
 
@@ -287,6 +320,9 @@ class ListOperators:
         fleet = self._fleet
         self._is_calm = self._is_over = True
         await until(self._is_settled, event="a leader with a committed list")
+        if self._lost() and all(life.state.level < LEVEL for life in self._faults.lives):
+            self._faults.operators.recover()  # the level cannot be raised without the lost machine
+            await until(self._is_settled, event="a leader after the import")
         for name in self._lost():
             await self._must_change(RemoveServer(name))
         await until(self._has_no_removed, event="the end of the removed servers")

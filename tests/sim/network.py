@@ -20,7 +20,7 @@ from caserver.errors import CommitUnknown, NotLeader
 from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.membership import Hello, Membership
 from caserver.raft import messages
-from caserver.raft.messages import Heartbeat, Message, ServerReport, SnapshotChunk
+from caserver.raft.messages import Heartbeat, Message, ServerList, ServerReport, SnapshotChunk
 from tests.sim.loop import Process, VirtualLoop
 
 TIMEOUT_SECONDS = 3.0  # of a link without progress (TCP_USER_TIMEOUT of the real streams)
@@ -128,7 +128,7 @@ class Wires:
 
 def _is_fragile(message: Message) -> bool:
     """Whether a message depends on the order of a real stream."""
-    return isinstance(message, ServerReport | SnapshotChunk | Heartbeat)
+    return isinstance(message, ServerReport | ServerList | SnapshotChunk | Heartbeat)
 
 
 class SimNetwork:

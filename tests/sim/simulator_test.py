@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.planted import DEFECTS, ENDS, PLANTED
+from tests.sim.planted import DEFECTS, ENDS, PLANTED, PLANTED_IN_CHANGES
 from tests.sim.world import Report, simulate
 from tests.testkit.seeds import seeded
 
@@ -18,6 +18,7 @@ ROOT = Path(__file__).resolve().parents[2]
 STEPS = 60  # in the default tiers; scripts/sim runs longer ones
 SEEDS = range(1, 25)
 SEEDS_PER_BUG = 150  # the first few usually find it; a change of the product changes the runs of all seeds
+SEEDS_PER_BUG_IN_CHANGES = 40  # at least every fourth run finds it
 
 
 def nodes_for(seed: int) -> int:
@@ -43,6 +44,22 @@ def test_restores_break_no_invariant():
         restores += report.counts.get("restore answered", 0)  # a single run may have none
 
     assert restores > 0
+
+
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_changes_of_the_servers_break_no_invariant(seed: int):
+    first = simulate(seeded(seed), steps=STEPS, restores=True, members=True)
+
+    assert first.violation is None, f"{first.verdict}; repeat with {first.command}"
+    if seed == 1:
+        assert first.trace == simulate(seeded(seed), steps=STEPS, restores=True, members=True).trace
+
+
+@pytest.mark.parametrize("bug", PLANTED_IN_CHANGES)
+def test_a_planted_bug_in_changes_of_the_servers_is_found(bug: str):
+    seeds = range(1, SEEDS_PER_BUG_IN_CHANGES + 1)
+
+    assert any(simulate(seed, steps=STEPS, parts=PLANTED_IN_CHANGES[bug], members=True).violation for seed in seeds)
 
 
 def find(bug: str) -> Report | None:
