@@ -71,15 +71,17 @@ class FileKeys:
         """Encode a document as indented JSON with its tag as the last member."""
         return json.dumps({**document, _MAC: self.tag(_canonical(document)).hex()}, indent=2).encode() + b"\n"
 
-    def decode(self, content: bytes, *, version: int, first_remedy: str = _SAME_RELEASE) -> dict[str, Any]:
-        """Decode a document whose ``format`` is ``version``. ``first_remedy`` is the advice for format 1, which has no MAC.
+    def decode(
+        self, content: bytes, *, version: int, also: int | None = None, first_remedy: str = _SAME_RELEASE
+    ) -> dict[str, Any]:
+        """Decode a document of format ``version`` or ``also``. ``first_remedy`` is the advice for format 1, which has no MAC.
 
         ValueError if it was changed or is not such a file, Unreadable if its format or key is unknown.
         """
         try:
             document = json.loads(content)
             found = document["format"]
-            if type(found) is int and found != version:
+            if type(found) is int and found not in {version, also}:
                 raise other_format(self.file, found, version, first_remedy if found == 1 else _SAME_RELEASE)
             tag = bytes.fromhex(document.pop(_MAC))
         except (KeyError, TypeError, AttributeError, RecursionError) as exc:

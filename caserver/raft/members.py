@@ -302,7 +302,7 @@ class Members:
             self._notice_removal(content)
             self.report()
         elif content == Promotion(self._node, self._run_id) and not self._marker.initialised:
-            self.become_voter(index)
+            self.become_voter(index if self._journal.configuration() else 0)  # no list, so no earlier removal
 
     def become_voter(self, since: int = 0) -> None:
         """Give this server a vote; ``since`` is the index of its promotion."""

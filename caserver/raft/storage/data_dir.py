@@ -37,6 +37,7 @@ from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE, SNAPSHOT_MAGIC, S
 
 MARKER_FILE = "node.json"
 FORMAT = 3
+CHANGED_FORMAT = 4  # with ``since`` or ``removed``, which release 0.1.0 would drop before it refuses the log
 MIGRATED = "-migrated"  # ends a generation that `operator migrate` began
 _OLD = ".old"  # ending of the copies that `recover import` keeps
 _KEPT = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)
@@ -68,7 +69,7 @@ class Marker(msgspec.Struct, frozen=True):
     cluster_id: str | None = None  # None until the CA is initialized
     importing: bool = False  # `recover import` or `migrate` is at work, or was interrupted
     origin: int = FIRST_INDEX  # last index that the log began with; higher after an import
-    since: int = 0  # index of the promotion that gave it its vote
+    since: int = 0  # index of the promotion that gave it its vote; 0 if the list had never changed
     removed: bool = False
 
     @classmethod
@@ -108,12 +109,14 @@ class Marker(msgspec.Struct, frozen=True):
 
     def encode(self, keys: FileKeys) -> bytes:
         """Return readable JSON with a MAC."""
-        return keys.encode({"format": FORMAT, **asdict(self)})
+        return keys.encode({"format": CHANGED_FORMAT if self.since or self.removed else FORMAT, **asdict(self)})
 
     @classmethod
     def decode(cls, content: bytes, keys: FileKeys) -> Marker:
         """Read the output of ``encode``; ValueError for anything else, Corrupt for another format or a key that is not held."""
-        return msgspec.convert(keys.decode(content, version=FORMAT, first_remedy=_REMEDY_MIGRATE), cls)
+        return msgspec.convert(
+            keys.decode(content, version=FORMAT, also=CHANGED_FORMAT, first_remedy=_REMEDY_MIGRATE), cls
+        )
 
 
 class DataDir:

@@ -405,6 +405,17 @@ def test_a_server_notes_its_removal_before_it_passes_that_list_on():
     assert not lab["A"].engine.members.has_log("D")
 
 
+def test_a_promotion_is_stored_with_its_index_only_after_the_list_has_changed():
+    lab = led("ABC")
+    spare(lab, "D")
+    lab["A"].change(RemoveServer("C"))
+    lab.run(TIMEOUT)
+    spare(lab, "E")
+
+    assert lab["D"].disk.read("marker") == b"0"
+    assert lab["E"].disk.read("marker") != b"0"
+
+
 def test_only_the_newest_removals_are_kept():
     lab = led("A")
     names = [chr(0x100 + number) for number in range(REMOVALS_KEPT + 1)]

@@ -187,6 +187,15 @@ class TestRefusals:
 
         self.refused(disk, "was removed from its cluster", rejoin=rejoin)
 
+    @pytest.mark.parametrize(("since", "removed", "stored"), [(0, False, 3), (7, False, 4), (0, True, 4)])
+    def test_only_a_marker_that_the_former_release_would_shorten_has_a_new_format(
+        self, since: int, removed: bool, stored: int
+    ) -> None:
+        marker, keys = Marker("n1", NAMES, since=since, removed=removed), KEYRING.file_keys(MARKER_FILE)
+
+        assert f'"format": {stored},'.encode() in marker.encode(keys)
+        assert Marker.decode(marker.encode(keys), keys) == marker
+
     def test_a_member_without_its_log(self) -> None:
         disk = member()
         disk.replace(JOURNAL_FILE, None)
