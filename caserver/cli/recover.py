@@ -176,8 +176,9 @@ def _described(exported: Export) -> str:
 
 def _report(config: AgentConfig, plan: Import, *, changed: bool) -> None:
     if not plan.is_majority:
+        total = len(plan.chosen.members)
         complain(
-            f"WARNING: there are exports of only {len(plan.exports)} of the {len(plan.chosen.members)} old servers. Changes "
+            f"WARNING: there are exports of only {total - len(plan.missing)} of the {total} old servers. Changes "
             f"that only {', '.join(plan.missing)} acknowledged are LOST. Never start those servers with their old data again."
         )
     lines = [_described(each) for each in plan.exports]

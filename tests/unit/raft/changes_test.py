@@ -40,9 +40,9 @@ def spare(lab, name):
 
 def attempt(lab, change, *, at="A"):
     outcomes = lab[at].change(change)
-    while not outcomes:
-        lab.run(0.01)
     lab.run(0.1)
+    if not outcomes:
+        lab.run(TIMEOUT)
     return outcomes[0]
 
 
@@ -129,12 +129,13 @@ def test_a_new_server_is_listed_only_when_it_has_its_vote():
 
     lab.start("D", rejoin=True)
     outcomes = lab["A"].change(adding("D"))
-    while lab["A"].servers == "ABC":
+    for _ in range(300):
         lab.run(0.01)
+        assert lab["A"].servers == "ABC" or lab["D"].stage() is Stage.MEMBER
         if outcomes and outcomes[-1].verdict is Verdict.WAITING:
             outcomes = lab["A"].change(adding("D"))
 
-    assert lab["D"].stage() is Stage.MEMBER
+    assert lab["A"].servers == "ABCD"
 
 
 def test_the_progress_of_a_new_server_is_shown():
@@ -157,12 +158,17 @@ def test_a_server_is_not_listed_for_what_its_former_process_said():
     assert lab["A"].servers == "ABC"
 
 
-def test_a_server_without_a_vote_is_not_listed_even_if_it_confirms_the_leader():
+def test_a_server_that_loses_its_disk_after_it_has_confirmed_is_not_listed():
     lab = led("ABC")
-    lab.start("D", rejoin=True)
-    lab.run(0.1)
+    spare(lab, "D")
     lab["A"].change(adding("D"))
-    lab["A"].engine.receive("D", LeaderConfirmed(lab["A"].term, 1000))
+    lab.exchange("A", "D")
+    lab.crash("D")
+    lab.start("D", rejoin=True)
+    lab.clock.elapsed += TIMING.heartbeat
+    lab.exchange("A", "D")
+    assert (lab["D"].log(), lab["D"].stage()) == (lab["A"].log(), Stage.LEARNER)
+
     lab.run(0.1)
 
     assert lab["A"].servers == "ABC"
@@ -421,8 +427,7 @@ def test_only_the_newest_removals_are_kept():
     names = [chr(0x100 + number) for number in range(REMOVALS_KEPT + 1)]
     for name in names:
         lab.start(name, rejoin=True)
-        while lab[name].stage() is not Stage.MEMBER:
-            lab.run(0.2, step=0.1)
+        lab.run(2 * TIMEOUT, step=0.1)
         remove(lab, name)
         lab.crash(name)
 
