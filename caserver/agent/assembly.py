@@ -36,7 +36,6 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, Workers
 from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring
-from caserver.net.host_port import host_port
 from caserver.node.gate import NodeGate
 from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import LeafCache
@@ -230,7 +229,6 @@ def assemble(
         misunderstanding=lambda: leader.misunderstanding,
         needs_https=lambda: bool(settings().public_https) and not settings().http.allow_insecure_http,
     )
-    servers = _servers(config)
     backups = Backups(
         log,
         leader,
@@ -238,7 +236,7 @@ def assemble(
         clock=clock,
         entropy=entropy,
         workers=workers,
-        servers={name: host_port(*address) for name, address in servers.items()},
+        servers=lambda: {name: node.cluster.raft_address(name) for name in log.leadership.servers},
         piece=snapshot_piece,
     )
     requests: Counter[tuple[str, str, int]] = Counter()
@@ -258,7 +256,7 @@ def assemble(
         backup_age=schedule.age,
         tls_end=lambda: None if (validity := certificate()) is None else validity[1],
     )
-    node = NodeView(
+    node: NodeView = NodeView(
         log=log,
         leader=leader,
         leaf_cache=leaf_cache,
@@ -271,7 +269,6 @@ def assemble(
         clock=clock,
         entropy=entropy,
         node_name=config.node_name,
-        peers=servers,
         https_ca=HttpsCA(keyring),
         settings=settings,
         reload=reload,
@@ -293,15 +290,9 @@ def assemble(
         "keys of auth methods": key_sets.run,
         "count of refusals": refusals.run,
         "leader watch": health.watch_leader,
+        "list watch": health.watch_list,
         "expiry watch": health.watch_expiry,
         "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
         "audit watch": lambda: audit.watch(log, clock, raft.transfer_leadership),
     }
     return Server(node, gate, tokens, authority, dispatcher, execute, background, schedule)
-
-
-def _servers(config: AgentConfig) -> dict[str, tuple[str, int]]:
-    """Raft address and port of every server by name, this one included."""
-    if not config.peers:
-        return {config.node_name: (config.own_address, config.ports.server)}
-    return {name: (peer.address, peer.server_port) for name, peer in config.peers.items()}

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Sequence
 from datetime import datetime
 
@@ -16,6 +17,7 @@ from caserver.authority.upkeep.forecast import in_order, notice
 from caserver.environment import Clock, epoch_seconds
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time
+from caserver.raft.ports import Leadership
 from caserver.state.lifecycle import leader_of
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
@@ -23,6 +25,7 @@ from caserver.state.sealing import keys_in_state
 
 EXPIRY_CHECK = 600.0  # seconds between two checks of what expires
 LEADERLESS_MAX = 10.0  # seconds without a leader until this server is not ready
+UNLISTED_FOR = 2.0  # seconds until the log says so: a server that is removed or catches up is not listed for a moment
 STALLED_AFTER = 5.0  # seconds without a sign of life from the log until this server is not ready
 
 _log = structlog.get_logger(__name__)
@@ -74,6 +77,15 @@ class Health:
                 self._leaderless_since = self._clock.monotonic()
             leader = await self._log.changed(leader_of, leader)
 
+    async def watch_list(self) -> None:
+        """Warn once each time that this server is not listed; until cancelled."""
+        while True:
+            await self._log.changed(_is_listed, seen=True)
+            await self._clock.sleep(UNLISTED_FOR)
+            if not self._log.leadership.is_listed:
+                _log.warning("this server is not ready", reason=_unlisted(self._log.leadership))
+            await self._log.changed(_is_listed, seen=False)
+
     def expiring(self) -> tuple[Expiry, ...]:
         """Return what a person must replace soon."""
         now = epoch_seconds(self._clock)
@@ -100,8 +112,8 @@ class Health:
     def readiness(self) -> Readiness:
         """Whether this server can serve now, and its problems, the worst first."""
         leadership, misunderstanding = self._log.leadership, self._misunderstanding()
-        ready = not (leadership.excluded or misunderstanding)
-        conflicts = sorted(each.conflict for each in leadership.releases.values())
+        ready = leadership.is_listed and not (leadership.excluded or misunderstanding)
+        conflicts = sorted(each.conflict for name, each in leadership.releases.items() if name in leadership.peers)
         found = [("IncompatibleRelease", reason) for reason in (misunderstanding, *conflicts) if reason]
         silent_for = self._raft.silent_for
         if silent_for > STALLED_AFTER:
@@ -127,6 +139,8 @@ class Health:
         leadership = self._log.leadership
         if leadership.obstacle is not None:
             return [("NotFounded", leadership.obstacle)]
+        if not leadership.is_listed:
+            return [("NotListed", _unlisted(leadership))]
         if leadership.is_leader:  # a follower does not judge the others
             silent = (name for name, seconds in leadership.silences.items() if seconds > STALLED_AFTER)
             faults = dict.fromkeys(silent, "does not answer the leader and may hang: restart it")
@@ -140,6 +154,18 @@ class Health:
             return []
         reason = "this server has no vote until it has caught up with a leader; do not stop another server until then"
         return [("NotAVoter", reason)]
+
+
+def _is_listed(_: CAState, leadership: Leadership) -> bool:
+    return leadership.is_listed
+
+
+def _unlisted(leadership: Leadership) -> str:
+    if leadership.is_removed:
+        return "this server was removed from the list of servers, and stops"
+    address = shlex.quote(str(leadership.addresses.get(leadership.node, "HOST:PORT")))
+    command = f"caserver operator raft add-peer {leadership.node} -address={address}"
+    return f"this server is not on the list of servers, so it has no vote; run: {command}"
 
 
 def trust_problems(state: CAState) -> list[Problem]:

@@ -125,6 +125,11 @@ class LocalIndex:
         return self._index
 
 
+def _members(state: CAState, leadership: Leadership) -> object:
+    """Select what the catalog shows of the servers."""
+    return links(state, leadership), [(name, str(leadership.addresses.get(name))) for name in leadership.servers]
+
+
 class NodeView(Struct, frozen=True):
     """Parts of this server that handlers use."""
 
@@ -140,7 +145,6 @@ class NodeView(Struct, frozen=True):
     clock: Clock
     entropy: Entropy
     node_name: str
-    peers: Mapping[str, tuple[str, int]]  # name -> (Raft address, Raft port), including this server
     https_ca: HttpsCA
     settings: Callable[[], AgentConfig]  # in force now
     reload: Callable[[], Awaitable[Reloaded]]  # read them again; ReloadFailed
@@ -152,14 +156,17 @@ class NodeView(Struct, frozen=True):
     telemetry: Telemetry
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
-    servers_index: LocalIndex = field(default_factory=partial(LocalIndex, links))
+    servers_index: LocalIndex = field(default_factory=partial(LocalIndex, _members))
     bodies: BodyCache = field(default_factory=BodyCache)
     requests: Counter[tuple[str, str, int]] = field(default_factory=Counter)  # (path, method, status) -> answers
 
     @property
     def cluster(self) -> Cluster:
         """Facts about the cluster for documents about its servers."""
-        return Cluster(self.settings().datacenter, self.peers, acls=self.gate.mode.enabled)
+        config, leadership = self.settings(), self.log.leadership
+        addresses = {self.node_name: (config.own_address, config.ports.server)}  # of a server without `peer` blocks
+        addresses |= {name: (each.host, each.port) for name, each in leadership.addresses.items()}
+        return Cluster(config.datacenter, addresses, len(leadership.servers), acls=self.gate.mode.enabled)
 
 
 class Call(Struct, frozen=True):
@@ -183,7 +190,7 @@ class Call(Struct, frozen=True):
     def holder(self, node: NodeView) -> str:
         """Name the caller as the holder of a leaf."""
         address = (self.remote.rpartition(":")[0] or self.remote).removeprefix("::ffff:")
-        if address.startswith(_LOCAL) and not node.peers[node.node_name][0].startswith(_LOCAL):
+        if address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL):
             address += f" of {node.node_name}"  # at another server, it is another machine
         with suppress(Unavailable):  # tokens cannot be checked, which does not matter while ACLs are off
             return holder_of(node.gate.token(self.caller(node)), address)

@@ -193,7 +193,7 @@ def _of_raft(status: RaftStatus) -> list[Reading]:
         *readings_of(metrics.REFUSED_MESSAGES, status.refused),
         *readings_of(metrics.LINK_EVENTS, status.links),
     ]
-    for name, peer in sorted(status.peers.items()):
+    for name, peer in sorted(each for each in status.peers.items() if each[1].listed):
         labels = {"peer": name}
         found.append(Reading(metrics.PEER_CONNECTED, int(peer.connected), labels))
         if peer.last_contact is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 
 import structlog
@@ -10,7 +9,7 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock
-from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotLeader, Unavailable
+from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
 from caserver.internode.addresses import ServerAddress
 from caserver.operations.ca import Expiry, ForecastRead, ReadCertificates
 from caserver.operations.cluster import (
@@ -71,7 +70,8 @@ class ClusterServers:
         status = await self._raft.status()
         if not status.leadership.is_leader:
             raise NotLeader("this server is not the leader")
-        return replace(servers(status, now=self._clock.now().timestamp()), problems=self._problems())
+        found = replace(servers(status, now=self._clock.now().timestamp()), problems=self._problems())
+        return found if self._log.state.level >= AddPeer.operation.level else ServersRead(found.servers, found.problems)
 
     async def _read_certificates(self, _caller: Caller, _request: ReadCertificates) -> ForecastRead:
         return ForecastRead(tuple(self._certificates()))
@@ -92,8 +92,7 @@ class ClusterServers:
         if answer.verdict is Verdict.WAITING:
             raise CommitFailed(f"not committed: {answer.reason}")
         if answer.verdict is Verdict.UNKNOWN_SERVER:
-            key, value = ("address", request.address) if request.address else ("id", request.name)
-            raise InvalidRequest(f"{key} {json.dumps(value)} was not found in the Raft configuration")  # Consul's text
+            raise NotFound("was not found in the Raft configuration")  # the text of Consul, after the subject
         return PeersChanged(tuple(each for each in self._log.leadership.servers if each != answer.name))
 
     async def _change(self, operation: str, change: AddServer | RemoveServer, address: str) -> ChangeAnswer:
@@ -137,7 +136,7 @@ class ClusterServers:
 
 
 def servers(status: RaftStatus, *, now: float) -> ServersRead:
-    """Return all servers, by name, as the server of ``status`` sees them; only a leader sees them all correctly.
+    """Return the listed servers, by name, as the server of ``status`` sees them; only a leader sees them all correctly.
 
     ``now`` is epoch seconds.
     """
@@ -154,13 +153,15 @@ def servers(status: RaftStatus, *, now: float) -> ServersRead:
         stable_since=int(now - status.running_for),
         release=status.release,
     )
-    found = [own, *(_server(status, name, peer, now) for name, peer in status.peers.items())]
-    return ServersRead(tuple(sorted(found, key=lambda each: each.name)))
+    found = [_server(status, name, peer, now) for name, peer in status.peers.items() if peer.listed]
+    listed = sorted([*found, own] if leadership.is_listed else found, key=lambda each: each.name)
+    addresses = {name: str(address) for name, address in leadership.addresses.items()}
+    return ServersRead(tuple(listed), addresses=addresses, list_index=leadership.list_index)
 
 
 def are_healthy(found: ServersRead) -> bool:
     """Return whether every server is healthy and a voter."""
-    return all(each.healthy and each.voter for each in found.servers)
+    return bool(found.servers) and all(each.healthy and each.voter for each in found.servers)
 
 
 def failure_tolerance(found: ServersRead) -> int:

@@ -17,6 +17,7 @@ _READ_MANUAL = "follow the reason; `caserver help operations` explains the codes
 REMEDIES = {
     "NoLeader": "check that a majority of the servers runs and reaches each other",
     "NotFounded": "start the servers that the reason names; remove -rejoin in a new cluster",
+    "NotListed": "add it with the command in the reason, or stop it",
     "NotAVoter": "wait; stop no other server until then",
     "ServerUnreachable": "start or restart it, or read its log",
     "IncompatibleRelease": "install the right release on the server that differs; keep its data_dir",

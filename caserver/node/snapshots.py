@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import hashlib
 import io
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import structlog
 from msgspec import Struct, structs
@@ -65,17 +65,17 @@ class Backups:
         clock: Clock,
         entropy: Entropy,
         workers: Workers,
-        servers: Mapping[str, str],
+        servers: Callable[[], Mapping[str, str]],
         piece: int = PIECE,
     ) -> None:
-        """``servers`` maps names to Raft addresses (host:port). ``piece`` is how many characters one command has."""
+        """``servers`` returns Raft addresses (host:port) by name. ``piece`` is how many characters one command has."""
         self._log = log
         self._leader = leader
         self._keyring = keyring
         self._clock = clock
         self._entropy = entropy
         self._workers = workers
-        self._servers = tuple(Server(name, address) for name, address in sorted(servers.items()))
+        self._servers = servers
         self._piece = piece
         self._making = asyncio.Lock()
 
@@ -88,7 +88,7 @@ class Backups:
             nonce = self._entropy.bytes(NONCE_BYTES)
             return making.finish(
                 term=self._log.leadership.term,
-                servers=self._servers,
+                servers=[Server(name, address) for name, address in sorted(self._servers().items())],
                 seal=self._keyring.seal(making.state_hash, purpose=SEAL_PURPOSE, nonce=nonce),
                 now=self._clock.now(),
             )

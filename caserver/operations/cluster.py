@@ -48,10 +48,13 @@ class ServerStatus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ServersRead(Answer, frozen=True):
-    """All servers, by name."""
+    """All listed servers, by name."""
 
     servers: tuple[ServerStatus, ...]
     problems: tuple[tuple[str, str], ...] = ()  # code and reason of everything that degrades the CA on the leader
+    # From level 2 on. The addresses include those of connected servers that are not listed.
+    addresses: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
+    list_index: int | msgspec.UnsetType = msgspec.UNSET
 
 
 @operation(OPERATOR_READ, READ_TIMEOUT)

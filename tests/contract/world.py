@@ -20,11 +20,13 @@ from caserver.api.serving.server import ApiServer, Listener
 from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
 from caserver.errors import CaserverError, NotLeader, ReloadFailed
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.node.frames import decode_request, encode_answer
 from tests.testkit.assembled import OFF, assembled
-from tests.testkit.fakes import FakeLog, FakeRaft, FakeReset, ManualClock, SeededEntropy, settle
+from tests.testkit.changing_raft import ChangingRaft
+from tests.testkit.fakes import FakeLog, FakeReset, ManualClock, SeededEntropy, settle
 from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import WithoutHandshakes
 
@@ -95,7 +97,7 @@ class World:
     server: ApiServer  # a test that replaces it must close this one
     node: NodeView
     hop: LocalHop
-    rafts: dict[str, FakeRaft]
+    rafts: dict[str, ChangingRaft]
     reloads: Reloads
     reset: FakeReset
 
@@ -171,13 +173,14 @@ async def running(
     log = leader_log if leader_log.node == node else leader_log.elsewhere(node)
     others = [leader_log.elsewhere(name) for name in PEERS if certificate and name not in {node, leader}]
     tasks = []
-    rafts: dict[str, FakeRaft] = {}
+    rafts: dict[str, ChangingRaft] = {}
     logs = {leader_log, log, *others}
     settings = {each.node: replace(_settings(each.node, dev=dev, enabled=enabled), acl=acl) for each in logs}
     for each in logs:
         each.links = {} if dev else {name: True for name in PEERS if name != each.node}
         each.releases = releases or {}
-        raft = rafts[each.node] = FakeRaft(each, () if dev else tuple(PEERS))
+        each.addresses = {} if dev else {name: ServerAddress(*address) for name, address in PEERS.items()}
+        raft = rafts[each.node] = ChangingRaft(each, () if dev else tuple(PEERS))
         own = hop.servers[each.node] = assembled(
             each,
             raft=raft,

@@ -63,7 +63,7 @@ def written(tmp_path: Path, text: str) -> str:
         ("connect", "ca", "get-config", "-datacenter=nope"),
         ("operator", "raft", "list-peers"),
         ("operator", "raft", "list-peers", "-stale"),
-        ("operator", "raft", "remove-peer", "-id=n1"),
+        ("operator", "raft", "remove-peer", "-id=n9"),
         ("operator", "raft", "remove-peer", "-address=1.2.3.4:5"),
         ("operator", "autopilot", "get-config"),
         ("members",),
@@ -80,6 +80,25 @@ def test_reading_commands_print_the_same(tmp_path: Path, node: Node, words: tupl
 
     assert (found.returncode, found.stdout) == (expected.returncode, expected.stdout), found.stderr
     assert found.stderr.startswith(expected.stderr.rstrip("\n"))
+
+
+def test_the_stock_client_removes_servers_by_id_and_by_address(tmp_path: Path) -> None:
+    with Cluster(tmp_path / "own").start_ready() as cluster:
+        leader, (asked, last) = cluster.leader(), cluster.followers()
+
+        def remove(flag: str, node: Node) -> tuple[int, str]:
+            done = theirs(tmp_path, "operator", "raft", "remove-peer", at(node), flag)
+            return done.returncode, done.stdout + done.stderr
+
+        assert remove("-id=n9", asked)[1].endswith('(id "n9" was not found in the Raft configuration)\n')
+        assert remove(f"-id={leader.name}", leader) == (0, f'Removed peer with id "{leader.name}"\n')
+        address = asked.server_address
+        assert remove(f"-address={address}", asked) == (0, f'Removed peer with address "{address}"\n')
+
+        wait_for("the end of the removed servers", lambda: not (leader.running or asked.running) or None)
+        assert remove(f"-address={address}", last)[0] == 0
+        assert f"409 ({last.name} is the only server" in remove(f"-id={last.name}", last)[1]
+        assert last.get("/v1/status/peers").json() == [last.server_address]
 
 
 @pytest.mark.parametrize(

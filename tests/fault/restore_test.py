@@ -62,7 +62,7 @@ async def rig() -> AsyncIterator[Rig]:
             clock=world.clock,
             entropy=world.node.entropy,
             workers=InlineWorkers(),
-            servers={},
+            servers=dict,
             piece=PIECE,
         )
         saved = world.log.state

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caserver.environment import CURVES, Clock, PrivateKey, release
 from caserver.errors import CaserverError, NotLeader, Unavailable
 from caserver.fields import Secret
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.releases import HIGHEST_LEVEL, Release
 from caserver.providers.ports import (
     Backend,
@@ -224,6 +225,8 @@ class _Shared:
     views: list[FakeLog]
     leader: str | None = None
     term: int = 1
+    unlisted: set[str] = field(default_factory=set)
+    list_index: int = 0
     entries: list[tuple[Command, Result]] = field(default_factory=list)
 
     def notify(self) -> None:
@@ -260,6 +263,8 @@ class FakeLog:
         self.keys: dict[str, KeyReport] = {}  # reports of the servers about their cluster secrets
         self.links: dict[str, bool] = {}  # overrides for single peers
         self.releases: dict[str, Release] = {}  # overrides for single servers
+        self.addresses: dict[str, ServerAddress] = {}
+        self.is_removed = False
         self.unproven = False  # a leader without a quorum: barriers fail
 
     def elsewhere(self, node: str, *, tripwire: Tripwire | None = None) -> FakeLog:
@@ -283,7 +288,11 @@ class FakeLog:
             is_leader=shared.leader == self.node,
             clock_offset=self.clock_offset,
             clock_outvoted=self.clock_offset if self.outvoted else 0.0,
-            peers=peers,
+            peers={name: linked for name, linked in peers.items() if name not in shared.unlisted},
+            is_listed=self.node not in shared.unlisted,
+            is_removed=self.is_removed,
+            addresses=self.addresses,
+            list_index=shared.list_index,
             releases=dict.fromkeys((self.node, *peers), Release(release(), HIGHEST_LEVEL)) | self.releases,
             keys=self.keys,
         )
@@ -352,6 +361,15 @@ class FakeLog:
         """Connect or break the link to a peer."""
         self.links[peer] = up
         self._shared.notify()
+
+    def set_listed(self, name: str, *, listed: bool) -> None:
+        """Put a connected server on the list of every view, or take it off."""
+        shared = self._shared
+        (shared.unlisted.discard if listed else shared.unlisted.add)(name)
+        shared.list_index += 1
+        for view in shared.views:
+            view.links |= {} if view.node == name else {name: True}
+        shared.notify()
 
     def fail_next(self, count: int = 1) -> None:
         """Let the next proposals end as not committed."""
@@ -423,7 +441,7 @@ class FakeRaft:
 
     def __init__(self, log: FakeLog, peers: Sequence[str] = ()) -> None:
         self._log = log
-        self._peers = [name for name in peers if name != log.node]
+        self.peers = [name for name in peers if name != log.node]
         self.unhealthy: dict[str, PeerStatus] = {}
         self.transfers: list[str | None] = []
         self.stuck = False  # no server takes over
@@ -448,7 +466,7 @@ class FakeRaft:
             applied_index=index,
             running_for=60.0,
             contact_max=0.3,
-            peers={name: self.unhealthy.get(name, well) for name in self._peers},
+            peers={name: self.unhealthy.get(name, well) for name in self.peers},
         )
 
     async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:

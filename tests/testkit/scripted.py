@@ -32,17 +32,17 @@ class Scripted:
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
-    first: list[str] = field(default_factory=list)  # bodies of earlier answers, with status 200
+    first: list[tuple[str, int]] = field(default_factory=list)  # body and status of earlier answers
 
     def answers(self, body: str, status: int = 200) -> None:
         self.body, self.status = body, status
 
-    def answers_in_turn(self, *bodies: str) -> None:
+    def answers_in_turn(self, *bodies: str, status: int = 200) -> None:
         """Answer the next requests with ``bodies``, then continue as before."""
-        self.first.extend(bodies)
+        self.first.extend((each, status) for each in bodies)
 
     def next_answer(self) -> tuple[str, int]:
-        return (self.first.pop(0), 200) if self.first else (self.body, self.status)
+        return self.first.pop(0) if self.first else (self.body, self.status)
 
 
 @contextmanager

@@ -30,13 +30,13 @@ _CONSTANT = {
 }
 
 
-def debug_config(config: AgentConfig, mode: ACLMode, contact_max: float) -> dict[str, object]:
-    """Return the settings by name; a server is unhealthy after ``contact_max`` seconds without contact."""
+def debug_config(config: AgentConfig, mode: ACLMode, contact_max: float, size: int) -> dict[str, object]:
+    """Return the settings by name; ``size`` servers are listed, and unhealthy after ``contact_max`` seconds of silence."""
     constant = {name: value for names, value in _CONSTANT.items() for name in names.split()}
-    return dict(sorted((constant | _server(config, mode, contact_max) | _listeners(config)).items()))
+    return dict(sorted((constant | _server(config, mode, contact_max, size) | _listeners(config)).items()))
 
 
-def _server(config: AgentConfig, mode: ACLMode, contact_max: float) -> dict[str, object]:
+def _server(config: AgentConfig, mode: ACLMode, contact_max: float, size: int) -> dict[str, object]:
     host = config.own_address
     port = config.peers[config.node_name].server_port if config.node_name in config.peers else config.ports.server
     return {
@@ -50,8 +50,8 @@ def _server(config: AgentConfig, mode: ACLMode, contact_max: float) -> dict[str,
         "AutopilotMaxTrailingLogs": TRAILING_MAX,
         "AutopilotServerStabilizationTime": "0s",
         "BindAddr": config.bind_addr,
-        "Bootstrap": len(config.peers) <= 1,
-        "BootstrapExpect": len(config.peers) if len(config.peers) > 1 else 0,
+        "Bootstrap": size <= 1,
+        "BootstrapExpect": size if size > 1 else 0,
         "ConnectCAConfig": {},  # the file may have secrets here
         "ConnectCAProvider": config.connect.ca_provider or "",
         "ConnectEnabled": config.connect.enabled,

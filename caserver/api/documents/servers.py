@@ -1,6 +1,6 @@
 """JSON answers about servers: members, nodes, checks, health, keys.
 
-There is no gossip: the configuration lists the servers, and the links of the log tell which are alive.
+There is no gossip: the log lists the servers, and its links tell which are alive.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ class Cluster(Struct, frozen=True):
     """Facts about the cluster that documents about its servers need."""
 
     datacenter: str
-    addresses: Mapping[str, tuple[str, int]]  # name -> Raft address and port
+    addresses: Mapping[str, tuple[str, int]]  # name -> Raft address and port; that of another server may be unknown
+    size: int  # listed servers
     acls: bool = False
 
     def raft_address(self, name: str | None) -> str:
@@ -111,19 +112,20 @@ class RaftConfiguration(Document, frozen=True):
 
     @classmethod
     def of(cls, found: ServersRead, cluster: Cluster) -> RaftConfiguration:
-        """Build the document; IDs are server names."""
+        """Build the document; IDs are server names. A connected server that is not listed has no vote."""
+        listed, addresses = {each.name: each for each in found.servers}, found.addresses or {}
         servers = (
             RaftServer(
-                id=each.name,
-                node=each.name,
-                address=cluster.raft_address(each.name),
-                leader=each.leader,
+                id=name,
+                node=name,
+                address=addresses.get(name) or cluster.raft_address(name),
+                leader=name in listed and listed[name].leader,
                 protocol_version="3",
-                voter=each.voter,
+                voter=name in listed and listed[name].voter,
             )
-            for each in found.servers
+            for name in sorted({*listed, *addresses})
         )
-        return cls(servers=tuple(servers), index=0)
+        return cls(servers=tuple(servers), index=found.list_index or 0)
 
 
 class PeerAdded(Document, frozen=True):
@@ -167,7 +169,7 @@ class Health(Document, frozen=True, omit_defaults=True):
             ServerHealth(
                 id=each.name,
                 name=each.name,
-                address=cluster.raft_address(each.name),
+                address=(found.addresses or {}).get(each.name) or cluster.raft_address(each.name),
                 serf_status="alive" if each.connected else "failed",
                 version=each.release,
                 leader=each.leader,
@@ -262,13 +264,12 @@ class Member(Document, frozen=True):
     @classmethod
     def of(cls, server: Server, cluster: Cluster, *, wan: bool = False) -> Member:
         """Build the document; with ``wan`` the name ends with the datacenter."""
-        host, port = cluster.addresses[server.name]
-        size = len(cluster.addresses)
+        host, port = cluster.addresses.get(server.name, ("", 0))
         tags = {
             "acls": "1" if cluster.acls else "0",
             "build": f"{CONSUL_VERSION}:{revision()}",
             "dc": cluster.datacenter,
-            **({"expect": str(size)} if size > 1 else {}),
+            **({"expect": str(cluster.size)} if cluster.size > 1 else {}),
             "id": node_id(server.name, cluster.datacenter),
             "port": str(port),
             "raft_vsn": "3",
@@ -304,7 +305,7 @@ class Node(Document, frozen=True):
     @classmethod
     def of(cls, server: Server, cluster: Cluster, *, index: int) -> Node:
         """Build the document."""
-        address = cluster.addresses[server.name][0]
+        address = cluster.addresses.get(server.name, ("", 0))[0]
         return cls(
             id=node_id(server.name, cluster.datacenter),
             node=server.name,

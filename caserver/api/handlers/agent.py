@@ -74,7 +74,7 @@ async def get_self(node: NodeView, call: Call) -> Reply:
     """Return this agent's description of itself."""
     status = await node.raft.status()
     found = servers(status, now=node.clock.now().timestamp())
-    settings = debug_config(node.settings(), node.gate.mode, status.contact_max)
+    settings = debug_config(node.settings(), node.gate.mode, status.contact_max, len(found.servers))
     headers = {"X-Caserver-Backups": "off" if node.settings().snapshot.dir is None else "on"}  # the body is Consul's
     return json_reply(node, call, AgentSelf.of(settings, status, found, node.cluster), headers)
 

@@ -317,7 +317,7 @@ async def get_forecast(node: NodeView, call: Call) -> Reply:
     else:
         answer = await node.leader.execute(call.caller(node), ReadForecast(consistent=call.options.consistent))
         found = [*answer.expiries, *node.certificates()]
-    others = sorted(set(node.peers) - {node.node_name})
+    others = sorted(node.log.leadership.peers)
     answers = dict(zip(others, await asyncio.gather(*(_certificates(node, each) for each in others)), strict=True))
     for expiries in answers.values():
         found += expiries or ()

@@ -54,7 +54,7 @@ def _refuse_filter(call: Call) -> None:
 
 async def _readable(node: NodeView, call: Call) -> list[Server]:
     """Return the servers that the caller may read, by name."""
-    names = sorted(node.peers)
+    names = node.log.leadership.servers
     covered = await node.gate.covered(
         call.caller(node), [NODE_READ.of(name) for name in names], operation="reading of the servers"
     )

@@ -28,7 +28,7 @@ from caserver.authority.cluster_servers import TRAILING_MAX, are_healthy, server
 from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.servers import PORT_MAX, name_fault
 from caserver.environment import epoch_seconds, first
-from caserver.errors import CaserverError, InvalidRequest, NoLeader
+from caserver.errors import CaserverError, InvalidRequest, NoLeader, NotFound
 from caserver.net.host_port import host_port
 from caserver.operations.cluster import (
     AddPeer,
@@ -56,9 +56,9 @@ async def get_leader(node: NodeView, call: Call) -> Reply:
 
 
 async def get_peers(node: NodeView, call: Call) -> Reply:
-    """Return the Raft addresses of all servers."""
+    """Return the Raft addresses of the listed servers, as far as this one knows them."""
     call.check_datacenter(node)
-    return json_reply(node, call, [node.cluster.raft_address(name) for name in sorted(node.peers)])
+    return json_reply(node, call, list(filter(None, map(node.cluster.raft_address, node.log.leadership.servers))))
 
 
 async def get_live(node: NodeView, call: Call) -> Reply:
@@ -124,16 +124,18 @@ async def remove_peer(node: NodeView, call: Call) -> Reply:
     """Remove a server from the list; its process then ends."""
     call.check_datacenter(node)
     name, given = (call.options.flags.get(each, "")[:_GIVEN_MAX] for each in ("id", "address"))
-    if name and given:
-        raise InvalidRequest("Must specify only one of ?id or ?address")
-    if not (name or given):
-        raise InvalidRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
+    if bool(name) == bool(given):
+        missing = "either ?id with the server's ID or ?address with IP:port of peer to remove"
+        raise InvalidRequest(f"Bad request: Must specify {'only one of ?id or ?address' if name else missing}")
     address = host_port(*found) if (found := _address(node, given)) else given
     if name == node.node_name or address == node.cluster.raft_address(node.node_name):
         # A removed server stops, so it may not live to get the answer of the leader.
         await first(node.log.changed(_is_removed, seen=False), _change_peers(node, call, RemovePeer(node.node_name)))
-    else:
+        return Reply()
+    try:
         await _change_peers(node, call, RemovePeer(name, address))
+    except NotFound as exc:
+        raise InvalidRequest(f"{'id' if name else 'address'} {json.dumps(name or given)} {exc.detail}") from exc
     return Reply()
 
 

@@ -167,3 +167,69 @@ def test_remove_peer_prints_the_answer_of_the_cluster(
 def test_remove_peer_needs_one_server(words: list[str], message: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["operator", "raft", "remove-peer", *words], {}) == 1
     assert capsys.readouterr().err == message
+
+
+def add_peer(server, *words):
+    return main(["operator", "raft", "add-peer", "n4", "-address=[::1]:1", f"-http-addr={server.address}", *words], {})
+
+
+def test_add_peer_shows_new_progress_and_outlasts_an_election(capsys):
+    with scripted_server() as server:
+        server.answers_in_turn(*['{"Progress": "n4 catches up"}'] * 2, status=202)
+        server.answers_in_turn("No cluster leader", status=500)
+        server.answers('{"Servers": ["n1", "n2", "n3", "n4"]}')
+        assert add_peer(server, "-datacenter=dc1") == 0
+
+    out, err = capsys.readouterr()
+    assert [each.target for each in server.asked] == [
+        "/v1/operator/raft/peer?address=%5B%3A%3A1%5D%3A1&dc=dc1&id=n4"
+    ] * 4
+    assert out.startswith('Added peer "n4". The servers are n1, n2, n3, n4.\nCopy the `peer` block of n4 ')
+    assert err.splitlines() == [
+        "n4 catches up",
+        "Unexpected response code: 500 (No cluster leader)",
+        "Warning: 4 servers tolerate no more failures than 3; use 3 or 5",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("body", "status", "message"),
+    [
+        (
+            '{"Progress": "n4 is not connected"}',
+            202,
+            "not confirmed after 0 s: n4 is not connected\nRepeat the command",
+        ),
+        ("no majority", 409, "Error adding peer: Unexpected response code: 409 (no majority)\n"),
+        ("method PUT not allowed", 405, "Upgrade every server, then run `caserver operator upgrade finish`"),
+    ],
+)
+def test_add_peer_ends_with_the_reason(body, status, message, capsys):
+    with scripted_server() as server:
+        server.answers(body, status)
+        assert add_peer(server, "-timeout=0" if status == 202 else "-timeout=1h") == 1
+
+    assert (len(server.asked), message in capsys.readouterr().err) == (1, True)
+
+
+def test_add_peer_does_not_wait_for_an_agent_that_never_answered(capsys):
+    with scripted_server() as server:
+        pass
+    assert add_peer(server) == 1
+    assert "connection refused" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "words", [[], ["n4"], ["-address=a"], ["n4", "n5", "-address=a"], ["n4", "-address=a", "-timeout=9"]]
+)
+def test_add_peer_refuses_wrong_arguments(words, capsys):
+    assert main(["operator", "raft", "add-peer", *words], {}) == 1
+    assert "Usage: caserver operator raft add-peer" in capsys.readouterr().err
+
+
+def test_remove_peer_at_a_former_release_says_to_finish_the_upgrade(capsys):
+    with scripted_server() as server:
+        server.answers("a running cluster cannot remove servers: its servers are the peer blocks", 400)
+        assert main(["operator", "raft", "remove-peer", "-id=n1", f"-http-addr={server.address}"], {}) == 1
+
+    assert capsys.readouterr().err.endswith("then run `caserver operator upgrade finish`\n")

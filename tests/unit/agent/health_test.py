@@ -7,8 +7,10 @@ from datetime import UTC, datetime
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.agent.health import LEADERLESS_MAX, STALLED_AFTER, Health, Validity
+from caserver.agent.health import LEADERLESS_MAX, STALLED_AFTER, UNLISTED_FOR, Health, Validity
+from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
+from caserver.internode.releases import Release
 from caserver.operations.ca import Expiry
 from caserver.state.commands import Initialize
 from tests.testkit.fakes import FakeLog, FakeRaft, ManualClock, settle
@@ -64,6 +66,37 @@ async def test_a_server_is_ready_for_a_while_after_it_lost_its_leader() -> None:
     watching.cancel()
     with suppress(asyncio.CancelledError):
         await watching
+
+
+async def test_a_server_that_is_not_listed_is_not_ready_and_names_the_command() -> None:
+    rig = Rig()
+    rig.log.addresses = {"n1": ServerAddress("fd00::4", 8300)}
+    watches = [asyncio.ensure_future(each()) for each in (rig.health.watch_leader, rig.health.watch_list)]
+    with capture_logs() as logs:
+        for seconds in (UNLISTED_FOR / 2, 10 * UNLISTED_FOR):  # only the second time is worth a line
+            rig.log.set_listed("n1", listed=True)
+            await rig.clock.advance(UNLISTED_FOR)
+            assert rig.seen == (True, ["ClockSkew"])
+            rig.log.set_listed("n1", listed=False)
+            await rig.clock.advance(seconds)
+            assert rig.seen == (False, ["NotListed", "ClockSkew"])
+
+    reason = rig.health.readiness().degraded[0].reason
+    assert reason.endswith("run: caserver operator raft add-peer n1 -address='[fd00::4]:8300'")
+    assert [each["reason"] for each in logs] == [reason]
+    for each in watches:
+        each.cancel()
+    await asyncio.gather(*watches, return_exceptions=True)
+
+
+async def test_the_release_of_a_removed_server_is_no_problem_any_more() -> None:
+    rig = Rig()
+    rig.log.set_listed("n2", listed=True)
+    rig.log.releases = {"n2": Release("9.0.0", 9, "n2 has another release")}
+    assert "IncompatibleRelease" in rig.seen[1]
+
+    rig.log.set_listed("n2", listed=False)
+    assert "IncompatibleRelease" not in rig.seen[1]
 
 
 async def test_a_stalled_log_or_a_missing_key_makes_a_server_not_ready() -> None:

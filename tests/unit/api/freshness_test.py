@@ -89,7 +89,6 @@ def view(log: SetLog, *, index: int = 5) -> NodeView:
         clock=ManualClock(),
         entropy=SeededEntropy(),
         node_name="n1",
-        peers={},
         https_ca=None,
         settings=None,  # type: ignore[arg-type]
         reload=None,  # type: ignore[arg-type]

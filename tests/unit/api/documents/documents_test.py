@@ -47,7 +47,7 @@ ROOT = CARoot(
     create_index=Index(9),
     modify_index=Index(12),
 )
-CLUSTER = Cluster("dc1", {"n1": ("10.0.0.1", 8300), "n2": ("fd00::2", 8300)})
+CLUSTER = Cluster("dc1", {"n1": ("10.0.0.1", 8300), "n2": ("fd00::2", 8300)}, 2)
 STATE = CAState(cluster_id=CLUSTER_ID, index=Index(12), roots=(ROOT,), roots_index=Index(12))
 
 
