@@ -179,6 +179,9 @@ def check_unfinished(new, old, former):
     steps = f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}"
     assert steps in cli(new, "operator upgrade finish", code=1)
     assert steps in cli(new, "operator upgrade status")
+    assert steps in cli(new, "operator raft add-peer n4 -address=127.0.0.1:1", code=1)
+    assert FINISH in cli(old, "operator raft add-peer n4 -address=127.0.0.1:1", code=1)
+    assert FINISH in cli(old, "operator raft remove-peer -id=n3", code=1)
     assert f"{release()} on n1; {FORMER_VERSION} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
     assert [line.split()[-3:] for line in cli(new, "members").splitlines()[1:3]] == [
         [release(), "1", str(HIGHEST_LEVEL)],

@@ -53,6 +53,7 @@ def _status(node: NodeView, level: int) -> UpgradeStatus:
     servers = (
         ServerRelease(name, each.version, each.level, each.conflict) if each else ServerRelease(name, "", 0, "")
         for name, each in running_releases(leadership).items()
+        if name in leadership.servers
     )
     hint = f"the upgrade to level {goal} is not finished: {steps_to(leadership, goal)}" if goal > level else ""
     return UpgradeStatus(level, goal, hint, tuple(servers))

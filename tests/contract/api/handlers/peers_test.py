@@ -224,5 +224,6 @@ async def test_a_server_answers_while_it_is_not_listed_and_lacks_addresses():
 
         assert await read(world, "/v1/status/peers") == []
         assert [each["Node"] for each in await read(world, "/v1/catalog/nodes")] == ["n1", "n3"]
+        assert [each["Name"] for each in (await read(world, "/v1/operator/upgrade"))["Servers"]] == ["n1", "n3"]
         ready = await world.fetch("GET", "/v1/status/ready")
         assert (ready.status, json.loads(ready.text)["Degraded"][0]["Code"]) == (503, "NotListed")
