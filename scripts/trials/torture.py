@@ -1,16 +1,18 @@
 """Torture a real cluster under load and check the answers to its clients. Run it as scripts/torture.
 
 Faults follow each other: SIGKILL of one, two or all servers, SIGSTOP, failing and slow disks. --netns (root) adds partitions
-and full disks, in namespaces that this program creates for itself.
+and full disks, in namespaces that this program creates for itself. Between them, servers are added, removed and replaced,
+also in the middle of a fault. Three to five servers run, and names are used again at other ports.
 
-Afterwards the history of the configuration must be linearizable, the invariants of a cluster must hold, and every server must
+After each fault every server must list exactly the members. A removed server must end by itself and refuse to start again.
+
+At the end the history of the configuration must be linearizable, the invariants of a cluster must hold, and every server must
 have booked every received certificate. Exit code 0: all of this is true.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import math
 import random
 import signal
@@ -19,23 +21,17 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from caserver.internode.keyring import Keyring, decode_secret
-from caserver.raft.storage.disk import PosixDisk
-from caserver.raft.storage.recovery import Export, choose, export
-from caserver.state.ledger import leaves as recorded_leaves
-from caserver.state.machine import CAStateMachine
 from tests.testkit import netns
 from tests.testkit.bad_disk import control_disks
-from tests.testkit.cluster import CONFIGURATION, Cluster, Node, NotInTime
-from tests.testkit.history import Kind, Operation, check
-from tests.testkit.invariants import Witness, check_invariants, serial_of, verifies
-from tests.testkit.torture_faults import FAULTS, NAMESPACE_FAULTS, Fault, Scene
-from tests.testkit.torture_load import FIRST_TTL, TortureLoad
+from tests.testkit.cluster import Cluster
+from tests.testkit.torture_faults import FAULTS, NAMES, NAMESPACE_FAULTS, Fault, Scene
+from tests.testkit.torture_load import CONNECT, TortureLoad
+from tests.testkit.torture_verdict import judge
 
 TERMINATED = 143  # exit code after SIGTERM
 UNAVAILABLE = 77  # exit code without namespaces
@@ -53,7 +49,7 @@ class Outcome:
 def parse() -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="scripts/torture", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3)
+    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3, help="servers at the start (default 3)")
     parser.add_argument("--minutes", type=float, default=5.0, help="duration of the faults (default 5)")
     parser.add_argument("--faults", type=int, default=math.inf, help="stop after this number of faults")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))  # noqa: S311
@@ -81,7 +77,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # removes the directory, too
     with stage(options) as scene:
         outcome = torture(scene, faults, minutes=options.minutes, faults_max=options.faults)
-        judge(scene, outcome)
+        outcome.violations += judge(scene.cluster, scene.load)
         report(scene, outcome, seed=options.seed)
     return 1 if outcome.violations else 0
 
@@ -91,32 +87,28 @@ def stage(options: argparse.Namespace) -> Iterator[Scene]:
     """Run a cluster under load in a temporary directory."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="caserver-torture-")))
-        networks = stack.enter_context(netns.Networks(options.nodes)) if options.netns else None
+        networks = stack.enter_context(netns.Networks(len(NAMES))) if options.netns else None
         cluster = Cluster(
             directory,
-            [f"n{number}" for number in range(1, options.nodes + 1)],
-            addresses=[networks.address(number) for number in networks.numbers] if networks else (),
+            NAMES[: options.nodes],
+            addresses=[networks.address(number) for number in networks.numbers[: options.nodes]] if networks else (),
             settings={
                 "performance": {"raft_multiplier": options.multiplier},
                 "http_config": {"allow_insecure_http": True},
             },
-            connect={"ca_config": {"csr_max_per_second": 0, "leaf_cert_ttl": f"{FIRST_TTL}s"}},
+            connect=CONNECT,
         )
         control_disks(cluster)
+        small = cluster.nodes[-1]
         if networks is not None:
             for number, node in enumerate(cluster, start=1):
                 node.prefix = networks.prefix(number)
-            small = cluster.nodes[-1].data_dir
-            netns.mount_small(small, mebibytes=SMALL_MIB)
-            stack.callback(netns.unmount_small, small)
+            netns.mount_small(small.data_dir, mebibytes=SMALL_MIB)
+            stack.callback(netns.unmount_small, small.data_dir)
         stack.enter_context(cluster)
         cluster.start_ready()
-        roots = cluster.nodes[0].get("/v1/connect/ca/roots").json()
-        load = TortureLoad(
-            cluster.nodes, Witness(), trust_domain=roots["TrustDomain"], seed=options.seed, pause=options.pause
-        )
-        stack.enter_context(load)
-        yield Scene(cluster, load, random.Random(options.seed), networks)  # noqa: S311
+        load = stack.enter_context(TortureLoad(cluster.nodes, seed=options.seed, pause=options.pause))
+        yield Scene(cluster, load, random.Random(options.seed), networks, small.name)  # noqa: S311
 
 
 def torture(scene: Scene, faults: Mapping[str, Fault], *, minutes: float, faults_max: float) -> Outcome:
@@ -132,68 +124,14 @@ def torture(scene: Scene, faults: Mapping[str, Fault], *, minutes: float, faults
         began = time.monotonic()
         try:
             faults[name](scene)
-        except NotInTime as exc:
+            scene.cluster.wait_listed()
+        except AssertionError as exc:
             outcome.violations.append(f"after {name}: {exc}\n{scene.cluster.logs()}")
             break
         outcome.faults[name] += 1
         print(f"{name:<18}{time.monotonic() - began:6.1f} s", flush=True)
         scene.hold(0.1, 0.5)
     return outcome
-
-
-def judge(scene: Scene, outcome: Outcome) -> None:
-    """Compare the answers to clients with the cluster, then with the stored state of every server."""
-    records, cluster = scene.load.records, scene.cluster
-    scene.load.end()
-    outcome.violations += records.violations
-    try:
-        cluster.wait_ready()
-        records.history += [final_read(node) for node in cluster]
-        check_invariants(cluster, scene.load.witness)
-    except AssertionError as exc:
-        outcome.violations.append(str(exc))
-    for reads, history in (
-        ("consistent", records.history),
-        ("default", [*records.history, *records.default_reads]),
-    ):
-        verdict = check(history, initial=f"{FIRST_TTL}s")
-        if not verdict.linearizable:
-            outcome.violations.append(f"the history with {reads} reads is not linearizable: {verdict.reason}")
-    roots = {root["RootCert"] for root in cluster.nodes[0].get("/v1/connect/ca/roots?stale").json()["Roots"]}
-    if invalid := sum(not verifies(leaf["CertPEM"], roots) for leaf in records.leaves):
-        outcome.violations.append(f"{invalid} certificates do not verify under the served roots")
-    for node in cluster:
-        if node.running and (code := cluster.stop(node)) != 0:
-            outcome.violations.append(f"{node.name} ended with {code} on SIGTERM")
-    judge_ledgers(cluster, records.leaves, outcome)
-
-
-def final_read(node: Node) -> Operation:
-    """Read the configuration consistently at the end."""
-    invoked = time.monotonic()
-    value = node.get(f"{CONFIGURATION}?consistent").json()["Config"]["LeafCertTTL"]
-    return Operation(Kind.READ, invoked, time.monotonic(), value=value, client=f"{node.name} at the end")
-
-
-def judge_ledgers(cluster: Cluster, leaves: Sequence[Mapping[str, object]], outcome: Outcome) -> None:
-    """Check that every received certificate is booked on every server."""
-    exports: list[Export] = []
-    received = {(serial_of(leaf), leaf["Service"], leaf["CreateIndex"]) for leaf in leaves}
-    if len({serial for serial, _, _ in received}) < len(leaves):
-        outcome.violations.append("a serial number was issued twice")
-    keyring = Keyring([decode_secret(json.loads(cluster.nodes[0].config_file.read_text())["cluster_secret"])])
-    for node in cluster:
-        machine, disk = CAStateMachine(), PosixDisk(node.data_dir)
-        try:
-            exports.append(export(disk, machine, keyring))
-        finally:
-            disk.close()
-        booked = {(leaf.serial, leaf.service, leaf.batch.index) for leaf in recorded_leaves(machine.state.ledger)}
-        if missing := received - booked:
-            outcome.violations.append(
-                f"{len(missing)} of {len(received)} certificates are not in the ledger of {node.name}, e.g. {min(missing)}"
-            )
-    choose(exports, survivor=False)  # raises if equal logs contain different states
 
 
 def report(scene: Scene, outcome: Outcome, *, seed: int) -> None:
@@ -204,6 +142,7 @@ def report(scene: Scene, outcome: Outcome, *, seed: int) -> None:
         "seed": seed,
         "faults": ", ".join(f"{name} {count}" for name, count in sorted(outcome.faults.items())),
         "calls": ", ".join(f"{name} {count}" for name, count in sorted(records.calls.items())),
+        "servers at the end": ", ".join(sorted(node.name for node in scene.cluster)),
         "certificates": len(records.leaves),
         "write after SIGKILL": f"median {statistics.median(times):.2f} s, maximum {max(times):.2f} s" if times else "-",
         "errors during faults": len(records.errors) - unexpected.total(),

@@ -1,4 +1,4 @@
-"""A short run of ``scripts/torture`` with partitions, kills and bad disks."""
+"""A short run of ``scripts/torture`` with partitions, kills, bad disks and changes of the servers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,16 @@ from tests.testkit import netns
 from tests.testkit.cluster import ROOT
 from tests.testkit.seeds import seeded
 
-FAULTS = ("isolate-leader", "mute-leader", "bridge", "deafen-follower", "kill-all", "full-disk", "failing-disk")
+FAULTS: tuple[str, ...] = (
+    "isolate-leader",
+    "mute-leader",
+    "bridge",
+    "deafen-follower",
+    "kill-all",
+    "full-disk",
+    "failing-disk",
+)
+FAULTS += ("kill-while-adding",)
 MULTIPLIER = 2  # no needless elections on a busy machine
 PAUSE = 0.2  # seconds between the calls of a client; the machine is busy with other tests
 

@@ -30,6 +30,7 @@ ROOT = Path(__file__).resolve().parents[2]
 WITHOUT_RICH = {"PYTHONPATH": str(ROOT / "tests/testkit/without_rich")}
 LOOPBACK = "127.0.0.1"
 CONFIGURATION = "/v1/connect/ca/configuration"
+PEER = "/v1/operator/raft/peer"
 MANAGEMENT = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"  # the management token of clusters with ACL_SETTINGS
 ACL_SETTINGS = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MANAGEMENT}}
 READY_WITHIN = 90.0  # seconds; a busy machine starts several Python processes
@@ -203,6 +204,19 @@ class Node:
     def put(self, path: str, body: Any = None, **options: Any) -> Reply:
         return self.request("PUT", path, body, **options)
 
+    def write_peers(self, others: Iterable[Node]) -> None:
+        """Replace the ``peer`` blocks in its file by those of itself and the others."""
+        blocks = {
+            each.name: {"address": each.address, "server_port": each.server_port, "forward_port": each.forward_port}
+            for each in (*others, self)
+        }
+        self.config_file.write_text(json.dumps({**json.loads(self.config_file.read_text()), "peer": blocks}, indent=2))
+
+    def exit_code(self) -> int:
+        """Wait until the process ends by itself."""
+        assert self.process is not None
+        return wait_for(f"{self.name} to end", self.process.poll, within=ENDS_WITHIN)
+
     def wipe(self) -> None:
         """Delete the data of a stopped server."""
         for file in self.data_dir.iterdir():
@@ -268,8 +282,12 @@ class Cluster:
         secret: str | None = None,
         dev: bool = False,
         addresses: Sequence[str] = (),
+        grows: bool = False,
     ) -> None:
+        """With ``grows``, a single server has a secret and a ``peer`` block, too."""
         self.directory = directory
+        self.outside: list[Node] = []  # servers before they are added, and after they are removed
+        self._has_peers = grows or len(names) > 1
         self._settings = dict(settings or {})
         self._connect = {"enabled": True, **(connect or {})}
         self._extra_files = tuple(extra_files)
@@ -282,7 +300,7 @@ class Cluster:
                 names, addresses or [LOOPBACK] * len(names), trios, strict=True
             )
         ]
-        self._secret = secret or (keygen() if len(names) > 1 else "")
+        self._secret = secret or (keygen() if self._has_peers else "")
         directory.mkdir(parents=True, exist_ok=True)
         for node in self.nodes:
             self._write_config(node)
@@ -299,18 +317,69 @@ class Cluster:
         }
         if not self._dev:
             config["data_dir"] = str(node.data_dir)
-        if len(self.nodes) > 1:
+        if self._has_peers:
             config["cluster_secret"] = self._secret
-            config["peer"] = {
-                each.name: {
-                    "address": each.address,
-                    "server_port": each.server_port,
-                    "forward_port": each.forward_port,
-                }
-                for each in self.nodes
-            }
         node.config_file.touch(mode=0o600)
         node.config_file.write_text(json.dumps(config, indent=2))
+        if self._has_peers:
+            node.write_peers(self.nodes)
+
+    def newcomer(self, name: str, *contacts: Node, address: str = LOOPBACK) -> Node:
+        """Prepare an empty server on new ports. Its first contacts are by default all members."""
+        ports = free_ports(3)
+        self._ports += ports
+        web, server, forward = ports
+        node = Node(name, self.directory, web, server, forward, address=address, extra=["-rejoin"])
+        if node.data_dir.exists():  # of a former server with this name
+            node.wipe()
+        self._write_config(node)
+        node.write_peers(contacts or self.nodes)
+        self.outside.append(node)
+        return node
+
+    def add(self, node: Node, *, despite_errors: bool = False) -> None:
+        """Add a newcomer as soon as it runs."""
+        wait_for(f"{node.name} to run", partial(node.try_get, "/v1/status/live"))
+        self._change("PUT", f"id={node.name}&address={node.server_address}", despite_errors=despite_errors)
+        self.outside.remove(node)
+        self.nodes.append(node)
+
+    def remove(self, node: Node, *, despite_errors: bool = False) -> None:
+        """Remove a member; its process ends by itself."""
+        self.nodes.remove(node)
+        self.outside.append(node)
+        self._change("DELETE", f"id={node.name}", despite_errors=despite_errors)
+
+    def _change(self, method: str, query: str, *, despite_errors: bool) -> None:
+        """Ask any member until the change is committed."""
+        answers = ["no server runs"]
+
+        def committed() -> bool | None:
+            try:
+                reply = random.choice(self.answering or self.nodes).request(
+                    method, f"{PEER}?{query}", token=MANAGEMENT if "acl" in self._settings else ""
+                )
+            except OSError as exc:
+                reply = Reply(0, {}, repr(exc).encode())
+            answers.append(f"{reply.status} {reply.text}")
+            assert despite_errors or reply.status in {http.client.OK, http.client.ACCEPTED}, answers[-1]
+            return reply.status == http.client.OK or None
+
+        try:
+            wait_for(f"{method} {PEER}?{query}", committed)
+        except NotInTime as exc:
+            raise NotInTime(f"{exc}; the last answer: {answers[-1]}") from None
+
+    def wait_listed(self) -> None:
+        """Wait until every running member lists exactly the members, each at its address."""
+        wanted = sorted(node.server_address for node in self.nodes)
+
+        def lists(node: Node) -> bool | None:
+            reply = node.try_get("/v1/status/peers")
+            return (reply is not None and sorted(reply.json()) == wanted) or None
+
+        for node in self.answering:
+            wait_for(f"{node.name} to list {wanted}", partial(lists, node))
 
     def __enter__(self) -> Self:
         return self
@@ -331,7 +400,7 @@ class Cluster:
         alone = (len(self.nodes) - 1) // 2  # the last ones would wait for a successor without a majority
         with contextlib.suppress(NotInTime):
             wait_for("the nodes to end", lambda: True if self._running <= alone else None, within=ENDS_WITHIN)
-        for node in self.nodes:
+        for node in (*self.nodes, *self.outside):
             if node.process is not None:
                 node.process.kill()
                 node.process.wait()
@@ -455,5 +524,5 @@ class Cluster:
         """The last lines of every server's log."""
         return "\n".join(
             f"---- {node.name} ({'runs' if node.running else 'ended'})\n" + "\n".join(node.log.splitlines()[-LOG_TAIL:])
-            for node in self.nodes
+            for node in {each.name: each for each in (*self.outside, *self.nodes)}.values()
         )

@@ -5,12 +5,17 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-from tests.testkit.bad_disk import control_file, fill
-from tests.testkit.cluster import Cluster, Node, wait_for
+from tests.testkit.bad_disk import control_disks, control_file, fill
+from tests.testkit.changing import check_removed
+from tests.testkit.cluster import LOOPBACK, Cluster, Node, wait_for
 from tests.testkit.netns import Networks
 from tests.testkit.torture_load import TortureLoad
+
+NAMES = [f"n{number}" for number in range(1, 8)]  # each has the network namespace of its number
+FEWEST, MOST = 3, 5  # servers between two faults
 
 
 @dataclass(slots=True)
@@ -20,7 +25,8 @@ class Scene:
     cluster: Cluster
     load: TortureLoad
     chance: random.Random
-    networks: Networks | None = None
+    networks: Networks | None
+    small_disk: str  # name of the server that has it
     write_again: list[float] = field(
         default_factory=list
     )  # seconds from SIGKILL of the leader to an acknowledged write
@@ -126,8 +132,11 @@ def slow_disk(scene: Scene) -> None:
 
 
 def full_disk(scene: Scene) -> None:
-    """Fill the small disk of the last server: it must stop, and run again when there is room."""
-    node = scene.cluster.nodes[-1]
+    """Fill the small disk: its server must stop, and run again when there is room."""
+    if scene.small_disk not in {node.name for node in scene.cluster}:
+        _add(scene, _newcomer(scene, scene.small_disk))
+        _remove(scene, scene.cluster.nodes[0])
+    node = scene.cluster.node(scene.small_disk)
     with scene.load.disturbed([node]):
         ballast = fill(node.data_dir)
         _wait_until_stopped(node)
@@ -195,14 +204,152 @@ def _cut(
 ) -> None:
     """Lose messages between two groups, except for what ``some`` still send or receive."""
     assert scene.networks is not None
-    number = {id(node): number for number, node in enumerate(scene.cluster, start=1)}
-    pairs = [(number[id(one)], number[id(other)]) for one in some for other in others]
+    pairs = [(_number(one.name), _number(other.name)) for one in some for other in others]
     lost = {pair for pair in pairs if not sends} | {(b, a) for a, b in pairs if not receives}
     with scene.load.disturbed(disturbed or some):
         scene.networks.lose(lost)
         scene.hold(1.0, 6.0)
         scene.networks.lose(())
         scene.cluster.wait_ready()
+
+
+def _number(name: str) -> int:
+    return NAMES.index(name) + 1
+
+
+# -- changes of the servers
+
+
+def add_server(scene: Scene) -> None:
+    _make_room(scene)
+    _add(scene, _newcomer(scene))
+
+
+def remove_leader(scene: Scene) -> None:
+    _make_spare(scene)
+    _remove(scene, scene.cluster.leader())
+
+
+def remove_follower(scene: Scene) -> None:
+    _make_spare(scene)
+    _remove(scene, scene.follower())
+
+
+def replace_dead(scene: Scene) -> None:
+    """Replace a killed server, in either order. When it returns, it must find out that it was removed."""
+    cluster, dead = scene.cluster, scene.shuffled()[0]
+    with scene.load.leaving(dead):
+        cluster.kill(dead)
+    newcomer = _newcomer(scene)
+    steps = [lambda: _add(scene, newcomer), lambda: cluster.remove(dead, despite_errors=True)]
+    for step in scene.chance.sample(steps, 2):
+        step()
+    cluster.start(dead)
+    check_removed(cluster, dead)
+
+
+def kill_while_adding(scene: Scene) -> None:
+    _add_during(scene, _kill_some)
+
+
+def kill_while_removing(scene: Scene) -> None:
+    _remove_during(scene, _kill_some)
+
+
+def cut_while_adding(scene: Scene) -> None:
+    _add_during(scene, _cut_one)
+
+
+def cut_while_removing(scene: Scene) -> None:
+    _remove_during(scene, _cut_one)
+
+
+Interruption = Callable[[Scene, Node, Sequence[Node]], None]  # gets the leader, and all servers; the last one changes
+
+
+def _add_during(scene: Scene, interrupt: Interruption) -> None:
+    _make_room(scene)
+    cluster, node = scene.cluster, _newcomer(scene)
+    leader, everyone = cluster.leader(), [*cluster, node]
+    if scene.chance.random() < 0.5:  # the fault meets the new list; otherwise it meets the transfer of the log
+        wait_for(f"{node.name} to run", lambda: node.try_get("/v1/status/live"))
+        scene.hold(1.0, 2.0)
+        latest = 0.02
+    else:
+        latest = 2.0
+    with scene.load.disturbed(everyone), ThreadPoolExecutor() as pool:
+        adding = pool.submit(cluster.add, node, despite_errors=True)
+        scene.hold(0.0, latest)
+        interrupt(scene, leader, everyone)
+        adding.result()
+        cluster.wait_ready()
+    scene.load.use(node)
+
+
+def _remove_during(scene: Scene, interrupt: Interruption) -> None:
+    _make_spare(scene)
+    cluster, leader = scene.cluster, scene.cluster.leader()
+    node = scene.chance.choice([leader, scene.follower()])
+    everyone = [*scene.others(node), node]
+    with scene.load.disturbed(everyone), scene.load.leaving(node), ThreadPoolExecutor() as pool:
+        removing, process = pool.submit(cluster.remove, node, despite_errors=True), node.process
+        scene.hold(0.0, 0.03)
+        interrupt(scene, leader, everyone)
+        removing.result()
+        check_removed(cluster, node, may_know=node.process is not process)
+        cluster.wait_ready()
+
+
+def _kill_some(scene: Scene, leader: Node, everyone: Sequence[Node]) -> None:
+    """Kill the leader, the server that is added or removed, or all."""
+    victims = scene.chance.choice([[leader], everyone[-1:], everyone])
+    for node in victims:
+        scene.cluster.kill(node)
+    scene.hold(most=1.5)
+    scene.cluster.start(*victims)
+
+
+def _cut_one(scene: Scene, leader: Node, everyone: Sequence[Node]) -> None:
+    """Isolate the leader, the server that is added or removed, or both together."""
+    assert scene.networks is not None
+    some = scene.chance.choice([{leader.name}, {everyone[-1].name}, {leader.name, everyone[-1].name}])
+    pairs = {(_number(one), _number(other.name)) for one in some for other in everyone if other.name not in some}
+    scene.networks.lose(pairs | {(b, a) for a, b in pairs})
+    scene.hold(1.0, 4.0)
+    scene.networks.lose(())
+
+
+def _make_room(scene: Scene) -> None:
+    if len(scene.cluster.nodes) >= MOST:
+        _remove(scene, scene.shuffled()[0])
+
+
+def _make_spare(scene: Scene) -> None:
+    if len(scene.cluster.nodes) <= FEWEST:
+        _add(scene, _newcomer(scene))
+
+
+def _newcomer(scene: Scene, name: str = "") -> Node:
+    """Start an empty server that knows one running member."""
+    cluster, networks = scene.cluster, scene.networks
+    name = name or scene.chance.choice(sorted({*NAMES} - {node.name for node in cluster}))
+    address = networks.address(_number(name)) if networks else LOOPBACK
+    node = cluster.newcomer(name, scene.chance.choice(cluster.answering), address=address)
+    node.prefix = networks.prefix(_number(name)) if networks else []
+    control_disks([node])
+    cluster.start(node)
+    return node
+
+
+def _add(scene: Scene, node: Node) -> None:
+    scene.cluster.add(node, despite_errors=True)
+    scene.load.use(node)
+
+
+def _remove(scene: Scene, node: Node) -> None:
+    with scene.load.leaving(node):
+        scene.cluster.remove(node, despite_errors=True)
+        check_removed(scene.cluster, node)
 
 
 Fault = Callable[[Scene], None]
@@ -213,6 +360,7 @@ def _named(*faults: Fault) -> dict[str, Fault]:
 
 
 FAULTS = _named(kill_leader, kill_follower, kill_two, kill_all, pause_leader, pause_follower, failing_disk, slow_disk)
+FAULTS |= _named(add_server, remove_leader, remove_follower, replace_dead, kill_while_adding, kill_while_removing)
 NAMESPACE_FAULTS = _named(
     isolate_leader, isolate_follower, mute_leader, deafen_leader, deafen_follower, bridge, split, full_disk
-)
+) | _named(cut_while_adding, cut_while_removing)

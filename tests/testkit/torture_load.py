@@ -1,4 +1,4 @@
-"""Clients for ``scripts/torture``: they change and read the configuration and request leaves through every server.
+"""Clients for ``scripts/torture`` and for changes of servers: they change and read the configuration and request leaves.
 
 They run on an event loop in a thread of their own and record every answer. The faults are caused in the main thread.
 """
@@ -28,10 +28,12 @@ from tests.testkit.invariants import Witness
 from tests.testkit.keys import private_key
 
 CALL_TIMEOUT = 20.0  # seconds
+TICK = 0.01  # seconds between two looks at the servers and at the rate
 SERVICES = 40
 ROTATIONS = 6  # in one run
 KEY_BITS = (256, 384)  # of the root key; another size rotates
 FIRST_TTL = 72 * 3600  # seconds; every write sets another one
+CONNECT = {"ca_config": {"csr_max_per_second": 0, "leaf_cert_ttl": f"{FIRST_TTL}s"}}  # of a cluster for these clients
 UNKNOWN = "outcome unknown"
 CERTIFICATES_MAX = 80_000  # the ledger keeps 100,000 rows, and all certificates must still be there at the end
 WITNESSED = 0.02  # share of the leaves that are verified against every served bundle
@@ -46,11 +48,19 @@ class Error:
     excused: bool  # its server was disturbed
 
 
+@dataclass(frozen=True, slots=True)
+class Timed:
+    """A new leaf from an undisturbed server, in monotonic seconds."""
+
+    began: float
+    ended: float
+
+
 @dataclass(slots=True)
 class Disturbance:
     """A fault at one server."""
 
-    node: str
+    url: str
     ended: float = FOREVER
 
 
@@ -61,6 +71,7 @@ class Records:
     history: list[Operation] = field(default_factory=list)  # writes and consistent reads
     default_reads: list[Operation] = field(default_factory=list)
     leaves: list[dict[str, Any]] = field(default_factory=list)
+    timed: list[Timed] = field(default_factory=list)
     errors: list[Error] = field(default_factory=list)
     violations: list[str] = field(default_factory=list)
     calls: Counter[str] = field(default_factory=Counter)
@@ -78,12 +89,17 @@ class Answer:
 class TortureLoad:
     """Runs the clients; use it as a context manager."""
 
-    def __init__(self, nodes: Sequence[Node], witness: Witness, *, trust_domain: str, seed: int, pause: float) -> None:
-        self.records, self.witness = Records(), witness
+    def __init__(
+        self, nodes: Sequence[Node], *, seed: int, pause: float, rate: float = 0.0, rotations: int = ROTATIONS
+    ) -> None:
+        """``rate``: so many further leaves of new services are requested each second, however slow the answers are."""
+        self.records, self.witness = Records(), Witness()
+        trust_domain = nodes[0].get("/v1/connect/ca/roots").json()["TrustDomain"]
         self.chance = random.Random(seed)
-        self._nodes = nodes
+        self.nodes = tuple(nodes)  # the servers that clients use; another thread may replace it
+        self._rate = rate
         self._pause = pause  # mean seconds between two calls of one client
-        self._rotations_left, self._key_size = ROTATIONS, 0
+        self._rotations_left, self._key_size = rotations, 0
         self._csrs = [
             make_csr(private_key("ec-256"), ServiceID(trust_domain, "dc1", f"tortured-{number}").uri)
             for number in range(SERVICES)
@@ -105,17 +121,29 @@ class TortureLoad:
         """Stop the clients after their current calls."""
         self._ended.set()
         self._thread.join()
+        self._loop.close()
 
     @contextmanager
     def disturbed(self, nodes: Sequence[Node]) -> Iterator[None]:
         """Excuse errors of these servers until the end of the block."""
-        begun = [Disturbance(node.name) for node in nodes]
+        begun = [Disturbance(node.url) for node in nodes]
         self._disturbances.extend(begun)
         try:
             yield
         finally:
             for each in begun:
                 each.ended = time.monotonic()
+
+    def use(self, node: Node) -> None:
+        """Send requests to one more server."""
+        self.nodes = (*self.nodes, node)
+
+    @contextmanager
+    def leaving(self, node: Node) -> Iterator[None]:
+        """Excuse the errors of a server, and use it until the end of the block: its answers must still be true."""
+        self._disturbances.append(Disturbance(node.url))
+        yield
+        self.nodes = tuple(each for each in self.nodes if each is not node)
 
     def write_through(self, node: Node) -> float | None:
         """Change the configuration through ``node`` and return the seconds; None after an error."""
@@ -129,13 +157,23 @@ class TortureLoad:
 
     async def _main(self) -> None:
         async with _session() as session, asyncio.TaskGroup() as clients:
-            for node in self._nodes:
-                client = _Client(self, node, session)
-                for step in (client.configure, client.read, client.read_roots, client.sign, client.sign):
-                    clients.create_task(self._repeat(step))
+            known: dict[str, _Client] = {}  # by URL: a name may be used again
+            began, requested = time.monotonic(), 0
+            while not self._ended.is_set():
+                nodes = self.nodes
+                for node in nodes:
+                    if node.url not in known:
+                        client = known[node.url] = _Client(self, node, session)
+                        for step in (client.configure, client.read, client.read_roots, client.sign, client.sign):
+                            clients.create_task(self._repeat(node, step))
+                due = int((time.monotonic() - began) * self._rate)
+                for number in range(requested, due):
+                    clients.create_task(known[nodes[number % len(nodes)].url].new_leaf(f"new-{number}"))
+                requested = due
+                await asyncio.sleep(TICK)
 
-    async def _repeat(self, step: Callable[[], Coroutine[Any, Any, Any]]) -> None:
-        while not self._ended.is_set():
+    async def _repeat(self, node: Node, step: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        while not self._ended.is_set() and any(node is each for each in self.nodes):
             await step()
             await asyncio.sleep(self.chance.uniform(0, 2 * self._pause))
 
@@ -153,8 +191,11 @@ class TortureLoad:
 
     def fail(self, node: Node, call: str, reason: str, began: float) -> None:
         """Record an error. It is excused if the server was disturbed at any time during the call."""
-        excused = any(each.node == node.name and each.ended >= began for each in self._disturbances)
-        self.records.errors.append(Error(call, reason[:160], excused))
+        self.records.errors.append(Error(f"{call} at {node.name}", reason[:160], self.is_excused(node, began)))
+
+    def is_excused(self, node: Node, began: float) -> bool:
+        """Whether the server was disturbed at any time since ``began``."""
+        return any(each.url == node.url and each.ended >= began for each in self._disturbances)
 
 
 def _session() -> aiohttp.ClientSession:
@@ -240,12 +281,21 @@ class _Client:
                 self._load.records.violations.append(str(exc))
 
     async def sign(self) -> None:
-        records = self._load.records
-        if len(records.leaves) >= CERTIFICATES_MAX:
-            return
-        answer = await self._call("sign", "PUT", "/v1/connect/ca/sign", self._load.csr())
-        if answer is not None and answer.status == HTTPStatus.OK:
-            leaf = json.loads(answer.text)
-            records.leaves.append(leaf)
-            if self._load.chance.random() < WITNESSED:
-                self._load.witness.saw_leaf(leaf)
+        if len(self._load.records.leaves) < CERTIFICATES_MAX:
+            self._keep(await self._call("sign", "PUT", "/v1/connect/ca/sign", self._load.csr()))
+
+    async def new_leaf(self, service: str) -> None:
+        began = time.monotonic()
+        answer = await self._call("leaf", "GET", f"/v1/agent/connect/ca/leaf/{service}")
+        if self._keep(answer) and not self._load.is_excused(self._node, began):
+            self._load.records.timed.append(Timed(began, time.monotonic()))
+
+    def _keep(self, answer: Answer | None) -> bool:
+        """Record the leaf in an answer; whether there is one."""
+        if answer is None or answer.status != HTTPStatus.OK:
+            return False
+        leaf = json.loads(answer.text)
+        self._load.records.leaves.append(leaf)
+        if self._load.chance.random() < WITNESSED:
+            self._load.witness.saw_leaf(leaf)
+        return True
