@@ -11,10 +11,12 @@ import pytest
 from caserver.environment import release
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.raft.engine import SNAPSHOT_EVERY
+from tests.testkit.changing import check_load, replace_all, steady_load
 from tests.testkit.cluster import ACL_SETTINGS, ANSWERS_WITHIN, ENDS_WITHIN, MANAGEMENT, Cluster, run_cli, wait_for
 from tests.testkit.handshake import Proxy, shake
 from tests.testkit.invariants import verifies
 from tests.testkit.other_releases import FORMER, FORMER_VERSION, altered, installed, prefix
+from tests.testkit.torture_load import CONNECT
 from tests.testkit.workload_agent import WorkloadAgent
 
 CURRENT: dict[str, str] = {}
@@ -267,6 +269,38 @@ def test_backups_and_the_former_release_before_and_after_the_finish(tmp_path, fo
         assert n2.get(f"{LEAF}web").status == 200
         cluster.stop(n3)
         wait_for("the end of the conflict", lambda: both not in str(read(n2, "/v1/status/ready")) or None)
+
+
+def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path, former):
+    with Cluster(tmp_path, connect=CONNECT, settings={"performance": {"raft_multiplier": 3}}) as cluster:
+        n1, n2, n3 = cluster
+        for node in cluster:
+            node.prefix = prefix(former)
+        cluster.start_ready()
+        add = "operator raft add-peer n4 -address=127.0.0.1:" + str(cluster.newcomer("n4").server_port)
+        for node in cluster:
+            assert cluster.stop(node) == 0
+            start(cluster, node, CURRENT)
+            if node is n1:
+                for leader in (n2, n1):
+                    lead(cluster, leader)
+                    assert FINISH in cli(n1, add, code=1)
+                assert "upgrade" in cli(n2, add, code=1)
+        assert FINISH in cli(n3, add, code=1)
+        assert FINISH in cli(n3, "operator raft remove-peer -id=n1", code=1)
+        write(n1, "/v1/operator/upgrade/finish")
+
+        with steady_load(cluster) as load:
+            assert "remove the leader" in list(replace_all(cluster, load))
+            check_load(cluster, load)
+
+        for node in (n1, cluster.node("n6")):
+            files = {file: file.read_bytes() for file in node.data_dir.iterdir()}
+            node.prefix, node.extra = prefix(former), []
+            cluster.start(node)
+            assert node.exit_code() == 1
+            assert "that wrote it" in node.log.splitlines()[-1]
+            assert {file: file.read_bytes() for file in node.data_dir.iterdir()} == files
 
 
 def check_excluded(node, both):
