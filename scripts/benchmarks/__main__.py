@@ -1,4 +1,4 @@
-"""Measure servers on loopback. Run it as scripts/bench compare|waiters|start|overload|commit|vault|flood|growth.
+"""Measure servers on loopback. Run it as scripts/bench compare|waiters|start|overload|commit|vault|flood|growth|peers.
 
 The load generator shares the machine with the servers, so real servers are faster.
 """
@@ -9,7 +9,7 @@ import argparse
 from pathlib import Path
 from types import ModuleType
 
-from scripts.benchmarks import commit, compare, flood, growth, overload, start, vault, waiters
+from scripts.benchmarks import commit, compare, flood, growth, overload, peers, start, vault, waiters
 
 
 def parse() -> argparse.Namespace:
@@ -34,6 +34,7 @@ def parse() -> argparse.Namespace:
     add("start", start)
     add("overload", overload, seconds=30)
     add("commit", commit, seconds=5)
+    add("peers", peers, seconds=2)
     add("vault", vault, seconds=5)
     flood_options = add("flood", flood, seconds=5)
     flood_options.add_argument("--kind", choices=flood.FLOODS, action="append", help="repeatable; default all")
