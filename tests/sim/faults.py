@@ -49,7 +49,7 @@ class Faults:
             (self.hand_over, 3),
             (self.swap_leaders, 14),
             (self.race, 8),
-            (self.wipe, 4),
+            (self.wipe, 4 if self.fleet is None else 12),
             (self.lull, 4),
             (self.wall_clock, 4 if self.skewed else 0),
             (self.hours_pass, 3 if self.skewed else 0),

@@ -64,7 +64,8 @@ class Fleet:
 
     def _contacts(self, name: str) -> dict[str, ServerAddress]:
         others = [each for each in self.lists.servers if each != name]
-        return self._blocks(self.chance.sample(others, min(len(others), self.chance.choice((1, 1, 2, 5)))))
+        known = self.chance.sample(others, min(len(others), self.chance.choice((1, 1, 2, 5))))
+        return self._blocks([*known, *(self.nodes if self.chance.random() < 0.2 else ())])  # also other new machines
 
     def _blocks(self, names: Iterable[str]) -> dict[str, ServerAddress]:
         return {name: self.machines[name].address for name in names}
@@ -85,28 +86,29 @@ class Fleet:
             if node.platter.durable.removed and node.stop_reason is not None:
                 self.scrap(node)
 
-    def lose(self, *, for_good: bool) -> str | None:
-        """Let a listed server lose its disk, or its whole machine; return its name."""
-        witness, possible = self.setting.witness, self.lists.possible()
-        lost = {name for name, node in self.machines.items() if not node.platter.durable.voter}
-        able = [
-            name
-            for name in self.lists.servers
-            if name not in lost and all(2 * len({name, *lost} & {*servers}) < len(servers) for servers in possible)
-        ]
-        if not able or self.is_deciding() or witness.newest < witness.began + ENTRIES_MIN:
-            return None
+    def bears(self, absent: set[str]) -> bool:
+        """Whether the cluster must work without these servers."""
+        witness = self.setting.witness
+        if self.is_deciding() or witness.newest < witness.began + ENTRIES_MIN:
+            return False
+        absent = absent | {name for name, node in self.machines.items() if not node.platter.durable.voter}
+        return all(2 * len(absent & {*servers}) < len(servers) for servers in self.lists.possible())
+
+    def lose(self, *, for_good: bool) -> None:
+        """Let a listed server lose its disk, or its whole machine."""
+        able = [name for name in self.lists.servers if not self.machines[name].platter.lost and self.bears({name})]
+        if not able:
+            return
         node = self.nodes[self.chance.choice(able)]
         self.note(f"loses-{'machine' if for_good else 'disk'} {node.name}")
         if for_good:
             self.scrap(node)
-            return node.name
+            return
         if node.life is not None:
             node.life.die(Death.POWER)
         node.platter.wipe()
         if len(node.blocks) == 1:  # -rejoin is refused without another block
             node.blocks = node.blocks | self._contacts(node.name)
-        return node.name
 
     def would_form_a_cluster(self, node: Node) -> bool:
         """Whether all servers in its ``peer`` blocks are empty: then nothing can notice a forgotten ``-rejoin``."""

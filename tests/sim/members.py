@@ -15,7 +15,7 @@ from caserver.raft.ports import AddServer, ChangeAnswer, RemoveServer, ServerCha
 from tests.sim.disk import Death
 from tests.sim.faults import Faults
 from tests.sim.fleet import NAMES, Fleet
-from tests.sim.node import Life, Node
+from tests.sim.node import TIMING, Life, Node
 from tests.sim.workload import Clients, GaveUp
 
 T = TypeVar("T")
@@ -61,7 +61,7 @@ class ListOperators:
                 self._remove: 9 if size > 4 else 3 if size > 2 else 1,
                 self._replace: 5 if size < SERVERS_MAX else 0,
                 self._change_mind: 2,
-                self._lose: 1,
+                self._lose: 3,
             }
             (kind,) = self._chance.choices(list(kinds), weights=list(kinds.values()))
             self._begin(kind())
@@ -127,7 +127,7 @@ class ListOperators:
             await self._change(second)
 
     async def _lose(self) -> None:
-        self._fleet.lose(for_good=True)
+        self._fleet.lose(for_good=self._chance.random() < 0.5)
 
     def _lost(self) -> list[str]:
         return [name for name in self._lists.servers if name not in self._fleet.nodes]
@@ -319,6 +319,7 @@ class ListOperators:
         """Without faults, a leader must appear, changes must succeed and removed servers must end. Scrap the unlisted."""
         fleet = self._fleet
         self._is_calm = self._is_over = True
+        await self._elect_with_a_bare_majority(until)
         await until(self._is_settled, event="a leader with a committed list")
         if self._lost() and all(life.state.level < LEVEL for life in self._faults.lives):
             self._faults.operators.recover()  # the level cannot be raised without the lost machine
@@ -334,6 +335,25 @@ class ListOperators:
         for node in list(fleet.nodes.values()):
             if node.name not in self._lists.servers:
                 fleet.scrap(node)
+
+    async def _elect_with_a_bare_majority(self, until: Until) -> None:
+        away: set[str] = set()
+        for name in self._chance.sample(sorted(self._fleet.nodes), len(self._fleet.nodes)):
+            away |= {name} if self._fleet.bears({name, *away}) else set()
+        if not away:
+            return
+        self._fleet.note(f"stops {sorted(away)}")
+        for life in [life for life in self._faults.lives if life.name in away]:
+            life.die(Death.KILLED)
+
+        def leads() -> bool:
+            for node in self._faults.down:
+                if node.name not in away and not node.platter.durable.removed:
+                    node.start(rejoin=node.platter.lost)
+            return self._loop.time() > proven_at and any(life.log.leadership.is_leader for life in self._faults.lives)
+
+        proven_at = self._loop.time() + TIMING.timeout_max  # a leader without a majority has stepped down by then
+        await until(leads, event=f"a leader without {sorted(away)}")
 
     async def _must_change(self, change: ServerChange) -> None:
         for _ in range(12):

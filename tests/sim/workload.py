@@ -211,7 +211,8 @@ class Clients:
         """Read the status of the servers from the leader."""
         consistent, lists = self.chance.random() < 0.5, self.setting.witness.lists
         answer = await self.ask(life, lambda: life.leader.execute(life.caller(), ReadServers(consistent=consistent)))
-        if not lists.may_change and tuple(sorted(each.name for each in answer.servers)) not in lists.seen:
+        shown = {each.name for each in answer.servers}  # with connected servers that are not listed
+        if not any(shown >= {*servers} if lists.may_change else shown == {*servers} for servers in lists.seen):
             self.setting.witness.fail(f"{life.name} lists the servers {answer.servers}")
 
     async def finish_upgrade(self, life: Life) -> None:
