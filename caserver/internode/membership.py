@@ -2,7 +2,7 @@
 
 Two servers connect only if their generation, the list of names that it began with, and their cluster ID are equal: otherwise
 two leaders could be elected. Later changes of the list are in the log. A learner without data adopts generation and names
-from its first peer. Releases may differ, if both know the cluster level.
+from its first peer that is not empty. Releases may differ, if both know the cluster level.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ class Hello(msgspec.Struct, frozen=True):
     frames: int = FIRST_FRAMES  # version of its forwarded requests
     first_servers: tuple[_Text, ...] = ()  # the names in ``names``; release 0.1.0 sends none
     address: ServerAddress | None = None  # in the sender's own ``peer`` block
+    empty: bool = False  # it waits to form a new cluster, maybe only because -rejoin was forgotten
 
     def encode(self) -> bytes:
         """Return the bytes of this hello."""
@@ -87,12 +88,13 @@ class Membership:
         *,
         cluster_id: str | None = None,
         learned: Callable[[str, tuple[str, ...]], None] | None = None,
+        is_empty: Callable[[], bool] = lambda: False,
     ) -> None:
         """``generation`` is None for a learner without data; ``learned`` is called with the one and the names that it adopts."""
         self._names = tuple(sorted(set(names)))
         self._generation = generation
         self._cluster_id = cluster_id
-        self._learned = learned
+        self._learned, self._is_empty = learned, is_empty
         self._heard: dict[str, Hello] = {}  # the latest hello of each peer
         self.release = Release(release(), HIGHEST_LEVEL)
         self.cluster_level = FIRST_LEVEL
@@ -120,7 +122,7 @@ class Membership:
                 f"this server belongs to cluster {self._cluster_id}, but received the state of cluster {cluster_id}; "
                 f"two clusters share a cluster_secret and server names: correct the `peer` addresses"
             )
-        self._cluster_id = cluster_id
+        self._cluster_id, self._generation = cluster_id, self._generation or FIRST_GENERATION
 
     def hello(self, node: str, *, to: str, address: ServerAddress | None = None) -> Hello:
         """Return the hello of this server ``node`` for the server ``to``."""
@@ -137,6 +139,7 @@ class Membership:
             frames=self.frames,
             first_servers=self._names,
             address=address,
+            empty=self._is_empty(),
         )
 
     def check(self, hello: Hello) -> str | None:
@@ -144,7 +147,7 @@ class Membership:
         if conflict := self._conflict(hello):
             return conflict
         one_adopts = hello.first_servers and (hello.generation is None) != (self._generation is None)
-        if hello.names != self.digest and not one_adopts:
+        if hello.names != self.digest and (not one_adopts or hello.empty or self._is_empty()):
             return (
                 f"its list of servers (digest {hello.names[:12]}) differs from this server's (digest {self.digest[:12]}): a "
                 "new cluster needs the same `peer` names on every server; to join a running one, start an empty server "
@@ -203,7 +206,7 @@ class Membership:
 
     def meet(self, hello: Hello) -> None:
         """Adopt the generation of an accepted peer, and the names that it began with, if this server has none."""
-        if self._generation is None and hello.generation is not None:
+        if self._generation is None and hello.generation is not None and not hello.empty:
             names = hello.first_servers or self._names
             if self._learned is not None:
                 self._learned(hello.generation, names)

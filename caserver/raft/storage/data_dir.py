@@ -243,10 +243,16 @@ class DataDir:
                 raise
 
         return Membership(
-            self.marker.members, self.marker.generation, cluster_id=self.marker.cluster_id, learned=learned
+            self.marker.members,
+            self.marker.generation,
+            cluster_id=self.marker.cluster_id,
+            learned=learned,
+            is_empty=lambda: not (self.marker.initialised or self.marker.rejoining or self.marker.imported),
         )
 
     def _store(self, marker: Marker) -> None:
+        if marker.generation is None:  # its peers were empty when it met them, and have formed a new cluster since
+            marker = replace(marker, generation=FIRST_GENERATION)
         if marker != self.marker:
             self._disk.replace(MARKER_FILE, marker.encode(self._marker_keys))
             self.marker = marker

@@ -125,6 +125,15 @@ class TestMeet:
         assert learner.hello("n9", to="n1").names == member.digest
         assert learner.check(Membership(("n1", "n9")).hello("n1", to="n9")) is not None
 
+    def test_a_learner_adopts_nothing_from_a_new_server_that_lacks_rejoin(self) -> None:
+        learner, member = Membership(("n1", "n8", "n9"), None), Membership(NAMES, "2:ab")
+
+        assert learner.check(Membership(("n8", "n9"), is_empty=lambda: True).hello("n8", to="n9")) is not None
+        learner.meet(Membership(("n1", "n8", "n9"), is_empty=lambda: True).hello("n8", to="n9"))
+
+        assert learner.check(member.hello("n1", to="n9")) is None
+        assert member.check(learner.hello("n9", to="n1")) is None
+
     def test_other_names_are_refused_if_nobody_can_adopt_them(self) -> None:
         learner = Membership(("n1", "n9"), None)
 

@@ -334,6 +334,16 @@ class TestRejoin:
         assert membership.generation == "1:abc"
         assert started(disk.after_power_loss()).membership().generation == "1:abc"
 
+    def test_a_learner_of_a_new_cluster_is_in_the_first_generation_once_it_has_a_vote(self) -> None:
+        disk = MemoryDisk()
+        directory = started(disk, rejoin=True)
+        directory.membership().meet(started(MemoryDisk()).membership().hello("n2", to="n1"))
+        assert directory.marker.generation is None
+
+        directory.mark_initialised(5)
+
+        assert started(disk).membership().generation == "0"
+
     def test_a_failing_disk_is_reported_when_a_generation_is_stored(self) -> None:
         class Full(MemoryDisk):
             full = False
