@@ -18,6 +18,8 @@ from caserver.state.model import CAState
 from tests.testkit.nodes import split_chain
 from tests.testkit.paths import verify_chain
 
+_BACKDATED = 60  # seconds by which a leaf may begin before it is issued
+
 
 @dataclass(frozen=True, slots=True)
 class _Bundle:
@@ -67,7 +69,7 @@ class Bundles:
         latest = max((leaf.not_before for leaf in self._leaves), default=0)
         self._leaves = [leaf for leaf in self._leaves if leaf.not_after > latest and leaf.root_id in self._listed]
         for leaf in self._leaves:
-            self._check(leaf, bundle, max(leaf.not_before, min(latest, leaf.not_after)))
+            self._check(leaf, bundle, max(leaf.not_before + _BACKDATED, min(latest, leaf.not_after)))
 
     def _rotated_alone(self, state: CAState, active: str) -> bool:
         """Whether the active root is new and was made without cross-signing."""
@@ -81,7 +83,7 @@ class Bundles:
             return  # it was under way when the state was restored
         self._leaves.append(leaf)
         for bundle in reversed(self._bundles.values()):
-            self._check(leaf, bundle, leaf.not_before + 60)
+            self._check(leaf, bundle, leaf.not_before + _BACKDATED)
 
     def _check(self, leaf: IssuedLeaf, bundle: _Bundle, at: int) -> None:
         own, *travelling = split_chain(leaf.chain_pem)
