@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[2]
 STEPS = 60  # in the default tiers; scripts/sim runs longer ones
 SEEDS = range(1, 25)
 SEEDS_PER_BUG = 150  # the first few usually find it; a change of the product changes the runs of all seeds
-SEEDS_PER_BUG_IN_CHANGES = 40  # at least every fourth run finds it
+SEEDS_PER_BUG_IN_CHANGES = 40  # about one run in six finds the rarest
 
 
 def nodes_for(seed: int) -> int:
