@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Collection
-from typing import Annotated
+from typing import Annotated, Protocol
 
 import msgspec
 
@@ -46,6 +46,8 @@ class Hello(msgspec.Struct, frozen=True):
     first_servers: tuple[_Text, ...] = ()  # the names in ``names``; release 0.1.0 sends none
     address: ServerAddress | None = None  # in the sender's own ``peer`` block
     empty: bool = False  # it waits to form a new cluster, maybe only because -rejoin was forgotten
+    since: int | None = None  # index at which the sender got its vote; None if it has not
+    removed_at: int = 0  # index at which the name ``to`` was last removed, as far as the sender knows
 
     def encode(self) -> bytes:
         """Return the bytes of this hello."""
@@ -78,6 +80,20 @@ def names_digest(names: Collection[str]) -> str:
     return hashlib.sha256(json.dumps(sorted(set(names))).encode()).hexdigest()
 
 
+class Removals(Protocol):
+    """The removed servers. A removal concerns the process that had got its vote before, not a later one of that name."""
+
+    @property
+    def since(self) -> int | None:
+        """Index at which this server got its vote; None if it has not."""
+
+    def removed_at(self, name: str) -> int:
+        """Return the index of the latest committed removal of a name; 0 if there is none."""
+
+    def hear_removal(self, index: int) -> None:
+        """Note that the name of this server was removed at ``index``."""
+
+
 class Membership:
     """The cluster of this server. Only the Raft thread uses it."""
 
@@ -99,6 +115,7 @@ class Membership:
         self.release = Release(release(), HIGHEST_LEVEL)
         self.cluster_level = FIRST_LEVEL
         self.frames = FIRST_FRAMES
+        self.removals: Removals | None = None  # set once the log is open
 
     @property
     def digest(self) -> str:
@@ -140,6 +157,8 @@ class Membership:
             first_servers=self._names,
             address=address,
             empty=self._is_empty(),
+            since=self.removals.since if self.removals else None,
+            removed_at=self.removals.removed_at(to) if self.removals else 0,
         )
 
     def check(self, hello: Hello) -> str | None:
@@ -165,6 +184,8 @@ class Membership:
                 f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
                 "correct the `peer` addresses, and give each cluster its own cluster_secret"
             )
+        if self.removals and hello.since is not None and hello.since < self.removals.removed_at(hello.node):
+            return "it was removed from this cluster: stop it"
         return None
 
     def _conflict(self, hello: Hello) -> str:
@@ -205,7 +226,9 @@ class Membership:
         }
 
     def meet(self, hello: Hello) -> None:
-        """Adopt the generation of an accepted peer, and the names that it began with, if this server has none."""
+        """Learn from an accepted peer: the generation and its first names if this server has none, or its removal."""
+        if self.removals is not None:
+            self.removals.hear_removal(hello.removed_at)
         if self._generation is None and hello.generation is not None and not hello.empty:
             names = hello.first_servers or self._names
             if self._learned is not None:

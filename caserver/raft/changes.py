@@ -117,10 +117,11 @@ class Changes:
         if isinstance(change, AddServer) or change.name:
             return change.name
         members = self._members
-        linked = [name for name, view in members.peers.items() if view.linked]
-        known = [(name, members.addresses.of(name)) for name in (*members.servers, *linked)]
+        listed = [(name, members.addresses.of(name)) for name in members.servers]
+        # Before the connected ones: a repeated request must not end the successor at the same address.
         former = [(name, each.address) for name, each in members.configuration.removed.items()]
-        return next((name for name, address in known + former if address and str(address) == change.address), "")
+        linked = [(name, members.addresses.of(name)) for name, view in members.peers.items() if view.linked]
+        return next((name for name, each in listed + former + linked if each and str(each) == change.address), "")
 
     def _answer(self, attempt: _Attempt, name: str, present: set[str]) -> ChangeAnswer | None:
         """Return why no entry is appended now; None if it may be."""
@@ -152,8 +153,8 @@ class Changes:
             return ChangeAnswer(Verdict.UNCHANGED, name)
         if not members.addresses.listens:
             return ChangeAnswer(Verdict.REFUSED, name, _DEAF)
-        if lacking := members.keys_lacking(name):
-            reason = f"{name} lacks key {', '.join(lacking)}: give it the whole cluster_secret list of the leader"
+        if fault := members.key_fault(name):
+            reason = f"{fault}: give it the cluster_secret list of the others; see `caserver operator keyring status`"
             return ChangeAnswer(Verdict.REFUSED, name, reason)
         if not is_linked:
             reason = f"{name} is not connected: {members.addresses.faults.get(name, 'no attempt has ended yet')}"
@@ -169,14 +170,11 @@ class Changes:
         members = self._members
         if members.servers == (name,):
             return ChangeAnswer(Verdict.REFUSED, name, f"{name} is the only server: first add another one")
-        is_linked = name in members.peers and members.peers[name].linked
-        if name in members.servers or (is_linked and members.has_log(name)):
+        view, removal = members.peers.get(name), members.configuration.removed.get(name)
+        runs = view is not None and view.linked and view.run_id not in {"", removal and removal.run_id}
+        if name in members.servers or runs:
             return None  # a server that was never added ends by its removal, too
-        if name in members.configuration.removed:
-            return ChangeAnswer(Verdict.UNCHANGED, name)
-        if is_linked:
-            return ChangeAnswer(Verdict.REFUSED, name, f"{name} still catches up and was not added: stop its process")
-        return ChangeAnswer(Verdict.UNKNOWN_SERVER, name)
+        return ChangeAnswer(Verdict.UNKNOWN_SERVER if removal is None else Verdict.UNCHANGED, name)
 
     def _changed(self, change: ServerChange, name: str) -> Configuration:
         """Return the next configuration, with the addresses that work now."""
@@ -184,7 +182,7 @@ class Changes:
         servers = {each: members.addresses.of(each) for each in sorted({*members.servers, name})}
         removed = dict(members.configuration.removed)
         if not isinstance(change, AddServer):
-            removed[name] = Removal(index, servers.pop(name))
+            removed[name] = Removal(index, servers.pop(name), members.peers[name].run_id)
         newest = sorted(removed.items(), key=lambda each: -each[1].index)[:REMOVALS_KEPT]
         return Configuration(index, servers, dict(newest))
 

@@ -23,10 +23,11 @@ class Promotion(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class Removal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The latest removal of a name. It concerns a server that got its vote before ``index``."""
+    """The latest removal of a name. It concerns a server that got its vote before ``index``, and the process ``run_id``."""
 
     index: int
     address: ServerAddress | None
+    run_id: str  # it may have had no vote
 
 
 class Configuration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -47,7 +47,8 @@ _EARLIER_MIGRATION = (
 )
 _NOTHING_TO_REJOIN = (
     "there is nothing to rejoin: no server of this cluster ever held an entry; "
-    "remove -rejoin and empty the data directory of this server"
+    "if its data is lost, start all with -restore; for a new CA, remove -rejoin and join_existing, and empty the data "
+    "directory of this server"
 )
 
 
@@ -75,6 +76,7 @@ class Members:
         self._marker, self._clock, self._run_id = marker, clock, run_id
         self._rejoin, self._origin, self._compaction = rejoin, origin, compaction
         self._proposed: dict[str, float] = {}  # run ID of a learner -> time of the last proposal to promote it
+        self._caught_up_at = 0  # the commit index at the last report; a learner may never reach the present one
         self.keys: KeyReport | None = None  # of this server
         self.changes = 0  # counts changes of the known facts
         self.addresses, self._journal = addresses, journal
@@ -140,7 +142,17 @@ class Members:
 
     def _notice_removal(self, committed: Configuration) -> None:
         removal = committed.removed.get(self._node)
-        if removal is not None and self.has_vote and removal.index > self._marker.since:
+        if removal is not None:
+            self.hear_removal(removal.index, removal.run_id)
+
+    def removed_at(self, name: str) -> int:
+        """Return the index of the latest committed removal of a name; 0 if there is none."""
+        removal = self._committed().removed.get(name)
+        return 0 if removal is None else removal.index
+
+    def hear_removal(self, index: int, run_id: str = "") -> None:
+        """End this server if the committed removal of its name at ``index`` concerns it."""
+        if not self.is_removed and (run_id == self._run_id or (self.has_vote and index > self._marker.since)):
             self._marker.mark_removed()
             self.changes += 1
             self.report()
@@ -158,6 +170,11 @@ class Members:
     def has_vote(self) -> bool:
         """Whether this server has a vote."""
         return self._marker.initialised and not self._marker.removed
+
+    @property
+    def since(self) -> int | None:
+        """Index at which this server got its vote; None if it has not."""
+        return self._marker.since if self._marker.initialised else None
 
     @property
     def is_listed(self) -> bool:
@@ -180,6 +197,7 @@ class Members:
 
     def report(self) -> None:
         """Describe this server to every connected peer."""
+        self._caught_up_at = self._core.commit_index()
         for peer in self.peers:
             self._outbox.send(peer, self._report())
             self._send_list(peer)
@@ -243,12 +261,16 @@ class Members:
         """Whether ``peer`` counts."""
         return peer in self.others and self.has_log(peer)
 
-    def keys_lacking(self, peer: str) -> list[str]:
-        """Return the IDs of the cluster secrets that this server uses, and that a connected peer does not hold."""
+    def key_fault(self, peer: str) -> str:
+        """Return why a connected peer could not work with every listed server, or open the state; empty if it could."""
         theirs = self.peers[peer].keys if peer in self.peers else None
         if self.keys is None or theirs is None:
-            return []
-        return sorted({self.keys.held[0], *self.keys.stored} - {*theirs.held})
+            return ""
+        reports = [self.keys, *filter(None, (self.peers[each].keys for each in self.others))]
+        if lacking := {*self.keys.stored, *(each.held[0] for each in reports)} - {*theirs.held}:
+            return f"{peer} lacks key {', '.join(sorted(lacking))}"
+        is_known = all(theirs.held[0] in each.held for each in reports)
+        return "" if is_known else f"{peer} lists key {theirs.held[0]} first, which not every server holds"
 
     def is_assumed_voter(self, peer: str) -> bool:
         """Like ``is_voter``, but a peer that has not reported yet counts if the log has entries.
@@ -286,7 +308,7 @@ class Members:
         """Propose a vote for each learner that has caught up and reported for ``settled`` seconds (leader only)."""
         now = self._clock.monotonic()
         for peer, view in self.peers.items():
-            if view.stage is not Stage.LEARNER or next_indexes.get(peer, 0) <= self._core.commit_index():
+            if view.stage is not Stage.LEARNER or next_indexes.get(peer, 0) <= self._caught_up_at:
                 continue
             # Candidates that it voted for before it lost its disk have given up by then.
             proposed = self._proposed.get(view.run_id, float("-inf"))
@@ -340,5 +362,5 @@ class Members:
         if stage is Stage.UNKNOWN:
             return "not heard since this server started"
         if stage is Stage.LEARNER and self._nobody_has_entries() and not self._has_import():
-            return "learner: remove -rejoin there and empty its data directory"
+            return "learner: remove -rejoin and join_existing there, and empty its data directory"
         return stage.value

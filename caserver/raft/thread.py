@@ -351,6 +351,7 @@ class RaftThread(Generic[Command, State, Result]):
             seals=self._seals,
             releases=partial(membership.releases, settings.node),
         )
+        membership.removals = engine.members
         self._check_blocks(engine.members.servers, is_learner=data.marker.rejoining)
         stored = StoredKeys(engine, journal, self._machine, keyring=self._keyring, seals=self._seals)
         stored.require_held()

@@ -120,3 +120,33 @@ async def test_a_single_server_runs_although_its_port_is_taken(servers):
     refusal = await (await servers.leader()).change_servers(AddServer("c", servers.addresses["c"]))
 
     assert "a free server port" in refusal.reason
+
+
+async def test_the_former_process_of_a_name_ends_although_the_name_has_another_address_now(servers):
+    for name in "abc":
+        await servers.start(name, "abc")
+    await (await servers.leader()).propose("x")
+    await until(lambda: servers.nodes["c"].state)
+    await servers.stop("c")
+    await servers.change(RemoveServer("c"))
+    first, servers.addresses["c"] = servers.addresses["c"], servers.addresses["d"]
+    servers.nodes["new"] = await servers.start("c", "abc", directory="new", rejoin=True)
+    await servers.add("c")
+    await until(lambda: all(servers.nodes[name].leadership.peers.get("c") for name in "ab"))
+
+    servers.addresses["c"] = first
+    former = await servers.start("c", "abc")
+    await until(lambda: former.leadership.is_removed)
+
+    assert not servers.nodes["new"].leadership.is_removed
+
+
+async def test_a_new_server_adopts_nothing_from_one_that_was_started_without_rejoin(servers):
+    await servers.start("c", "abc")
+    new = await servers.start("b", "abc", rejoin=True)
+    await until(lambda: new.leadership.peers["c"])
+    await servers.stop("c")
+
+    await servers.start("a", "a")
+
+    await servers.add("b")

@@ -280,15 +280,16 @@ class SimNetwork:
             self._wires.break_link(link, leaks=False)
             return
         self.membership.hear(hello)
-        refused = reason or self.membership.check(hello)
+        refused = self.membership.check(hello)
+        if refused is None and not self._meets(hello):  # a real server does not know that the other end refuses it
+            self._wires.break_link(link, leaks=False)
+            return
+        refused = refused or reason
         if refused is not None or not link.up:
             self._wires.note(f"refused {self.node}>{peer} {refused}")
             self._wires.break_link(link, leaks=False)
             self.addresses.failed(peer, refused or "the connection broke")
             self._dial_in(peer, 2.0 if refused else 0.05)
-            return
-        if not self._meets(hello):
-            self._wires.break_link(link, leaks=False)
             return
         self.outbound[peer] = link
         self.addresses.reached(peer, cast("ServerAddress", self._dialled[peer]))

@@ -322,6 +322,7 @@ class Life:
             seals=seals,
             releases=lambda: membership.releases(self.name),
         )
+        membership.removals = self.engine.members
         setting.parts.change_engine(self.engine)
         stored = StoredKeys(
             self.engine,

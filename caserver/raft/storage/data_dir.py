@@ -43,12 +43,13 @@ _OLD = ".old"  # ending of the copies that `recover import` keeps
 _KEPT = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)
 DATA_FILES = frozenset(_KEPT + tuple(name + _OLD for name in _KEPT))  # all files that may hold data of a cluster
 _REMEDY_SINGLE = (  # -rejoin would make a second CA under the name of the first
-    "restore data_dir from a backup; or, if a new CA may replace the lost one, empty it and start without -rejoin. "
-    "If servers were added to it, give it a `peer` block for one of them, empty data_dir and start with -rejoin"
+    "if it ever had other servers, give it a `peer` block for a running one, empty data_dir and start with -rejoin; "
+    "otherwise restore data_dir from a backup; or, if a new CA may replace the lost one, empty it and start without -rejoin"
 )
 REMOVED = (
-    "this server was removed from its cluster by `caserver operator raft remove-peer`: shut it down; to add it again, "
-    "move the files of its data directory away, start it with -rejoin and run `caserver operator raft add-peer`"
+    "this server was removed from its cluster by `caserver operator raft remove-peer`: shut it down. To add it again, "
+    "first give it a `peer` block of a running server and join_existing = true, or it may create a second CA; then move "
+    "the files of its data directory away, start it, and run `caserver operator raft add-peer`"
 )
 _REMEDY_MIGRATE = (
     "stop all servers, and run `caserver operator migrate -config-file=FILE` once on each. Do not migrate if this server "
@@ -149,6 +150,8 @@ class DataDir:
         disk.lock()
         fresh, keys = Marker.of(node, names), keyring.file_keys(MARKER_FILE)
         stored, fault = _look(disk, keys)
+        if stored is not None and stored.removed:
+            raise Corrupt(REMOVED)
         if stored is not None and (stored.initialised or stored.imported):
             _require_own(stored, fresh)
         _require_sound(stored, fault, single=fresh.single)
@@ -325,8 +328,6 @@ def _require_own(stored: Marker, fresh: Marker) -> None:
             f"this data directory belongs to server {stored.node}, this is server {fresh.node}: "
             "correct node_name or data_dir; two servers must never share or swap directories"
         )
-    if stored.removed:
-        raise Corrupt(REMOVED)
     if stored.members != fresh.members and not (stored.initialised or stored.rejoining):
         raise Corrupt(
             "this data directory was imported for other servers than the `peer` blocks name: put the former names back; "

@@ -51,6 +51,8 @@ class Export:
     voter: bool  # False: it had lost its log and was not promoted yet, or never ran since its last import
     node_term: int  # the highest term that it knew; may be above that of its last entry
     content: bytes = field(repr=False)  # a snapshot of the state after the last entry
+    since: int = 0  # index at which it got its vote
+    removed: dict[str, int] = field(default_factory=dict)  # name -> index of its latest removal in this log
 
     @cached_property
     def snapshot(self) -> Snapshot:
@@ -104,11 +106,13 @@ def export(disk: Disk, machine: StateMachine[Any, Any, Any], keyring: Keyring) -
         voter=marker.has_voters_log,
         node_term=max(journal.getCurrentTerm(), entries[-1][2]),
         content=content,
+        since=marker.since,
+        removed={name: each.index for name, each in listed.removed.items()} if listed else {},
     )
 
 
 def _has_begun(marker: Marker) -> bool:
-    return marker.initialised or marker.rejoining or marker.imported
+    return marker.initialised or marker.imported or (marker.rejoining and marker.generation is not None)
 
 
 def _replay(machine: StateMachine[Any, Any, Any], entries: Iterable[Entry], snapshot: Snapshot | None) -> None:
@@ -151,7 +155,9 @@ def choose(exports: Sequence[Export], *, survivor: bool) -> Import:
     if repeated := sorted({name for name in names if names.count(name) > 1}):
         raise RecoveryRefused(f"there are two exports of server {repeated[0]}: give the newer one alone")
     chosen = max(exports, key=lambda each: (each.position, each.node))
-    missing = tuple(sorted(set(chosen.members) - {each.node for each in exports if each.voter}))
+    # The disk of a removed server says nothing about a later server of its name.
+    voters = {each.node for each in exports if each.voter and each.since >= chosen.removed.get(each.node, 0)}
+    missing = tuple(sorted(set(chosen.members) - voters))
     is_majority = 2 * len(missing) < len(chosen.members)
     if not is_majority and not survivor:
         raise RecoveryRefused(_too_few(chosen.members, missing, exports))
@@ -181,7 +187,7 @@ def _require_one(what: str, found: set[str]) -> None:
 
 def _too_few(servers: tuple[str, ...], missing: tuple[str, ...], exports: Sequence[Export]) -> str:
     count, total = len(servers) - len(missing), len(servers)
-    learners = [each.node for each in exports if not each.voter or each.node not in servers]
+    learners = [each.node for each in exports if each.node in missing or each.node not in servers]
     aside = f" (that of {', '.join(learners)} does not count: it had no vote)" if learners else ""
     return (
         f"{count} of {total} servers are exported{aside}, a majority of {total // 2 + 1} is needed: only the others may know some "

@@ -186,6 +186,29 @@ def test_a_new_server_needs_every_key_in_use():
     assert (refusal.verdict, refusal.reason.partition(":")[0]) == (Verdict.REFUSED, "D lacks key old")
 
 
+def test_a_new_server_must_issue_with_a_key_that_every_server_holds():
+    lab = led("ABC")
+    spare(lab, "D")
+    for name, held in {"A": ("old", "new"), "B": ("old",), "D": ("new", "old")}.items():
+        lab[name].engine.members.keys = KeyReport(held, ("old",))
+    lab.run(1.1)
+
+    assert attempt(lab, adding("D")).reason.startswith("D lists key new first, which not every server holds")
+
+
+def test_a_new_server_gets_its_vote_although_it_never_has_the_last_commit():
+    lab = led("A")
+    lab.start("B", rejoin=True)
+    for _ in range(200):
+        lab.clock.elapsed += 0.01
+        lab.deliver("B", "A")
+        lab.deliver("A", "B")
+        lab["B"].engine.tick()
+        lab["A"].propose("x")
+
+    assert lab["B"].stage() is Stage.MEMBER
+
+
 def test_a_name_in_use_is_not_added_at_another_address():
     lab = led("ABC")
 
@@ -350,6 +373,30 @@ def test_a_server_that_was_never_added_ends_by_its_removal():
     remove(lab, "D")
 
     assert (lab["A"].servers, lab["D"].engine.leadership().is_removed) == ("ABC", True)
+
+
+@pytest.mark.parametrize("name", "CD")
+def test_a_server_that_is_removed_before_it_has_a_vote_ends(name):
+    lab = led("ABC")
+    lab.crash("C")
+    lab.start(name, rejoin=True)
+    lab.run(0.1)
+
+    remove(lab, name)
+
+    assert lab[name].engine.leadership().is_removed
+    assert attempt(lab, RemoveServer(name)).verdict is Verdict.UNCHANGED
+
+
+def test_a_repeated_removal_by_address_spares_the_successor_at_that_address():
+    lab = led("ABC")
+    lab.crash("C")
+    spare(lab, "D")
+    lab["A"].engine.members.addresses.announce("D", address_of("C"))
+
+    answers = [attempt(lab, RemoveServer(address=str(address_of("C")))) for _ in range(2)]
+
+    assert answers == [ChangeAnswer(Verdict.CHANGED, "C"), ChangeAnswer(Verdict.UNCHANGED, "C")]
 
 
 def test_a_server_that_was_away_learns_of_its_removal_from_any_server():

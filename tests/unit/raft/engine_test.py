@@ -47,9 +47,10 @@ def test_every_server_of_a_new_cluster_reports_a_wrong_rejoin_flag():
     learner, *others = obstacles(lab)
     assert learner == (
         "there is nothing to rejoin: no server of this cluster ever held an entry; "
-        "remove -rejoin and empty the data directory of this server"
+        "if its data is lost, start all with -restore; for a new CA, remove -rejoin and join_existing, and empty the data "
+        "directory of this server"
     )
-    missing = "missing: A (learner: remove -rejoin there and empty its data directory)"
+    missing = "missing: A (learner: remove -rejoin and join_existing there, and empty its data directory)"
     assert set(others) == {f"a new cluster elects its first leader once every listed server takes part; {missing}"}
 
     lab.crash("A")

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from caserver.errors import Corrupt
 from caserver.internode.keyring import Keyring
-from caserver.raft.entries import Configuration, control
+from caserver.raft.entries import Configuration, Removal, control
 from caserver.raft.storage import snapshot_file
 from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
 from caserver.raft.storage.journal import JOURNAL_FILE, Journal
-from caserver.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
+from caserver.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install, is_new
 from tests.testkit.memory_disk import MemoryDisk
 from tests.testkit.raftlab import KEYRING, Register, open_journal, unexpected, write_snapshot
 
@@ -194,6 +194,15 @@ class TestChoice:
             planned(member("a"), changed("b", "abcd", "bcd"))
 
         assert planned(member("c"), changed("b", "abcd", "bcd")).missing == ("d",)
+
+    def test_the_disk_of_a_removed_server_does_not_count_for_a_later_one_of_its_name(self) -> None:
+        disk = member("b")
+        journal = open_journal(disk, node="b")
+        journal.add(control(Configuration(5, dict.fromkeys(OLD), {"c": Removal(4, None, "")})), 5, 2)
+        journal.sync()
+
+        with pytest.raises(RecoveryRefused, match="that of c does not count"):
+            planned(disk, member("c"))
 
     def test_the_list_of_the_former_generation_is_not_imported(self) -> None:
         marker, journal, _ = loaded(installed(planned(member("a"), changed("b", "ab"))))
@@ -377,3 +386,11 @@ class TestInstall:
             assert "import` was interrupted here; run it again" in str(exc)  # noqa: PT017 - either is right
             survivor.close()
         assert loaded(installed(plan, survivor, node="a"))[0].generation == plan.generation
+
+
+def test_a_learner_that_has_never_met_its_cluster_can_begin_with_a_snapshot() -> None:
+    disk = MemoryDisk()
+    DataDir.open(disk, keyring=KEYRING, node="a", names=OLD, join_existing=True).load(on_fault=unexpected)
+    disk.close()
+
+    assert is_new(disk, KEYRING)
