@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING
 from caserver.cli.agent import SOURCES, listed, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say
+from caserver.client.files import replacing
 from caserver.config.addresses import is_host, is_loopback
 from caserver.errors import InvalidConfig
 from caserver.net.host_port import host_port
 from caserver.quoting import printable
+from caserver.text_files import read_text
 
 if TYPE_CHECKING:
     from caserver.config.agent_config import AgentConfig
@@ -124,14 +126,18 @@ def _checked(parsed: Parsed, secret: str) -> AgentConfig:
     return config
 
 
-def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = ()) -> dict[str, str]:
-    """Return the texts of the files of each server, by their paths. The servers join the ``others``, if there are any."""
+def _blocks(config: AgentConfig, others: Sequence[Peer] = ()) -> str:
     blocks = [(each, each.server_port, each.forward_port) for each in others]
     blocks += [(each, config.ports.server, config.ports.forward) for each in config.peers.values()]
-    peers = "\n".join(
+    return "\n".join(
         f'peer "{each.name}" {{ address = "{each.address}", server_port = {server}, forward_port = {forward} }}'
         for each, server, forward in blocks
-    ) + (_JOIN if others else "")
+    )
+
+
+def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = ()) -> dict[str, str]:
+    """Return the texts of the files of each server, by their paths. The servers join the ``others``, if there are any."""
+    peers = _blocks(config, others) + (_JOIN if others else "")
     names, files = json.dumps(config.tls.names if config.tls else ()), {}
     tokens = token and f'\n  tokens {{ initial_management = "{token}" }}'
     for name, peer in config.peers.items():
@@ -229,6 +235,12 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
         raise CommandFailed(f"{source} has no other server to join; give the new one its own name and address")
     config = replace(present, peers=new.peers)
     _write(Path(os.path.realpath(out)), _folders(config, others=others))
+    if len(present.peers) == 1 and not parsed.texts("config-file"):
+        # With only its own block, an empty first server would create a second CA.
+        text = read_text(Path(source)).replace("join_existing", "# join_existing")
+        with replacing(Path(source)) as file:
+            file.write(f"{text}\n# Added servers.\n{_blocks(config)}{_JOIN}\n".encode())
+        say(f"Appended the new servers to {source}. If it is installed, copy that end to {present.node_name}, too.")
     for each in known.values():
         if each not in others:
             complain(f"Warning: left out {each.name} at {each.address}, whose name or address a new server takes")
@@ -295,7 +307,8 @@ COMMANDS = (
         "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver agent "
         f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the first server, {_CA} and {_TOKEN}.\n\n"
         "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
-        "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server.",
+        "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
+        "The file of a single first server gets the new blocks, too, so that it never starts alone again.",
         example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.4",
         flags=(
             *options(

@@ -64,7 +64,7 @@ COMMAND_BYTES_MAX = 256 << 10
 QUEUE_MAX = 4096  # commands between two ticks
 SNAPSHOT_EVERY = 4096  # entries
 # An empty single server listens so many seconds before it forms a cluster. It may have lost its disk after servers were added.
-ALONE_SECONDS = 1.0
+ALONE_SECONDS = 3.0  # longer than an attempt to dial and the pause after it
 _COMMIT_DELAY = 0.002  # seconds that followers wait for a new commit index, which then covers more entries
 
 

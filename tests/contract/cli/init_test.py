@@ -189,3 +189,16 @@ def test_a_refused_addition_writes_nothing(cluster, words, fault, monkeypatch, c
     assert main(["init", *words.split()], {}) == 1
     assert fault in capsys.readouterr().err
     assert contents(cluster) == before
+
+
+def test_the_file_of_a_single_first_server_never_starts_it_alone_again(tmp_path, capsys):
+    assert main(["init", f"-out={tmp_path}", "ca1=192.0.2.1"], {}) == 0
+    alone = loaded(tmp_path / "ca1")
+
+    for each in ("ca2=192.0.2.2", "ca3=192.0.2.3"):
+        assert main(["init", "-add", f"-out={tmp_path}", each], {}) == 0
+
+    first = loaded(tmp_path / "ca1")
+    assert ([*first.peers], first.join_existing, first.acl) == (["ca1", "ca2"], True, alone.acl)
+    assert (tmp_path / "ca1/agent.hcl").stat().st_mode & 0o77 == 0
+    assert capsys.readouterr().out.count("Appended the new servers") == 1
