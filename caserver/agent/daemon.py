@@ -42,10 +42,10 @@ from caserver.net.descriptors import Shares, raise_limit
 from caserver.net.service_manager import notify, release_reloads
 from caserver.node.to_leader import NoPeers
 from caserver.providers.registry import config_formats
-from caserver.raft.ports import Leadership
 from caserver.raft.storage.data_dir import REMOVED
 from caserver.raft.storage.journal import JournalFailed
 from caserver.state.configuration import CAConfiguration, parse_initial
+from caserver.state.log import is_removed
 
 if TYPE_CHECKING:
     from caserver.node.channel import Channel
@@ -105,7 +105,7 @@ class _Agent:
             notify(os.environ, "READY=1")  # without a leader, too: the other servers may start later
             collect_garbage_rarely()
             try:
-                ends = (self._stopping.wait(), log.changed(_is_removed, seen=False))
+                ends = (self._stopping.wait(), log.changed(is_removed, seen=False))
                 await first(*ends, asyncio.shield(log.fatal), asyncio.shield(self._supervisor.failed))
             except Exception as exc:  # noqa: BLE001 - any failure of the log or of background work ends the agent
                 self._failed = True
@@ -216,10 +216,6 @@ class _Agent:
             await served.close(grace=GRACE_AFTER_FAILURE)
         else:
             await served.close()
-
-
-def _is_removed(_: object, leadership: Leadership) -> bool:
-    return leadership.is_removed
 
 
 def _initial_configuration(config: AgentConfig) -> CAConfiguration | None:

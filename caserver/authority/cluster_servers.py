@@ -108,7 +108,6 @@ class ClusterServers:
             raise Conflict(outcome.reason)
         if outcome.verdict is Verdict.CHANGED:
             self._record({**fields, "peer": outcome.name})
-            _log.info("list of servers changed", operation=operation, peer=outcome.name, address=address)
         return outcome
 
     async def _transfer(self, caller: Caller, request: TransferLeadership) -> LeadershipMoved:

@@ -196,8 +196,8 @@ def add_peer_command(peer: Peer, port: int) -> str:
     return f"caserver operator raft add-peer {peer.name} -address={shlex.quote(host_port(peer.address, port))}"
 
 
-def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str, AgentConfig, dict[str, Peer]]:
-    """Return the source of the cluster's settings, these settings, and all servers that it names."""
+def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str, AgentConfig]:
+    """Return the newest source of the cluster's settings, and these settings."""
     remedy = "on a running server, add -config-dir=/etc/caserver/conf.d"
     if given := parsed.texts("config-file"):
         configs = {", ".join(given): load(parsed, environ, initialized=True)}
@@ -217,7 +217,7 @@ def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str
             f"{source}: -add needs peer blocks, and tls and acl as init writes them; copy this configuration instead, "
             "and set node_name, a peer block for the new server and join_existing = true"
         )
-    return source, config, {name: peer for each in configs.values() for name, peer in each.peers.items()}
+    return source, config
 
 
 def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path) -> None:
@@ -226,7 +226,8 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
 
     if taken := [name for name in new.peers if os.path.lexists(out / name)]:
         raise CommandFailed(f"{out / taken[0]} exists, and init never overwrites; choose another name, or move it away")
-    source, present, known = _present(parsed, environ, out)
+    source, present = _present(parsed, environ, out)
+    known = present.peers
     if is_loopback(new.own_address) != is_loopback(present.own_address):
         raise CommandFailed(f"{source} has {present.own_address}; use loopback for all servers or for none")
     addresses = {each.address for each in new.peers.values()}

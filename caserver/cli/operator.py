@@ -69,7 +69,7 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except ClientError as exc:
         raise _failed("Error adding peer", exc) from exc
     say(f'Added peer "{name}". The servers are {", ".join(servers)}.')
-    say(f"Copy the `peer` block of {name} into the files of the other servers; they need no restart.")
+    say("Make the `peer` blocks of every server name these, and no others. That needs no restart.")
     if len(servers) % 2 == 0:
         complain(f"Warning: {len(servers)} servers tolerate no more failures than {len(servers) - 1}; use 3 or 5")
 

@@ -149,7 +149,7 @@ class Changes:
         if (is_listed or is_linked) and address is not None and address[:2] != change.address[:2]:
             remedy = "to move it, change its own `peer` block and restart it" if is_listed else "give that address"
             return ChangeAnswer(Verdict.REFUSED, name, f"{name} is at {address}, not at {change.address}: {remedy}")
-        if is_listed:
+        if name == self._node or (is_listed and name in present and members.has_log(name)):
             return ChangeAnswer(Verdict.UNCHANGED, name)
         if not members.addresses.listens:
             return ChangeAnswer(Verdict.REFUSED, name, _DEAF)
@@ -164,7 +164,7 @@ class Changes:
             reason = f"{name} has caught up, and waits for its vote"
         else:
             return None
-        return ChangeAnswer(Verdict.WAITING, name, reason)
+        return ChangeAnswer(Verdict.WAITING, name, f"{reason}; it is listed already" if is_listed else reason)
 
     def _against_removing(self, name: str) -> ChangeAnswer | None:
         members = self._members

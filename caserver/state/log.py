@@ -84,6 +84,11 @@ async def commit(log: Log, command: Command) -> None:
         raise Conflict(f"{type(command).__name__}: {result.reason} {result.detail}".rstrip())
 
 
+def is_removed(_state: CAState, leadership: Leadership) -> bool:
+    """Selector of ``Log.changed``: whether this server was removed from its cluster."""
+    return leadership.is_removed
+
+
 async def passed(log: Log, index_of: Callable[[CAState, Leadership], int], index: int) -> None:
     """Wait until the selected index is greater than ``index``."""
     while (current := index_of(log.state, log.leadership)) <= index:

@@ -40,8 +40,8 @@ from caserver.operations.cluster import (
     ServersRead,
     TransferLeadership,
 )
-from caserver.raft.ports import Leadership
 from caserver.state.key_change import keyring_status, steps_for_clients
+from caserver.state.log import is_removed
 
 AUDIT_ENTRIES = 20  # in an answer, by default
 _GIVEN_MAX = 300  # characters of a name or an address; valid ones are shorter
@@ -128,19 +128,15 @@ async def remove_peer(node: NodeView, call: Call) -> Reply:
         missing = "either ?id with the server's ID or ?address with IP:port of peer to remove"
         raise InvalidRequest(f"Bad request: Must specify {'only one of ?id or ?address' if name else missing}")
     address = host_port(*found) if (found := _address(node, given)) else given
-    if name == node.node_name or address == node.cluster.raft_address(node.node_name):
-        # A removed server stops, so it may not live to get the answer of the leader.
-        await first(node.log.changed(_is_removed, seen=False), _change_peers(node, call, RemovePeer(node.node_name)))
-        return Reply()
+    holders = [each for each in node.log.leadership.peers if node.cluster.raft_address(each) == address]
+    is_own = name == node.node_name if name else address == node.cluster.raft_address(node.node_name) and not holders
+    # A removed server stops, so it may not live to get the answer of the leader.
+    ends = [node.log.changed(is_removed, seen=False)] if is_own else []
     try:
-        await _change_peers(node, call, RemovePeer(name, address))
+        await first(*ends, _change_peers(node, call, RemovePeer(name, address)))
     except NotFound as exc:
         raise InvalidRequest(f"{'id' if name else 'address'} {json.dumps(name or given)} {exc.detail}") from exc
     return Reply()
-
-
-def _is_removed(_: object, leadership: Leadership) -> bool:
-    return leadership.is_removed
 
 
 def _address(node: NodeView, given: str) -> tuple[str, int] | None:

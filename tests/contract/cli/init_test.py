@@ -202,3 +202,10 @@ def test_the_file_of_a_single_first_server_never_starts_it_alone_again(tmp_path,
     assert ([*first.peers], first.join_existing, first.acl) == (["ca1", "ca2"], True, alone.acl)
     assert (tmp_path / "ca1/agent.hcl").stat().st_mode & 0o77 == 0
     assert capsys.readouterr().out.count("Appended the new servers") == 1
+
+
+def test_a_reused_address_leaves_later_folders_usable(cluster):
+    for each in ("ca3=192.0.2.2", "ca4=192.0.2.4", "ca5=192.0.2.5"):
+        assert main(["init", "-add", f"-out={cluster}", each], {}) == 0
+
+    assert [*loaded(cluster / "ca5").peers] == ["ca1", "ca3", "ca4", "ca5"]

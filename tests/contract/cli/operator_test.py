@@ -184,7 +184,7 @@ def test_add_peer_shows_new_progress_and_outlasts_an_election(capsys):
     assert [each.target for each in server.asked] == [
         "/v1/operator/raft/peer?address=%5B%3A%3A1%5D%3A1&dc=dc1&id=n4"
     ] * 4
-    assert out.startswith('Added peer "n4". The servers are n1, n2, n3, n4.\nCopy the `peer` block of n4 ')
+    assert out.startswith('Added peer "n4". The servers are n1, n2, n3, n4.\nMake the `peer` blocks ')
     assert err.splitlines() == [
         "n4 catches up",
         "Unexpected response code: 500 (No cluster leader)",

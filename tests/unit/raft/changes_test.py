@@ -219,6 +219,16 @@ def test_a_name_in_use_is_not_added_at_another_address():
     assert attempt(lab, adding("B")) == ChangeAnswer(Verdict.UNCHANGED, "B")
 
 
+def test_adding_a_listed_server_waits_until_it_votes():
+    lab = led("ABC")
+    lab.crash("C")
+    assert attempt(lab, adding("C")).reason.endswith("; it is listed already")
+
+    spare(lab, "C")
+
+    assert {attempt(lab, adding(name)).verdict for name in "AC"} == {Verdict.UNCHANGED}
+
+
 def test_a_leader_that_does_not_listen_adds_nobody():
     lab = Lab("A")
 

@@ -138,6 +138,15 @@ async def test_a_removal_outlasts_an_election_and_an_unknown_outcome():
         assert await recorded(world) == ["Remove peer: n3, 127.0.0.1:18631, outcome unknown"]
 
 
+async def test_a_new_server_at_the_address_of_a_dead_one_removes_that_one_and_not_itself():
+    async with running(dev=False, node="n2") as world:
+        dead = world.log.addresses["n3"]
+        world.log.addresses = {**world.log.addresses, "n2": dead}
+
+        assert (await world.fetch("DELETE", f"{PEER}?address={dead}")).status == 200
+        assert world.log.leadership.servers == ["n1", "n2"]
+
+
 async def test_the_leader_is_removed_by_its_successor():
     async with running(dev=False, node="n2") as world:
         assert (await world.fetch("DELETE", f"{PEER}?id=n1", advance=5)).status == 200
