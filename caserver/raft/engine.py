@@ -40,6 +40,7 @@ from caserver.raft.messages import (
     TimeoutNow,
     VoteRequest,
 )
+from caserver.raft.obstacle import obstacle
 from caserver.raft.peers import Outbox, PeerView, is_majority
 from caserver.raft.ports import (
     ChangeOutcome,
@@ -445,7 +446,7 @@ class Engine:
             addresses={name: address for name, address in addresses.items() if address is not None},
             list_index=members.configuration.index,
             silences={peer: now - max(view.heard_at, view.linked_at) for peer, view in listed.items()},
-            obstacle=members.obstacle(),
+            obstacle=obstacle(members),
             keys=keys if members.keys is None else keys | {self._node: members.keys},
             releases=releases,
             excluded="" if is_majority(listed.keys() - conflicts, listed) else min(conflicts.values()),

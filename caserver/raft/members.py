@@ -33,22 +33,11 @@ from caserver.raft.storage.journal import Journal
 REPORT_SECONDS = 1.0  # between two reports to each peer, and between two proposals to promote the same learner
 INVITED_SECONDS = 10.0  # for which the leader tries to connect to a server after a request to add it
 
-_WITH_VOTE = {Stage.FORMING, Stage.MEMBER}
-_WITHOUT_ENTRIES = {Stage.EMPTY, Stage.FORMING}
-_NOT_FORMED = "a new cluster elects its first leader once every listed server takes part; missing: "
-_NOT_RESUMED = (
-    "after -restore, an import or a migration, the first election waits for every listed server; missing: {}. "
-    "With -restore, give each the same file and ca_config. Otherwise, if the data of a server "
-    "is lost, stop all, run `caserver operator recover export` on the others, and `import` on all"
-)
+WITH_VOTE = {Stage.FORMING, Stage.MEMBER}
+WITHOUT_ENTRIES = {Stage.EMPTY, Stage.FORMING}
 _EARLIER_MIGRATION = (
     ". If you migrated a second time, keep this data directory instead: {} may have missed the way back "
     "(`caserver help upgrading`)"
-)
-_NOTHING_TO_REJOIN = (
-    "there is nothing to rejoin: no server of this cluster ever held an entry; "
-    "if its data is lost, start all with -restore; for a new CA, remove -rejoin and join_existing, and empty the data "
-    "directory of this server"
 )
 
 
@@ -74,7 +63,7 @@ class Members:
         """``rejoin`` and ``origin`` as in ``Engine``; ``run_id`` differs for every start of the process."""
         self._node, self.peers, self._core, self._outbox = node, peers, core, outbox
         self._marker, self._clock, self._run_id = marker, clock, run_id
-        self._rejoin, self._origin, self._compaction = rejoin, origin, compaction
+        self._rejoin, self.origin, self._compaction = rejoin, origin, compaction
         self._proposed: dict[str, float] = {}  # run ID of a learner -> time of the last proposal to promote it
         self._caught_up_at = 0  # the commit index at the last report; a learner may never reach the present one
         self.keys: KeyReport | None = None  # of this server
@@ -163,7 +152,7 @@ class Members:
     def stage(self) -> Stage:
         """The stage of this server."""
         if self.has_vote:
-            return Stage.MEMBER if self._core.last()[1] > self._origin else Stage.FORMING
+            return Stage.MEMBER if self._core.last()[1] > self.origin else Stage.FORMING
         return Stage.LEARNER if self._rejoin or self.is_removed else Stage.EMPTY
 
     @property
@@ -193,7 +182,7 @@ class Members:
         """
         if self.stage is not Stage.FORMING:
             return self.has_vote and self.is_listed
-        return all(self.is_voter(peer) and self.peers[peer].snapshot_index <= self._origin for peer in self.others)
+        return all(self.is_voter(peer) and self.peers[peer].snapshot_index <= self.origin for peer in self.others)
 
     def report(self) -> None:
         """Describe this server to every connected peer."""
@@ -250,7 +239,7 @@ class Members:
 
     def has_log(self, peer: str) -> bool:
         """Whether ``peer`` reported that it has a vote, and so remembers its promises."""
-        return self.peers[peer].stage in _WITH_VOTE
+        return self.peers[peer].stage in WITH_VOTE
 
     def knows_its_removal(self, peer: str) -> bool:
         """Whether ``peer`` has seen the latest removal of its name, if any. Until then, its vote may be about to end."""
@@ -295,13 +284,13 @@ class Members:
     def try_to_form(self, peer: str) -> None:
         """Give this empty server a vote if all servers are new; Corrupt if the report of ``peer`` shows an old cluster."""
         if self.peers[peer].stage is Stage.MEMBER:
-            found = "holds no log" if self._origin == FIRST_INDEX else "holds an import and no later entry"
+            found = "holds no log" if self.origin == FIRST_INDEX else "holds an import and no later entry"
             raise Corrupt(
                 f"the data directory of this server {found}, but {peer} is a member of a cluster that lists this server: "
                 "if its disk was lost or replaced, start it with -rejoin; if not, give it its old data directory back"
-                + ("" if self._origin == FIRST_INDEX else _EARLIER_MIGRATION.format(peer))
+                + ("" if self.origin == FIRST_INDEX else _EARLIER_MIGRATION.format(peer))
             )
-        if self.others and all(self.peers[each].stage in _WITHOUT_ENTRIES for each in self.others):
+        if self.others and all(self.peers[each].stage in WITHOUT_ENTRIES for each in self.others):
             self.become_voter()
 
     def promote_learners(self, next_indexes: Mapping[str, int], *, settled: float) -> None:
@@ -330,37 +319,3 @@ class Members:
         """Give this server a vote; ``since`` is the index of its promotion."""
         self._marker.mark_initialised(since)
         self.report()
-
-    # -- a new cluster that does not form
-
-    def obstacle(self) -> str | None:
-        """Return why a new cluster cannot elect its first leader, with the remedy; None in any other cluster."""
-        if self.stage is Stage.LEARNER:
-            reason = _NOT_RESUMED.format("this server") if self._has_import() else _NOTHING_TO_REJOIN
-            return reason if self._nobody_has_entries() else None
-        needed = {Stage.EMPTY: _WITHOUT_ENTRIES, Stage.FORMING: _WITH_VOTE}.get(self.stage)
-        if needed is None:
-            return None
-        stages = {peer: self.peers[peer].stage for peer in self.others}
-        missing = [f"{peer} ({self._shown(stage)})" for peer, stage in stages.items() if stage not in needed]
-        if not self._has_import():
-            return _NOT_FORMED + ", ".join(missing) if missing else None
-        index, latest = max(((self.peers[peer].snapshot_index, peer) for peer in self.others), default=(0, ""))
-        if not missing and index > self._origin:
-            missing = [f"{latest} (it has the most recent state)"]
-        return _NOT_RESUMED.format(", ".join(missing)) if missing else None
-
-    def _has_import(self) -> bool:
-        """Whether a server of this cluster without entries began with a state."""
-        return self._origin > FIRST_INDEX or any(view.snapshot_index for view in self.peers.values())
-
-    def _nobody_has_entries(self) -> bool:
-        stages = {view.stage for view in self.peers.values()}
-        return bool(stages) and stages <= _WITHOUT_ENTRIES | {Stage.LEARNER}
-
-    def _shown(self, stage: Stage) -> str:
-        if stage is Stage.UNKNOWN:
-            return "not heard since this server started"
-        if stage is Stage.LEARNER and self._nobody_has_entries() and not self._has_import():
-            return "learner: remove -rejoin and join_existing there, and empty its data directory"
-        return stage.value

@@ -358,7 +358,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
             _log.info(event, reason="data_dir was imported or migrated" if imported else _STAGES[stage])
         if self._clock.monotonic() >= self._obstacle_due:
             self._obstacle_due = self._clock.monotonic() + _OBSTACLE_EVERY
-            obstacle = engine.members.obstacle()
+            obstacle = self._leadership.obstacle
             if obstacle is not None:
                 _log.warning("the new cluster has no leader yet", reason=obstacle)
 

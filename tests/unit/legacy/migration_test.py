@@ -79,7 +79,9 @@ def test_the_first_election_names_the_server_that_it_waits_for():
     lab.run(3)
 
     assert lab.leaders() == []
-    assert re.search(r"missing: b \(it has the most recent state\).*recover export", lab["a"].engine.members.obstacle())
+    assert re.search(
+        r"missing: b \(it has the most recent state\).*recover export", lab["a"].engine.leadership().obstacle
+    )
 
 
 def test_a_server_that_was_lost_before_the_migration_is_told_to_import():
@@ -90,7 +92,7 @@ def test_a_server_that_was_lost_before_the_migration_is_told_to_import():
     lab.run(3)
 
     for name in "abc":
-        obstacle = lab[name].engine.members.obstacle()
+        obstacle = lab[name].engine.leadership().obstacle
         assert "recover export" in obstacle
         assert "empty" not in obstacle.replace("(empty)", "")
 
