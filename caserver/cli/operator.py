@@ -191,7 +191,7 @@ COMMANDS = (
     ),
     Command(
         words="operator raft add-peer",
-        description="Add a server to the running cluster. First start it with -rejoin. The command waits until the "
+        description="Add a server to the running cluster. First start it with -rejoin or join_existing. The command waits until the "
         "server has caught up and votes. It is safe to repeat.",
         usage="[options] NAME",
         example="caserver operator raft add-peer ca4 -address=10.0.0.4",

@@ -181,6 +181,11 @@ def _report(config: AgentConfig, plan: Import, *, changed: bool) -> None:
             f"WARNING: there are exports of only {total - len(plan.missing)} of the {total} old servers. Changes "
             f"that only {', '.join(plan.missing)} acknowledged are LOST. Never start those servers with their old data again."
         )
+    if stale := sorted({*config.peers} & plan.chosen.removed.keys() - {*plan.chosen.members}):
+        complain(
+            f"WARNING: the `peer` blocks name {', '.join(stale)}, which the cluster had removed, and the first election "
+            "waits for them. If that is a mistake, correct the blocks, move the data directory away and import again."
+        )
     lines = [_described(each) for each in plan.exports]
     if changed:
         names = ", ".join(sorted({config.node_name, *config.peers}))

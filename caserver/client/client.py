@@ -258,7 +258,7 @@ class Client:
                     raise
                 reason = str(exc)
             if time.monotonic() >= until:
-                remedy = "repeat the command until it succeeds, and keep the data_dir of the new server until then"
+                remedy = "correct that, and repeat the command; if the new server has caught up, keep its data_dir"
                 raise ClientError(f"the addition of {name} is not confirmed after {timeout:g} s: {reason}", remedy)
             if progress is not None and reason != before:
                 progress(reason)

@@ -61,9 +61,6 @@ def read_peers(reader: ConfigReader, given: Mapping[str, object], *, join_existi
     if peers and reader.dev:
         reader.faults.append(Fault("peer", "-dev starts a single server", "remove the peer blocks or -dev"))
     _check_endpoints(reader, peers)
-    if join_existing and len(given) <= 1 and not reader.incomplete:
-        remedy = "add peer blocks for this server and for one of the cluster, or remove join_existing"
-        reader.faults.append(Fault("join_existing", "no other server has a peer block", remedy))
     if peers and len(peers) % 2 == 0 and not join_existing:
         reader.warnings.append(
             f"peer: {len(peers)} servers tolerate no more failures than {len(peers) - 1}; begin a cluster with 3 or 5, "

@@ -1,11 +1,12 @@
 """Real servers are added, replaced and removed while their cluster runs."""
 
 import itertools
+import shutil
 import sys
 
 import pytest
 
-from tests.cluster.recover_test import exported, import_everywhere, stop, told
+from tests.cluster.recover_test import exported, import_everywhere, imported, stop, told
 from tests.testkit.changing import check_load, check_removed, replace_all, steady_load
 from tests.testkit.cluster import CONFIGURATION, Cluster, run_cli
 from tests.testkit.torture_load import CONNECT
@@ -185,6 +186,8 @@ def test_the_offline_recovery_follows_online_changes_and_they_follow_it(cluster)
     stop(cluster)
 
     files = [exported(node) for node in cluster.nodes[1:]]  # a majority of the present list only
+    assert "which the cluster had removed" in imported(cluster.nodes[0], files).stderr  # its blocks are outdated
+    shutil.rmtree(cluster.nodes[0].data_dir)
     for node in cluster:
         node.write_peers(cluster)
         node.extra.clear()

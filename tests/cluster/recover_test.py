@@ -83,8 +83,11 @@ def test_growing_from_one_to_three_to_five_and_back(tmp_path: Path) -> None:
         with Cluster(tmp_path, names, secret=secret) as cluster:
             old = next(node for node in cluster if node.data_dir.exists())
             cluster.start(old)  # a new list in the configuration is not enough
-            wait_for("the node to refuse", partial(_ended, old))
-            assert "cluster with all servers stopped by `caserver operator recover export` and `import`" in old.log
+            cluster.wait_for_log("the `peer` blocks differ from the list of servers", old)
+            cluster.kill(old)
+            if len(files) == 1:  # alone, it has led another term
+                files[0].unlink()
+                files = [exported(old)]
             import_everywhere(cluster, files)
             cluster.start_ready()
             assert all(told(each) == before for each in cluster)

@@ -86,8 +86,7 @@ def majority_lost(site: Site) -> None:
     servers.lose(*lost)
     link = site.alerted("CaserverNoLeader")
     site.alerted("CaserverServerDown", instance=servers.https(lost[0]))
-    (import_,) = blocks(link)
-    stop, export, _, start = blocks(_follow(link, "change-the-list-of-servers"))
+    stop, export, import_, start = blocks(link)
 
     servers.on(survivor).type(*stop, *export)
     (file,) = servers.on(survivor).home.glob("*.export")

@@ -335,7 +335,7 @@ class Streams:
         if peer is None:
             raise _Refused(hello.node, "its certificate names no server")
         if dialled not in {None, peer}:
-            raise _Refused(peer, f"server {peer} answers there: correct the `peer` addresses")
+            raise _Refused(peer, f"server {peer} answers there: correct the name or the address")
         reason = self._mistake(hello, peer)
         if reason is None:
             self._membership.hear(hello)

@@ -158,7 +158,9 @@ class DataDir:
         is_empty = stored is None or not (stored.initialised or stored.imported or stored.migrated)
         marker = _continued(stored, fresh, rejoin=rejoin or (join_existing and is_empty))
         if fresh.single and marker.rejoining:
-            raise Corrupt(f"there are no other servers to rejoin, this is a single server; {_REMEDY_SINGLE}")
+            raise Corrupt(
+                f"there are no other servers to rejoin (-rejoin, join_existing), this is a single server; {_REMEDY_SINGLE}"
+            )
         if stored is not None and stored.node != node:  # it never had a vote, and its log belongs to the former name
             disk.replace(SNAPSHOT_FILE, None)  # first: a snapshot without a log is refused
             disk.replace(JOURNAL_FILE, None)

@@ -198,7 +198,7 @@ def test_add_peer_shows_new_progress_and_outlasts_an_election(capsys):
         (
             '{"Progress": "n4 is not connected"}',
             202,
-            "not confirmed after 0 s: n4 is not connected\nRepeat the command",
+            "not confirmed after 0 s: n4 is not connected\nCorrect that, and repeat",
         ),
         ("no majority", 409, "Error adding peer: Unexpected response code: 409 (no majority)\n"),
         ("method PUT not allowed", 405, "Upgrade every server, then run `caserver operator upgrade finish`"),

@@ -411,13 +411,12 @@ def test_join_keys_are_ignored_beside_peer_blocks(tmp_path: Path) -> None:
     assert config.warnings == ("ignored settings of Consul, which have no meaning here: bootstrap_expect, retry_join",)
 
 
-def test_a_server_that_joins_needs_one_other_peer_block(tmp_path):
+def test_a_server_that_joins_may_have_any_number_of_peer_blocks(tmp_path):
     own, other = list(PEERS.items())[:2]
     joining = {**CLUSTER, "node_name": own[0], "join_existing": True}
 
     assert load({**joining, "peer": dict([own, other])}, at=tmp_path).warnings == ()
-    with pytest.raises(InvalidConfig, match="join_existing: no other server has a peer block"):
-        load({**joining, "peer": dict([own])}, at=tmp_path)
+    assert load({**joining, "peer": dict([own])}, at=tmp_path).join_existing  # the only survivor, after an import
 
 
 def test_two_servers_and_exposed_http_give_warnings(tmp_path: Path) -> None:

@@ -283,6 +283,10 @@ class TestSingleNode:
     def test_a_single_server_cannot_rejoin(self) -> None:
         assert "no other servers to rejoin" in self.refused(MemoryDisk(), rejoin=True)
 
+    def test_join_existing_never_begins_a_cluster(self) -> None:
+        with pytest.raises(Corrupt, match="no other servers to rejoin"):
+            DataDir.open(MemoryDisk(), keyring=KEYRING, node="n1", names=("n1",), join_existing=True)
+
     def test_a_learner_without_peers_gets_no_vote(self) -> None:
         disk = MemoryDisk()
         started(disk, rejoin=True)
