@@ -34,6 +34,7 @@ class Lists:
         self._undecided: dict[tuple[int, int], Servers] = {}  # by index and term; they may still be committed
         self._newest = (0, 0)  # index and term of the last committed entry
         self._removals: dict[str, int] = {}  # name -> index of its last committed removal
+        self._removed_runs: set[str] = set()  # these processes may end although they have no vote
 
     @property
     def servers(self) -> Servers:
@@ -87,6 +88,7 @@ class Lists:
             self._count("server added" if configuration.servers.keys() - {*self.servers} else "server removed")
             self.history.append(tuple(sorted(configuration.servers)))
             self._removals |= {name: each.index for name, each in configuration.removed.items()}
+            self._removed_runs |= {each.run_id for each in configuration.removed.values()}
 
     def told(self, name: str, *, listed: bool, since: int) -> None:
         """Check the answer to an operator; ``since`` is the length of ``history`` before the request."""
@@ -96,9 +98,13 @@ class Lists:
                 f"the {'addition' if listed else 'removal'} of {name} was acknowledged; the list is {self.servers}"
             )
 
-    def check_removal(self, node: Node) -> None:
+    def check_removal(self, life: Life) -> None:
         """Check the disk of a process that has ended."""
-        if node.platter.durable.removed and (node.name in self.servers or not self.is_removed(node)):
+        node = life.node
+        if life.engine is None or not node.platter.durable.removed:
+            return
+        is_meant = self.is_removed(node) or life.engine.members._run_id in self._removed_runs
+        if node.name in self.servers or not is_meant:
             self._fail(f"{node.name} ended as removed; the list is {self.servers}")
 
 

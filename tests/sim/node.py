@@ -32,7 +32,7 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.raft.elections import Timing
 from caserver.raft.engine import Engine
 from caserver.raft.messages import Message
-from caserver.raft.ports import ChangeOutcome, Committed, Leadership, NotCommitted, Outcome, Seals, ServerChange
+from caserver.raft.ports import ChangeOutcome, Committed, NotCommitted, Outcome, Seals, ServerChange
 from caserver.raft.replicated_log import ReplicatedLog
 from caserver.raft.status import RaftStatus
 from caserver.raft.storage.data_dir import DataDir
@@ -40,7 +40,7 @@ from caserver.raft.storage.journal import Journal
 from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.raft.thread import bind_cluster, bind_level
 from caserver.state.commands import Command, IssueLeaves, Result
-from caserver.state.log import Log
+from caserver.state.log import Log, is_removed
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
@@ -353,7 +353,7 @@ class Life:
 
     async def _end_when_removed(self) -> None:
         """Stop like the agent, which first answers the requests in progress."""
-        await self.log.changed(_is_removed, seen=False)
+        await self.log.changed(is_removed, seen=False)
         await self.node.clock.sleep(self.setting.chance.choice((0.0, 0.05, 1.0)))
         self.witness.count("removed server ended")
         self.die(Death.KILLED)
@@ -461,10 +461,6 @@ class Life:
         for reply in tuple(self.replies):
             if not reply.done():
                 reply.set_exception(ConnectionResetError("the node died"))
-
-
-def _is_removed(_state: CAState, leadership: Leadership) -> bool:
-    return leadership.is_removed
 
 
 def address_of(host: str) -> ServerAddress:

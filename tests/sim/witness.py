@@ -155,7 +155,7 @@ class Witness:
     def died(self, life: Life) -> None:
         self._views.pop(life, None)
         self._by_process.pop(life.process, None)
-        self.lists.check_removal(life.node)
+        self.lists.check_removal(life)
 
     def stopped(self, life: Life, exc: BaseException) -> None:
         """A process may stop by itself only if its disk was lost or is full, or if it was removed."""
