@@ -50,17 +50,15 @@ class AddressBook:
         self._announced[name] = address
 
     def of(self, name: str) -> ServerAddress | None:
-        """Return the address that answered last, or otherwise the first one to try."""
+        """Return the address that answered last, or otherwise that in the log: an untried block may be older."""
         candidates = self._candidates(name)
-        reached = self._reached.get(name)
-        return next((each for each in candidates if reached and each[:2] == reached[:2]), next(iter(candidates), None))
+        return candidates[_position(candidates, self._reached.get(name), self.wanted.get(name))] if candidates else None
 
     def to_try(self, name: str) -> ServerAddress | None:
         """Return the address for the next attempt; None if none is known."""
-        candidates, usual = self._candidates(name), self.of(name)
-        if usual is None:
-            return None
-        return candidates[(candidates.index(usual) + self._failures.get(name, 0)) % len(candidates)]
+        candidates = self._candidates(name)
+        turn = _position(candidates, self._reached.get(name)) + self._failures.get(name, 0)
+        return candidates[turn % len(candidates)] if candidates else None
 
     def reached(self, name: str, address: ServerAddress) -> None:
         """Note that the server answered at ``address``."""
@@ -79,3 +77,9 @@ class AddressBook:
             forward_port = each.forward_port or (announced.forward_port if announced else 0)
             found.setdefault(each[:2], each._replace(forward_port=forward_port))
         return list(found.values())
+
+
+def _position(candidates: list[ServerAddress], *preferred: ServerAddress | None) -> int:
+    """Return the position of the first preferred address among the candidates; 0 if there is none."""
+    places = [each[:2] for each in candidates]
+    return next((places.index(each[:2]) for each in preferred if each and each[:2] in places), 0)

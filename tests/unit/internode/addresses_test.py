@@ -17,7 +17,16 @@ def test_all_addresses_are_tried_in_turn():
         addresses.failed("b", "no answer")
 
     assert tried == [BLOCK, HELLO, LOG, BLOCK]
-    assert (addresses.of("b"), addresses.to_try("c")) == (BLOCK, None)
+    assert addresses.to_try("c") is None
+
+
+def test_an_outdated_block_does_not_replace_the_address_in_the_log_while_the_server_is_away():
+    addresses = book()
+    assert addresses.of("b") == LOG
+
+    addresses.reached("b", BLOCK)
+
+    assert addresses.of("b") == BLOCK
 
 
 def test_the_address_that_answered_is_used_until_nothing_names_it():
