@@ -56,6 +56,11 @@ class Lists:
         durable = node.platter.durable
         return durable.voter and self._removals.get(node.name, 0) > durable.since
 
+    def may_end(self, node: Node) -> bool:
+        """Whether a committed removal concerns this disk, or names the process on it."""
+        is_named = node.life is not None and node.life.engine.members._run_id in self._removed_runs
+        return is_named or node.platter.durable.removed or self.is_removed(node)
+
     def begin(self, names: Collection[str]) -> None:
         """Begin a generation."""
         self._first, self._undecided, self._removals = tuple(sorted(names)), {}, {}

@@ -328,7 +328,7 @@ class ListOperators:
             await self._must_change(RemoveServer(name))
         await until(self._has_no_removed, event="the end of the removed servers")
         spare = [node for name, node in fleet.nodes.items() if not fleet.is_needed(name)]
-        if spare := [node for node in spare if not self._lists.is_removed(node)]:
+        if spare := [node for node in spare if not self._lists.may_end(node)]:
             node = self._chance.choice(spare)
             await self._must_change(AddServer(node.name, node.address))
         await until(self._is_settled, event="a leader with a committed list")

@@ -375,7 +375,12 @@ class Witness:
         self._votes = {place: whom for place, whom in self._votes.items() if place[0] <= term}
         for command, index, entry_term in entries:
             known = self._committed.get(index)
-            if known is not None and index > entries[0][1] and (known.command, known.term) != (command, entry_term):
+            # The former import may have replaced its last entry, a list of servers, by an empty one.
+            if (
+                known is not None
+                and index > max(entries[0][1], self.began)
+                and (known.command, known.term) != (command, entry_term)
+            ):
                 self.fail(f"the import from {node} has another entry {index} than the committed one")
             if index == self.newest + 1:
                 self._adopt(node, command, index, entry_term, under=term)
