@@ -42,7 +42,7 @@ from caserver.net.descriptors import Shares, raise_limit
 from caserver.net.service_manager import notify, release_reloads
 from caserver.node.to_leader import NoPeers
 from caserver.providers.registry import config_formats
-from caserver.raft.storage.data_dir import REMOVED
+from caserver.raft.storage.data_dir import REMOVED, Removed
 from caserver.raft.storage.journal import JournalFailed
 from caserver.state.configuration import CAConfiguration, parse_initial
 from caserver.state.log import is_removed
@@ -59,7 +59,9 @@ _log = structlog.get_logger("caserver.agent")
 
 
 def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, restore: Path | None = None) -> int:
-    """Run one server until a signal or its removal; return 0 after an orderly stop, 1 after a failure, which is logged.
+    """Run one server until a signal or its removal; return 0 after an orderly stop, otherwise log the failure.
+
+    The code of a failure is 1, or ``EXIT_REMOVED`` if the server was removed before this start.
 
     ``read`` reads all settings again for a reload; InvalidConfig if they are invalid. Without it, a reload only reads the
     files again that ``config`` names. ``restore`` is a snapshot with which an empty data directory begins.
@@ -71,7 +73,7 @@ def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, r
         return asyncio.run(_serve(config, read or (lambda: config), restore))
     except (CaserverError, Corrupt, JournalFailed, OSError, ValueError) as exc:
         _log.error("the agent cannot run", reason=explain(exc))
-        return EXIT_REMOVED if str(exc) == REMOVED else EXIT_FAILED
+        return EXIT_REMOVED if isinstance(exc, Removed) else EXIT_FAILED
 
 
 async def _serve(config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> int:

@@ -6,10 +6,10 @@
 * the journal is an object of ours, and time comes from ``bind_monotonic``
 * election timeouts, sending of entries, applying, compaction and the queue of commands belong to ``Engine``
 * commits are counted by peer instead of by entry
-* the list of servers comes from entries of ours: pysyncobj pickles its own, and undoes them when a message is repeated
+* the list of servers comes from entries of ours: pysyncobj pickles its own, and lists a server that it has never heard
 
-Terms, votes, log matching, and its sets of voters and of read-only servers remain. ``assert_names`` checks at start that the installed version has every private name
-used here.
+Terms, votes, log matching, and its sets of voters and of read-only servers remain. ``assert_names`` checks at start that the
+installed version has every private name used here.
 """
 
 from __future__ import annotations

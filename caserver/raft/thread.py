@@ -66,9 +66,8 @@ class RaftSettings(Struct, frozen=True):
     """Settings of one server."""
 
     node: str
-    peers: Mapping[str, ServerAddress] = field(
-        default_factory=dict
-    )  # the ``peer`` blocks; with none, it does not listen
+    # The ``peer`` blocks; with none, the server does not listen.
+    peers: Mapping[str, ServerAddress] = field(default_factory=dict)
     bind: Address = ("127.0.0.1", 8300)
     multiplier: float = 3.0  # of the election timeout (0.3 to 0.6 s) and the heartbeat (60 ms)
     data_dir: Path | None = None  # None: memory only

@@ -59,6 +59,10 @@ _REMEDY_MIGRATE = (
 _log = structlog.get_logger(__name__)
 
 
+class Removed(Corrupt):
+    """The data directory is that of a removed server."""
+
+
 class Marker(msgspec.Struct, frozen=True):
     """The content of ``node.json``."""
 
@@ -151,7 +155,7 @@ class DataDir:
         fresh, keys = Marker.of(node, names), keyring.file_keys(MARKER_FILE)
         stored, fault = _look(disk, keys)
         if stored is not None and stored.removed:
-            raise Corrupt(REMOVED)
+            raise Removed(REMOVED)
         if stored is not None and (stored.initialised or stored.imported):
             _require_own(stored, fresh)
         _require_sound(stored, fault, single=fresh.single)
