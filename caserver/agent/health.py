@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Sequence
 from datetime import datetime
 
@@ -15,6 +14,7 @@ from caserver.api.documents import ca as documents
 from caserver.api.documents.servers import Degradation, Readiness
 from caserver.authority.upkeep.forecast import in_order, notice
 from caserver.environment import Clock, epoch_seconds
+from caserver.internode.addresses import add_peer_command
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time
 from caserver.raft.ports import Leadership
@@ -163,8 +163,7 @@ def _is_listed(_: CAState, leadership: Leadership) -> bool:
 def _unlisted(leadership: Leadership) -> str:
     if leadership.is_removed:
         return "this server was removed from the list of servers, and stops"
-    address = shlex.quote(str(leadership.addresses.get(leadership.node, "HOST:PORT")))
-    command = f"caserver operator raft add-peer {leadership.node} -address={address}"
+    command = add_peer_command(leadership.node, leadership.addresses.get(leadership.node, "HOST:PORT"))
     return f"this server is not on the list of servers, so it has no vote; run: {command}"
 
 

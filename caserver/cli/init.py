@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES, listed, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain, say, warn_of_even_servers
 from caserver.client.files import replacing
 from caserver.config.addresses import is_host, is_loopback
 from caserver.errors import InvalidConfig
-from caserver.net.host_port import host_port
+from caserver.internode.addresses import ServerAddress, add_peer_command
 from caserver.quoting import printable
 from caserver.text_files import read_text
 
@@ -191,11 +191,6 @@ def _write(out: Path, files: Mapping[str, str]) -> None:
         undo.pop_all()
 
 
-def add_peer_command(peer: Peer, port: int) -> str:
-    """Return the command that makes a running server a voter."""
-    return f"caserver operator raft add-peer {peer.name} -address={shlex.quote(host_port(peer.address, port))}"
-
-
 def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str, AgentConfig]:
     """Return the newest source of the cluster's settings, and these settings."""
     remedy = "on a running server, add -config-dir=/etc/caserver/conf.d"
@@ -227,11 +222,10 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     if taken := [name for name in new.peers if os.path.lexists(out / name)]:
         raise CommandFailed(f"{out / taken[0]} exists, and init never overwrites; choose another name, or move it away")
     source, present = _present(parsed, environ, out)
-    known = present.peers
     if is_loopback(new.own_address) != is_loopback(present.own_address):
         raise CommandFailed(f"{source} has {present.own_address}; use loopback for all servers or for none")
     addresses = {each.address for each in new.peers.values()}
-    others = [each for each in known.values() if each.name not in new.peers and each.address not in addresses]
+    others = [each for each in present.peers.values() if each.name not in new.peers and each.address not in addresses]
     if not others:
         raise CommandFailed(f"{source} has no other server to join; give the new one its own name and address")
     config = replace(present, peers=new.peers)
@@ -242,12 +236,13 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
         with replacing(Path(source)) as file:
             file.write(f"{text}\n# Added servers.\n{_blocks(config)}{_JOIN}\n".encode())
         say(f"Appended the new servers to {source}. If it is installed, copy that end to {present.node_name}, too.")
-    for each in known.values():
+    for each in present.peers.values():
         if each not in others:
             complain(f"Warning: left out {each.name} at {each.address}, whose name or address a new server takes")
     say(f"Wrote {', '.join(str(out / name) for name in new.peers)}, with the cluster secret of {source}.")
     say("Repeat there any later change of the secret, and your own settings in agent.hcl.\n")
-    _say_steps(config, out, [add_peer_command(each, config.ports.server) for each in new.peers.values()])
+    added = {name: ServerAddress(each.address, config.ports.server) for name, each in new.peers.items()}
+    _say_steps(config, out, [add_peer_command(name, address) for name, address in added.items()])
 
 
 def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -275,10 +270,7 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
         _write(whole, _files(config, whole, cluster_id_from(entropy.bytes(16))))
     except OSError as exc:
         raise CommandFailed(f"-out: cannot write {out} ({exc.strerror}); correct that, or give another path") from exc
-    if len(config.peers) % 2 == 0:
-        complain(
-            f"Warning: {len(config.peers)} servers tolerate no more failures than {len(config.peers) - 1}; use 3 or 5"
-        )
+    warn_of_even_servers(len(config.peers))
     say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n")
     _say_steps(config, out, ["caserver connect ca doctor", "caserver acl join-token create -service=web -out=web.join"])
 

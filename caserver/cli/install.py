@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
-from caserver.cli.init import add_peer_command
 from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
 from caserver.client import ClientSettings
 from caserver.config.interfaces import local_interfaces
 from caserver.errors import Corrupt
+from caserver.internode.addresses import ServerAddress, add_peer_command
 from caserver.quoting import last_argument
 from caserver.text_files import read_certificates, read_text
 
@@ -137,7 +137,7 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     machine.apply(restart=False, start=start)
     if start and not machine.dry_run:
         if config.join_existing:
-            command = add_peer_command(config.peers[config.node_name], config.ports.server)
+            command = add_peer_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
             say(f"If this server is new to the cluster, run with admin.env: {command}")
         say("When all servers run, check the cluster with: caserver connect ca doctor")
     if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original

@@ -10,7 +10,7 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags, client_settings, described
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
-from caserver.cli.output import complain, format_flag, say, show, table
+from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.client.files import replacing
 from caserver.fields import go_duration
@@ -70,8 +70,7 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
         raise _failed("Error adding peer", exc) from exc
     say(f'Added peer "{name}". The servers are {", ".join(servers)}.')
     say("Make the `peer` blocks of every server name these, and no others. That needs no restart.")
-    if len(servers) % 2 == 0:
-        complain(f"Warning: {len(servers)} servers tolerate no more failures than {len(servers) - 1}; use 3 or 5")
+    warn_of_even_servers(len(servers))
 
 
 def _failed(failure: str, exc: ClientError) -> CommandFailed:

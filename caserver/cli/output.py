@@ -89,3 +89,9 @@ def left(not_after: str, now: datetime | None) -> str:
         if count or parts:
             parts.append(f"{count}{unit}")
     return " ".join(parts[:2])
+
+
+def warn_of_even_servers(count: int) -> None:
+    """Warn if one server fewer would tolerate as many failures."""
+    if count % 2 == 0:
+        complain(f"Warning: {count} servers tolerate no more failures than {count - 1}; use 3 or 5")

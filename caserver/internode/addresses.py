@@ -6,6 +6,7 @@ are tried in this order until one answers. The certificate proves the name.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
@@ -21,6 +22,11 @@ class ServerAddress(NamedTuple):
 
     def __str__(self) -> str:
         return host_port(self.host, self.port)
+
+
+def add_peer_command(name: str, address: ServerAddress | str) -> str:
+    """Return the command that makes a running server a voter."""
+    return f"caserver operator raft add-peer {name} -address={shlex.quote(str(address))}"
 
 
 class AddressBook:

@@ -11,10 +11,9 @@ from caserver.errors import Corrupt
 from caserver.internode.addresses import ServerAddress
 from caserver.raft.ports import AddServer, ChangeAnswer, Committed, RemoveServer, Verdict
 from caserver.raft.thread import RaftSettings, RaftThread
+from tests.cluster.streams_test import WITHIN, until
 from tests.testkit.cluster import LOOPBACK, free_ports, give_back
 from tests.testkit.raftlab import KEYRING, Register
-
-WITHIN = 60.0
 
 
 class Servers:
@@ -48,12 +47,6 @@ class Servers:
 
     async def add(self, name):
         await self.change(AddServer(name, self.addresses[name]._replace(forward_port=0)))
-
-
-async def until(condition):
-    async with asyncio.timeout(WITHIN):
-        while not condition():  # noqa: ASYNC110 - it happens on other threads
-            await asyncio.sleep(0.01)
 
 
 @pytest.fixture
