@@ -1,8 +1,10 @@
 """caserver beside Consul, OpenBao and CFSSL, as far as they are installed.
 
-Three durable caserver servers with ACLs and audit trails; three Consul servers; one server of the others. Rounds alternate
-the order of the targets. The table shows medians, and the ratio of caserver to each peer within a round (lowest to highest).
-"cpu us" is the processor time of all servers of a target for one request.
+Three durable caserver servers with ACLs and audit trails; three Consul servers; one server of the others. The requests come
+from 500 clients in turn, each with its own token, service and CSR, and each request has another X-Request-Id.
+
+Rounds alternate the order of the targets. The table shows medians, and the ratio of caserver to each peer within a round
+(lowest to highest). "cpu us" is the processor time of all servers of a target for one request.
 
 A refused or broken request, a timeout or an invalid certificate ends the benchmark.
 """

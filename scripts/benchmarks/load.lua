@@ -1,7 +1,9 @@
 -- The requests that wrk sends for scripts/benchmarks/wrk.py. Arguments:
 --   same            one request again and again; wrk counts the answers without looking at them
 --   names [MS]      append another number to the path each time; wait MS milliseconds on average before each request
---   bodies FILE     PUT or POST the lines of FILE in turn
+--   varied FILE     the requests of FILE in turn, each with another X-Request-Id; the answers are counted like "same"
+--   issuing FILE    the same, and look at each answer
+-- A line of FILE has four fields between tabs: method, end of the path, a header, body. {number} changes each time.
 -- done() prints the figures. wrk goes on without this script if it has an error: then the figures are missing.
 
 local SAMPLE = 25
@@ -12,33 +14,43 @@ function setup(thread)
   worker = thread
 end
 
+-- Returns a function that gives the requests in turn, with a new number at each {number}.
+local function numbered(requests)
+  for place, text in ipairs(requests) do
+    requests[place] = {}
+    for part in (text .. "{number}"):gmatch("(.-){number}") do
+      table.insert(requests[place], part)
+    end
+  end
+  return function()
+    sent = sent + 1
+    return table.concat(requests[sent % #requests + 1], tostring(sent))
+  end
+end
+
+local function read_requests(file)
+  local requests = {}
+  wrk.headers["X-Request-Id"] = "{number}"
+  for line in io.lines(file) do
+    local method, path, name, value, body = line:match("^(.-)\t(.-)\t(.-): (.-)\t(.*)$")
+    wrk.headers[name] = value
+    table.insert(requests, wrk.format(method, wrk.path .. path, nil, body ~= "" and body or nil))
+  end
+  return requests
+end
+
 function init(args)
   if args[1] == "names" then
-    local head, tail = wrk.format(nil, wrk.path .. "{number}"):match("^(.-){number}(.*)$")
-    request = function()
-      sent = sent + 1
-      return head .. sent .. tail
-    end
+    request, response = numbered({ wrk.format(nil, wrk.path .. "{number}") }), look
     if args[2] then
       delay = function()
         return math.random(0, 2 * args[2])
       end
     end
-  elseif args[1] == "bodies" then
-    local requests = {}
-    wrk.headers["Content-Type"] = "application/json"
-    for line in io.lines(args[3]) do
-      requests[#requests + 1] = wrk.format(args[2], nil, nil, line)
-    end
-    request = function()
-      sent = sent + 1
-      return requests[sent % #requests + 1]
-    end
+  elseif args[1] == "varied" or args[1] == "issuing" then
+    request, response = numbered(read_requests(args[2])), args[1] == "issuing" and look or nil
   elseif args[1] ~= "same" then
     error("unknown requests: " .. tostring(args[1]))
-  end
-  if request then
-    response = look
   end
 end
 

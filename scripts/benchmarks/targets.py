@@ -6,12 +6,12 @@ import json
 import re
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
-from itertools import count
+from itertools import count, repeat
 from pathlib import Path
 from typing import Protocol
 
@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
-from scripts.benchmarks.wrk import Failed, Load
+from scripts.benchmarks.wrk import Failed, Load, Varied, write_requests
 from tests.testkit import openbao
 from tests.testkit.cluster import (
     ACL_SETTINGS,
@@ -47,13 +47,15 @@ WORKS = {
     "roots": "roots from the leader",
     "roots-follower": "roots from a follower",
     "cached-leaf": "cached leaf",
+    "roots-same": "roots, one identical request",
 }
 LEAF = "/v1/agent/connect/ca/leaf"
 ROOTS = "/v1/connect/ca/roots"
-SERVICES = 'service_prefix "" { policy = "write" }'  # the permission of the token in every request
-CSRS = 512
+NEW_SERVICES = 'service_prefix "new-" { policy = "write" }'
+SERVICES = [f"service-{number}" for number in range(500)]  # one for each client, which has its own token and CSR
 TRUST_DOMAIN = "11111111-2222-3333-4444-555555555555.consul"  # for peers that have none
 
+_JSON = {"Content-Type": "application/json"}
 _numbers = count(1)
 
 
@@ -72,14 +74,20 @@ class Target(Protocol):
 
 
 class CSRs:
-    """CSRs for different services, and a file with the body of a request for each of them."""
+    """A CSR for each service."""
 
-    def __init__(self, directory: Path, body: Callable[[str], object], trust_domain: str = TRUST_DOMAIN) -> None:
-        self.file = directory / "requests.jsonl"
-        keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(CSRS)]
+    def __init__(self, trust_domain: str = TRUST_DOMAIN) -> None:
+        keys = [ec.generate_private_key(ec.SECP256R1()) for _ in SERVICES]
         self._public_keys = {public_key_der(key.public_key()) for key in keys}
-        texts = [make_csr(key, ServiceID(trust_domain, "dc1", f"csr-{number}").uri) for number, key in enumerate(keys)]
-        self.file.write_text("".join(json.dumps(body(text)) + "\n" for text in texts))
+        uris = [ServiceID(trust_domain, "dc1", service).uri for service in SERVICES]
+        self._texts = list(map(make_csr, keys, uris))
+
+    def arguments(self, file: Path, method: str, headers: Iterable[str], body: Callable[[str], object]) -> list[str]:
+        """Write a request for each CSR, with its header, to a file; return the arguments of load.lua."""
+        requests = (
+            Varied(method, "", header, json.dumps(body(csr))) for header, csr in zip(headers, self._texts, strict=False)
+        )
+        return ["issuing", write_requests(file, requests)]
 
     def check(self, certificates: Sequence[str], roots: set[str]) -> None:
         """Check a sample of the signed certificates."""
@@ -106,26 +114,23 @@ class Mesh:
     def __init__(self, name: str, cluster: Cluster, *, signs: bool = False) -> None:
         self.name = name
         self.cluster = cluster
-        self.headers = {"X-Consul-Token": self._token()}
-        self._warm()
-        roots = cluster.leader().get(ROOTS).json()
+        leader = cluster.leader()
+        leader.put("/v1/acl/policy", {"Name": "bench", "Rules": NEW_SERVICES}, token=MANAGEMENT).json()
+        self._tokens = {service: self._token(leader, service) for service in SERVICES}
+        self.headers = {"X-Consul-Token": self._tokens[SERVICES[-1]]}
+        for node in cluster:
+            wait_for(f"{node.name} to accept the last token", partial(self._has_leaf, node, SERVICES[-1]))
+        roots = leader.get(ROOTS).json()
         self._roots = {root["RootCert"] for root in roots["Roots"]}
-        self._csrs = CSRs(cluster.directory, lambda csr: {"CSR": csr}, roots["TrustDomain"]) if signs else None
+        self._csrs = CSRs(roots["TrustDomain"]) if signs else None
 
-    def _token(self) -> str:
-        leader = self.cluster.leader()
-        policy = {"Name": "bench", "Rules": SERVICES}
-        leader.put("/v1/acl/policy", policy, token=MANAGEMENT).json()
-        created = leader.put("/v1/acl/token", {"Policies": [{"Name": "bench"}]}, token=MANAGEMENT)
-        return str(created.json()["SecretID"])
+    @staticmethod
+    def _token(leader: Node, service: str) -> str:
+        token = {"Policies": [{"Name": "bench"}], "ServiceIdentities": [{"ServiceName": service}]}
+        return str(leader.put("/v1/acl/token", token, token=MANAGEMENT).json()["SecretID"])
 
-    def _warm(self) -> None:
-        """Wait until every server knows the token and has a cached leaf."""
-        for node in self.cluster:
-            wait_for(f"{node.name} to accept the token", partial(self._accepts, node))
-
-    def _accepts(self, node: Node) -> bool | None:
-        return node.get(f"{LEAF}/cached", headers=self.headers).status == HTTPStatus.OK or None
+    def _has_leaf(self, node: Node, service: str) -> bool | None:
+        return node.get(f"{LEAF}/{service}", token=self._tokens[service]).status == HTTPStatus.OK or None
 
     def pids(self) -> list[int]:
         """Return the process IDs of the three servers."""
@@ -135,17 +140,29 @@ class Mesh:
         """Return the requests for this work."""
         leader = self.cluster.leader()
         node = next(each for each in self.cluster if each is not leader) if work.endswith("-follower") else leader
+        file, headers = (
+            self.cluster.directory / "requests",
+            [f"X-Consul-Token: {each}" for each in self._tokens.values()],
+        )
         match work.removesuffix("-follower"):
             case "new-leaf":
-                path = f"{LEAF}/new-{next(_numbers)}-"
-                return Load(node.url + path, self._check_leaves, self.headers, ["names"])
+                new = write_requests(file, (Varied("GET", "{number}", each) for each in headers))
+                return Load(
+                    f"{node.url}{LEAF}/new-{next(_numbers)}-", self._check_leaves, self.headers, ["issuing", new]
+                )
             case "cached-leaf":
-                return Load(f"{node.url}{LEAF}/cached", self._check_leaves, self.headers)
+                for service in SERVICES:  # new leaves may have displaced them
+                    wait_for(f"the leaf of {service}", partial(self._has_leaf, node, service))
+                cached = write_requests(file, map(partial(Varied, "GET"), SERVICES, headers))
+                return Load(f"{node.url}{LEAF}/", self._check_leaves, self.headers, ["varied", cached], SERVICES[-1])
             case "roots":
+                reads = write_requests(file, (Varied("GET", "", each) for each in headers))
+                return Load(node.url + ROOTS, self._check_roots, self.headers, ["varied", reads])
+            case "roots-same":
                 return Load(node.url + ROOTS, self._check_roots, self.headers)
             case "sign" if self._csrs is not None:
-                bodies = ["bodies", "PUT", str(self._csrs.file)]
-                return Load(f"{node.url}/v1/connect/ca/sign", self._check_signed, self.headers, bodies)
+                signing = self._csrs.arguments(file, "PUT", headers, lambda csr: {"CSR": csr})
+                return Load(f"{node.url}/v1/connect/ca/sign", self._check_signed, _JSON, signing)
         return None
 
     def _check_signed(self, answers: Sequence[str]) -> None:
@@ -208,14 +225,14 @@ def start_openbao(directory: Path, _program: str) -> Iterator[Target]:
         ca = server.ask("POST", "pki/root/generate/internal", {"common_name": "bench", "key_type": "ec", "ttl": "999h"})
         role = {"allow_any_name": True, "allowed_uri_sans": ["spiffe://*"], "require_cn": False, "no_store": True}
         server.ask("POST", "pki/roles/bench", {**role, "key_type": "ec", "ttl": "72h"})
-        token = server.restricted_token('path "pki/sign/bench" { capabilities = ["update"] }')
-        csrs = CSRs(directory, lambda csr: {"csr": csr})
+        policy = 'path "pki/sign/bench" { capabilities = ["update"] }'
+        csrs, headers = CSRs(), [f"X-Vault-Token: {server.restricted_token(policy)}" for _ in SERVICES]
 
         def check(answers: Sequence[str]) -> None:
             csrs.check([json.loads(answer)["data"]["certificate"] for answer in answers], {ca["certificate"]})
 
-        bodies = ["bodies", "POST", str(csrs.file)]
-        load = Load(f"{server.address}/v1/pki/sign/bench", check, {"X-Vault-Token": token}, bodies)
+        signing = csrs.arguments(directory / "requests", "POST", headers, lambda csr: {"csr": csr})
+        load = Load(f"{server.address}/v1/pki/sign/bench", check, _JSON, signing)
         yield Signer("OpenBao", server.process, load)
 
 
@@ -224,14 +241,16 @@ def start_cfssl(directory: Path, program: str) -> Iterator[Target]:
     """Start a server that stores nothing."""
     root, key = WebCA(directory, key_name="ec-256").file, directory / "ca.key"
     key.write_text(key_pem("ec-256"))
-    csrs = CSRs(directory, lambda csr: {"certificate_request": csr, "hosts": ["bench"]})
+    csrs, headers = CSRs(), repeat("Accept: */*")  # it has no tokens
 
     def check(answers: Sequence[str]) -> None:
         csrs.check([json.loads(answer)["result"]["certificate"] for answer in answers], {root.read_text()})
 
     (port,) = free_ports(1)
-    bodies = ["bodies", "POST", str(csrs.file)]
-    load = Load(f"http://{LOOPBACK}:{port}/api/v1/cfssl/sign", check, arguments=bodies)
+    signing = csrs.arguments(
+        directory / "requests", "POST", headers, lambda csr: {"certificate_request": csr, "hosts": ["bench"]}
+    )
+    load = Load(f"http://{LOOPBACK}:{port}/api/v1/cfssl/sign", check, _JSON, signing)
     command = [
         program,
         "serve",

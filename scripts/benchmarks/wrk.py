@@ -5,9 +5,10 @@ from __future__ import annotations
 import http.client
 import json
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 SCRIPT = Path(__file__).with_name("load.lua")
@@ -26,6 +27,22 @@ class Load:
     check: Callable[[Sequence[str]], None]  # raises Failed
     headers: Mapping[str, str] = field(default_factory=dict)
     arguments: Sequence[str] = ("same",)  # of load.lua
+    sample: str = ""  # end of the path of the request whose answer is checked, if load.lua looks at none
+
+
+class Varied(NamedTuple):
+    """One of the requests that load.lua sends in turn."""
+
+    method: str
+    path: str  # after that of ``Load.url``
+    header: str  # name and value
+    body: str = ""  # one line
+
+
+def write_requests(file: Path, requests: Iterable[Varied]) -> str:
+    """Write requests for load.lua, and return the name of the file."""
+    file.write_text("".join("\t".join(each) + "\n" for each in requests))
+    return str(file)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,11 +94,11 @@ def parse(output: str) -> tuple[Figures, list[str]]:
 
 
 def fetch(load: Load) -> str:
-    """Send one of the requests that are all the same, and return the body of the answer."""
+    """Send one request, and return the body of the answer."""
     url = urlsplit(load.url)
     connection = http.client.HTTPConnection(url.netloc, timeout=_START_UP)
     try:
-        connection.request("GET", url.path, headers=dict(load.headers))
+        connection.request("GET", url.path + load.sample, headers=dict(load.headers))
         response = connection.getresponse()
         body = response.read().decode()
     finally:
