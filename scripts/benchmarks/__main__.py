@@ -1,4 +1,4 @@
-"""Measure servers on loopback. Run it as scripts/bench compare|waiters|start|overload|commit|vault|flood|growth|peers.
+"""Measure servers on loopback. Run it as scripts/bench compare|fleet|waiters|start|overload|commit|vault|flood|growth|peers.
 
 The load generator shares the machine with the servers, so real servers are faster.
 """
@@ -9,7 +9,7 @@ import argparse
 from pathlib import Path
 from types import ModuleType
 
-from scripts.benchmarks import commit, compare, flood, growth, overload, peers, start, vault, waiters
+from scripts.benchmarks import commit, compare, fleet, flood, growth, overload, peers, start, vault, waiters
 
 
 def parse() -> argparse.Namespace:
@@ -29,6 +29,7 @@ def parse() -> argparse.Namespace:
         return command
 
     compare.add_options(add("compare", compare, seconds=3))
+    fleet.add_options(add("fleet", fleet, seconds=26))
     waiters_options = add("waiters", waiters)
     waiters_options.add_argument("--clients", type=int, default=10_000, help="default 10000")
     add("start", start)

@@ -36,6 +36,16 @@ def test_a_rotation_reaches_every_waiting_client() -> None:
     assert "200 clients" in bench("waiters", "--clients=200")
 
 
+def test_every_host_of_a_fleet_gets_a_leaf_before_and_after_a_rotation() -> None:
+    printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0")
+
+    assert [line[:12].strip() for line in printed.splitlines() if line[:1].islower()] == [
+        "cold start",
+        "at rest",
+        "rotation",
+    ]
+
+
 def test_growth_is_printed_and_drawn(tmp_path: Path) -> None:
     figures, plots = tmp_path / "growth.json", tmp_path / "growth.svg"
 

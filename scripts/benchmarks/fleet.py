@@ -1,0 +1,248 @@
+"""A fleet of hosts over HTTPS: they join and get their first leaf, wait, and go through a rotation.
+
+Three durable servers with ACLs and audit trails, and the settings that sizing.md gives for the size. Each simulated host has
+its own address, join token, token and service. The run fails if a host gets no leaf; a sample of the leaves is verified.
+
+A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once), the simulated hosts
+need a faster machine: on a slow one, their own handshakes time out.
+
+"cpu" is the processor time of all servers, "hosts cpu" that of the simulated hosts on the same machine, and "MB" the peak
+memory of the largest server. Each limit under "at least" is the time that this limit alone would need.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import math
+import multiprocessing
+import os
+import re
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from itertools import pairwise
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from caserver.net.descriptors import raise_limit
+from scripts.benchmarks.commit import processor_seconds
+from scripts.benchmarks.fleet_host import Address, Host, Shared
+from scripts.benchmarks.targets import ROOTS, check_certificates
+from scripts.benchmarks.wrk import Failed
+from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
+
+SMALL = 1000  # hosts for which the defaults are enough
+DEFAULTS = {"csr_max_per_second": 50, "http_unauthenticated_per_second": 100}
+LARGE = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
+PER_PROCESS = 5000  # hosts; each may have three connections
+SAMPLE = 50  # leaves of each process and phase
+PHASE_MAX = 300.0  # seconds
+Common = tuple[list[Address], str, float, int]  # servers, trust domain, --window and --at-once
+
+
+@dataclass(frozen=True, slots=True)
+class Phase:
+    """The cost of one phase."""
+
+    seconds: float
+    cpu: float
+    hosts_cpu: float
+    megabytes: float
+    counts: Counter[str]
+    failures: Counter[str]
+
+
+def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], share: float) -> None:
+    """Run some hosts in this process. The parent asks how many leaves to wait for, and gets them with the counts."""
+    raise_limit()
+    shared = Shared(*common[:3], asyncio.Semaphore(math.ceil(common[3] * share)))
+    hosts = [Host(shared, *each) for each in join_tokens.items()]
+
+    async def serve() -> None:
+        received = asyncio.Queue[tuple[str, bytes]]()
+        async with asyncio.TaskGroup() as group:
+            for host in hosts:
+                group.create_task(host.run(received))
+            while True:
+                leaves = list[tuple[str, bytes]]()
+                if await asyncio.to_thread(pipe.recv):
+                    await collect(received, leaves)
+                pipe.send((leaves[:: 1 + len(leaves) // SAMPLE], shared.counts, shared.failures))
+                shared.counts.clear()
+                shared.failures.clear()
+
+    async def collect(received: asyncio.Queue[tuple[str, bytes]], leaves: list[tuple[str, bytes]]) -> None:
+        try:
+            async with asyncio.timeout(PHASE_MAX):
+                while len(leaves) < len(hosts):
+                    leaves.append(await received.get())
+        except TimeoutError:
+            missing = f"{len(hosts) - len(leaves)} of {len(hosts)} hosts have no leaf after {PHASE_MAX:g} s"
+            raise Failed(f"{missing}: {dict(shared.failures)}") from None
+
+    pipe.send(None)
+    pipe.recv()  # the start
+    try:
+        asyncio.new_event_loop().run_until_complete(serve())
+    except* Failed as failed:
+        while isinstance(failed.exceptions[0], ExceptionGroup):
+            failed = failed.exceptions[0]
+        pipe.send(failed.exceptions[0])
+
+
+class Fleet:
+    """The processes of the simulated hosts."""
+
+    def __init__(self, cluster: Cluster, common: Common, join_tokens: Sequence[str], stack: ExitStack) -> None:
+        self._leader = cluster.leader()
+        self._servers = [node.process.pid for node in cluster if node.process is not None]
+        self._pipes, self._pids = list[Connection](), list[int]()
+        context, numbered = multiprocessing.get_context("spawn"), list(enumerate(join_tokens))
+        for first in range(0, len(numbered), PER_PROCESS):
+            ours, theirs = context.Pipe()
+            part = dict(numbered[first : first + PER_PROCESS])
+            process = context.Process(
+                target=simulate, args=(theirs, common, part, len(part) / len(numbered)), daemon=True
+            )
+            process.start()
+            theirs.close()
+            stack.callback(process.kill)
+            self._pipes.append(ours)
+            self._pids.append(process.pid or 0)
+        for pipe in self._pipes:
+            pipe.recv()
+
+    def start(self) -> None:
+        """Start all hosts."""
+        for pipe in self._pipes:
+            pipe.send(None)
+
+    def measure(self, begin: Callable[[], object], *, new_leaves: bool) -> Phase:
+        """Call ``begin``, and wait until each host has a new leaf of the active root, if it needs one."""
+        began, cpu, hosts_cpu = time.monotonic(), processor_seconds(self._servers), processor_seconds(self._pids)
+        begin()
+        for pipe in self._pipes:
+            pipe.send(new_leaves)
+        leaves, counts, failures = [], Counter[str](), Counter[str]()
+        for pipe in self._pipes:
+            if isinstance(report := pipe.recv(), Failed):
+                raise report
+            leaves += report[0]
+            counts += report[1]
+            failures += report[2]
+        cpu, hosts_cpu = processor_seconds(self._servers) - cpu, processor_seconds(self._pids) - hosts_cpu
+        phase = Phase(time.monotonic() - began, cpu, hosts_cpu, max(map(peak, self._servers)), counts, failures)
+        active = {
+            each["RootCert"] for each in self._leader.get(ROOTS, token=MANAGEMENT).json()["Roots"] if each["Active"]
+        }
+        check_certificates([(pem, {key}) for pem, key in leaves], active)
+        return phase
+
+
+def peak(pid: int) -> float:
+    """Return the most memory that a process has had since the last call, in MB."""
+    kibibytes = int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0])
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+    return kibibytes * 1024 / 1e6
+
+
+@contextmanager
+def servers(changed: dict[str, int], ports: Sequence[int]) -> Iterator[Cluster]:
+    """Start three servers like those of ``caserver init``, with HTTPS at the ports."""
+    limits = {name: value for name, value in changed.items() if not name.startswith("csr_")}
+    ca_config = {name: value for name, value in changed.items() if name not in limits}
+    settings = {"acl": ACL_SETTINGS, "tls": {"auto": True}, "limits": limits, "performance": {}}
+    with (
+        tempfile.TemporaryDirectory(prefix="caserver-bench-") as directory,
+        Cluster(Path(directory), settings=settings, connect={"ca_config": ca_config}) as cluster,
+    ):
+        for node, port in zip(cluster, ports, strict=True):
+            node.extra = ["-hcl", f'ports {{ https = {port} }} audit {{ file = "{directory}/{node.name}-audit.log" }}']
+        yield cluster.start_ready()
+
+
+def join_tokens(leader: Node, hosts: int) -> list[str]:
+    """Create a join token for each host."""
+
+    def create(number: int) -> str:
+        body = json.dumps({"Services": [f"service-{number}"]})
+        return str(leader.put("/v1/acl/join-token", body, token=MANAGEMENT).json()["JoinToken"])
+
+    with ThreadPoolExecutor(16) as pool:
+        return list(pool.map(create, range(hosts)))
+
+
+def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
+    """Measure a fleet of one size, and print each phase."""
+    changed, ports = (LARGE if hosts > SMALL else {}) | dict(options.set), free_ports(3)
+    settings, phases = DEFAULTS | changed, dict[str, Phase]()
+    print(f"\n{hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in changed.items()) or 'default settings'}")
+    print(
+        f"{'':<12}{'seconds':>9}{'cpu s':>8}{'cores':>7}{'hosts cpu s':>13}{'MB':>6}{'requests':>10}{'handshakes':>12}"
+    )
+
+    def show(name: str, phase: Phase, window: float = 0.0) -> None:
+        phases[name] = phase
+        print(
+            f"{name:<12}{phase.seconds:>9.1f}{phase.cpu:>8.1f}{phase.cpu / phase.seconds:>7.2f}{phase.hosts_cpu:>13.1f}"
+            f"{phase.megabytes:>6.0f}{phase.counts['requests']:>10,}{phase.counts['handshakes']:>12,}"
+        )
+        rates = settings["csr_max_per_second"], len(ports) * settings["http_unauthenticated_per_second"]
+        bounds = {
+            "processor": (phase.cpu + phase.hosts_cpu) / len(os.sched_getaffinity(0)),
+            "CSRMaxPerSecond": rates[0] and hosts / rates[0],
+            "unauthenticated requests": rates[1] and phase.counts["unauthenticated"] / rates[1],
+            "reissue window": window,
+        }
+        if name != "at rest":
+            largest = sorted(bounds.items(), key=lambda each: -each[1])
+            print(f"    at least: {', '.join(f'{limit} {seconds:.0f} s' for limit, seconds in largest if seconds)}")
+        for failure, count in phase.failures.most_common():
+            print(f"    {count:,} x {failure}")
+
+    with servers(changed, ports) as cluster, ExitStack() as stack:
+        leader = cluster.leader()
+        addresses, trust_domain = [(LOOPBACK, port) for port in ports], leader.get(ROOTS).json()["TrustDomain"]
+        common = addresses, trust_domain, options.window, options.at_once
+        fleet = Fleet(cluster, common, join_tokens(leader, hosts), stack)
+        show("cold start", fleet.measure(fleet.start, new_leaves=True))
+        show("at rest", fleet.measure(lambda: time.sleep(options.seconds), new_leaves=False))
+        window = min(float(leader.get(ROOTS).headers["x-caserver-reissue-window"]), options.window)
+        rotated = fleet.measure(lambda: leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json(), new_leaves=True)
+        show("rotation", rotated, window)
+    return phases
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options of this benchmark."""
+
+    def setting(text: str) -> tuple[str, int]:
+        name, value = text.split("=")
+        return name, int(value)
+
+    parser.add_argument("--hosts", type=int, nargs="+", default=[1000, 10_000], metavar="N", help="default 1000 10000")
+    parser.add_argument("--at-once", type=int, default=100, metavar="N", help="hosts that start together (default 100)")
+    usage = "renew within this many seconds after the rotation; by default the servers decide"
+    parser.add_argument("--window", type=float, default=float("inf"), help=usage)
+    usage = "change csr_max_per_second or a key of limits; repeatable"
+    parser.add_argument("--set", type=setting, action="append", default=[], metavar="KEY=N", help=usage)
+
+
+def run(options: argparse.Namespace) -> None:
+    """Measure each size, and print how the cost grows."""
+    try:
+        sizes = {hosts: measure(hosts, options) for hosts in options.hosts}
+    except Failed as exc:
+        raise SystemExit(f"bench: {exc}") from None
+    for (few, small), (many, large) in pairwise(sizes.items()):
+        print(f"\n{many / few:g} times the hosts cost\n{'':<12}{'time':>9}{'cpu':>8}{'memory':>8}")
+        for name, a in small.items():
+            b = large[name]
+            cpu = b.cpu / max(a.cpu, 0.01)  # one tick of the clock
+            print(f"{name:<12}{b.seconds / a.seconds:>9.1f}{cpu:>8.1f}{b.megabytes / a.megabytes:>8.1f}")

@@ -1,0 +1,300 @@
+"""A simulated workload agent with one service, light enough for thousands in a process.
+
+It has the requests, connections, timeouts and retries of ``workload/joining.py``, ``client/servers.py`` and
+``client/feed.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import ssl
+import time
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from typing import Any, TypeVar
+
+from caserver.backoff import Backoff
+from caserver.client import authorities, feed, login, servers
+from caserver.client.client import CONNECT_TIMEOUT
+from caserver.client.renewal import Renewals
+from caserver.environment import SystemEntropy
+from caserver.pki.csr import make_csr
+from caserver.pki.host_proof import make_proof
+from caserver.pki.keys import public_key_der
+from caserver.pki.spiffe import ServiceID
+from caserver.workload import process
+from scripts.benchmarks.flood import SIGN, request_bytes
+from scripts.benchmarks.targets import ROOTS
+from scripts.benchmarks.wrk import Failed
+
+# ruff: noqa: SLF001 - the timeouts are those of the real agent
+
+RESTART = 1.0  # seconds until systemd starts an agent again
+Address = tuple[str, int]
+Answer = tuple[dict[str, str], bytes]  # headers in lower case, and body
+T = TypeVar("T")
+_entropy = SystemEntropy()
+
+
+class Refused(Exception):
+    """A request failed; the status is 0 without an answer."""
+
+    def __init__(self, text: str, status: int = 0, retry_after: float | None = None) -> None:
+        super().__init__(text)
+        self.status, self.retry_after = status, retry_after
+        self.is_outage = not status or status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+
+@dataclass(slots=True)
+class Shared:
+    """The part that all hosts of a process have in common."""
+
+    servers: list[Address]
+    trust_domain: str
+    window_max: float  # seconds
+    starting: asyncio.Semaphore  # held by a host until it has its first leaf
+    counts: Counter[str] = field(default_factory=Counter)
+    failures: Counter[str] = field(default_factory=Counter)
+    tls: ssl.SSLContext = field(default_factory=ssl._create_unverified_context)
+
+
+class Connection:
+    """A TLS connection without the large buffers of asyncio."""
+
+    def __init__(self, at: Address) -> None:
+        self.at, self.socket = at, socket.socket()
+
+    async def open(self, tls: ssl.SSLContext, source: str) -> None:
+        """Connect from the address ``source``, and shake hands."""
+        self.socket.setblocking(False)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket.bind((source, 0))
+        await asyncio.get_running_loop().sock_connect(self.socket, self.at)
+        self.socket = tls.wrap_socket(self.socket, do_handshake_on_connect=False)
+        await self._when_ready(self.socket.do_handshake)
+
+    async def ask(self, request: bytes) -> Answer:
+        """Send a request and return its answer."""
+        await self._when_ready(partial(self.socket.send, request))
+        head, _, body = (await self._read()).partition(b"\r\n\r\n")
+        first, *lines = head.decode().split("\r\n")
+        headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
+        while len(body) < int(headers["content-length"]):
+            body += await self._read()
+        if (status := int(first[9:12])) != HTTPStatus.OK:
+            retry_after = float(headers.get("retry-after", 0)) or None
+            raise Refused(f"{status} {body.decode().strip()[:70]}", status, retry_after)
+        return headers, body
+
+    async def _read(self) -> bytes:
+        if data := await self._when_ready(partial(self.socket.recv, 1 << 14)):
+            return data
+        raise ConnectionResetError
+
+    async def _when_ready(self, step: Callable[[], T]) -> T:
+        loop, number = asyncio.get_running_loop(), self.socket.fileno()
+        while True:
+            try:
+                return step()
+            except ssl.SSLWantReadError:
+                add, remove = loop.add_reader, loop.remove_reader
+            except ssl.SSLWantWriteError:
+                add, remove = loop.add_writer, loop.remove_writer
+            ready = asyncio.Event()
+            add(number, ready.set)
+            try:
+                await ready.wait()
+            finally:
+                remove(number)
+
+
+class Servers:
+    """Calls one server, and the next one after a failure."""
+
+    def __init__(self, shared: Shared, source: str, start: int, *, follows: bool) -> None:
+        self._shared, self._source, self._follows = shared, source, follows
+        self._turn = deque(shared.servers)  # the current one is first
+        self._turn.rotate(-start)
+        self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
+        self.token = ""
+
+    async def _send(
+        self, at: Address, method: str, path: str, seconds: float, *, body: str = "", token: str = ""
+    ) -> Answer:
+        headers = {"Host": "{}:{}".format(*at), "User-Agent": "caserver", "Accept": "*/*"}
+        headers |= {"Idempotency-Key": os.urandom(16).hex()} if body else {}
+        headers |= {"X-Consul-Token": token} if token else {}
+        counts, step = self._shared.counts, "handshake"
+        connection = Connection(at)
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                await connection.open(self._shared.tls, self._source)
+            counts["handshakes"] += 1
+            counts["requests"] += 1
+            step = "answer"
+            async with asyncio.timeout(seconds):
+                answer = await connection.ask(request_bytes(method, path, headers, body))
+        except (OSError, Refused) as exc:
+            problem = f"no {step}: {'timeout' if isinstance(exc, TimeoutError) else 'closed'}"
+            refused = exc if isinstance(exc, Refused) else Refused(problem)
+            self._shared.failures[str(refused)] += 1
+            raise refused from None
+        finally:
+            connection.socket.close()
+        counts["unauthenticated"] += not token
+        return answer
+
+    async def _show(self, at: Address) -> tuple[Address, Answer]:
+        await self._send(at, "GET", f"{authorities.PATH}?nonce={os.urandom(16).hex()}", servers._ANSWER_TIME)
+        query = f"?servers={self._list_index}" if self._follows else ""
+        return at, await self._send(at, "GET", ROOTS + query, servers._ANSWER_TIME)
+
+    async def roots(self) -> Answer:
+        """Return the first roots that any server shows; each has a head start on the next one."""
+        idle, asking, failures = deque(self._turn), set[asyncio.Task[tuple[Address, Answer]]](), list[BaseException]()
+        try:
+            while idle or asking:
+                if idle:
+                    asking.add(asyncio.create_task(self._show(idle.popleft())))
+                head_start = servers._HEAD_START if idle else None
+                done, asking = await asyncio.wait(asking, timeout=head_start, return_when=asyncio.FIRST_COMPLETED)
+                failures += filter(None, (each.exception() for each in done))
+                for at, answer in (each.result() for each in done if each.exception() is None):
+                    self._turn.rotate(-self._turn.index(at))
+                    self._is_checked, self._list_index = True, answer[0].get("x-caserver-servers-index", "")
+                    return answer
+        finally:
+            for each in asking:
+                each.cancel()
+        raise failures[0]
+
+    async def newer_roots(self, index: str) -> Answer:
+        """Send a blocking query. If the server fails, return the roots of any other."""
+        if self._is_checked:
+            at, path = self._turn[0], f"{ROOTS}?index={index}&servers={self._list_index}&wait={servers._WAIT}s"
+            try:
+                return await self._send(at, "GET", path, servers._WAIT + servers._LATE, token=self.token)
+            except Refused:
+                self._leave(at)
+        return await self.roots()
+
+    async def call(self, method: str, path: str, members: object, token: str = "") -> Any:
+        """Send a request to one server after the other, and return the decoded answer."""
+        for _ in self._shared.servers:
+            if not self._is_checked:
+                await self.roots()
+            at = self._turn[0]
+            try:
+                _, body = await self._send(at, method, path, self._timeout, body=json.dumps(members), token=token)
+                return json.loads(body)
+            except Refused as exc:
+                if not exc.is_outage or exc.retry_after is not None:
+                    raise
+                failure = exc
+                if "timeout" in str(exc):
+                    self._timeout = servers._ANSWER_TIME
+                self._leave(at)
+        raise failure
+
+    def _leave(self, at: Address) -> None:
+        if self._turn[0] == at:
+            self._turn.rotate(-1)
+            self._is_checked = False
+
+
+class Host:
+    """Joins, gets a leaf, and replaces it after a rotation."""
+
+    def __init__(self, shared: Shared, number: int, join_token: str) -> None:
+        self._shared, self._join_token, self.service = shared, join_token, f"service-{number}"
+        self._source = f"127.{100 + (number >> 14)}.{number >> 7 & 127}.{1 + (number & 127)}"
+        self._key, *keys = (_entropy.private_key("ec", 256) for _ in range(3))
+        uri = ServiceID(shared.trust_domain, "dc1", self.service).uri
+        self._orders = [(make_csr(key, uri), public_key_der(key.public_key())) for key in keys]
+        self._ca = Servers(shared, self._source, int(_entropy.uniform(0, len(shared.servers))), follows=True)
+        self._renewals, self._logins = Renewals([self.service], _entropy), Backoff(*login._RETRY, _entropy)
+        self._proved_at, self._login_at = 0, 0.0
+
+    async def run(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
+        """Put each of the two leaves into ``received``, with its public key. Failed if the host cannot join."""
+        await self._shared.starting.acquire()
+        await self._join()
+        windows = asyncio.Queue[float]()  # one for each new root
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._follow_roots(windows))
+            for csr, key in self._orders:
+                await asyncio.sleep(_entropy.uniform(0, await windows.get()))
+                received.put_nowait((await self._order(csr), key))
+                self._shared.starting.release()
+
+    async def _join(self) -> None:
+        end = time.monotonic() + process.JOIN_WITHIN
+        while True:
+            try:
+                return await self._join_once()
+            except Refused as exc:
+                if not (exc.is_outage or exc.status == HTTPStatus.TOO_MANY_REQUESTS):
+                    raise Failed(f"{self.service} cannot join: {exc}") from None
+            if time.monotonic() > end:
+                self._shared.failures["the agent ended, and was started again"] += 1
+                end = time.monotonic() + RESTART + process.JOIN_WITHIN
+            await asyncio.sleep(process._JOIN_PAUSE)
+
+    async def _join_once(self) -> None:
+        ca = Servers(self._shared, self._source, 0, follows=False)
+        await ca.roots()
+        for age in (1, 0):
+            try:
+                await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()) - age, self._join_token))
+            except Refused as exc:
+                if not age or exc.status != HTTPStatus.FORBIDDEN:
+                    raise
+            else:
+                return
+
+    def _proof(self, at: int, join_token: str = "") -> dict[str, str]:
+        return {"Proof": make_proof(self._key, at), "JoinToken": join_token}  # type: ignore[arg-type]
+
+    async def _follow_roots(self, windows: asyncio.Queue[float]) -> None:
+        index, root, backoff = "", "", Backoff(*feed._RETRY, _entropy)
+        while True:
+            try:
+                headers, body = await (self._ca.newer_roots(index) if index else self._ca.roots())
+            except Refused:
+                index = ""
+                await asyncio.sleep(backoff.next())
+                continue
+            if (active := json.loads(body)["ActiveRootID"]) != root:
+                window = float(headers["x-caserver-reissue-window"]) if root else 0.0
+                windows.put_nowait(min(window, self._shared.window_max))
+            await asyncio.sleep(feed._RETRY[0] if index == headers["x-consul-index"] else feed._PAUSE)
+            index, root = headers["x-consul-index"], active
+            backoff.reset()
+
+    async def _order(self, csr: str) -> str:
+        while True:
+            try:
+                await self._log_in()
+                (result,) = await self._ca.call("PUT", SIGN, {"CSRs": [csr]}, self._ca.token)
+            except Refused as exc:
+                self._renewals.failed(self.service, 0.0, exc.retry_after, is_outage=exc.is_outage)
+            else:
+                if "CertPEM" in result:
+                    return str(result["CertPEM"])
+                self._shared.failures[f"{result['Status']} {result['Error'][:70]}"] += 1
+                self._renewals.failed(self.service, 0.0, is_outage=result["Status"] >= HTTPStatus.INTERNAL_SERVER_ERROR)
+            await asyncio.sleep(self._renewals.next_due())
+
+    async def _log_in(self) -> None:
+        if not self._ca.token:
+            await asyncio.sleep(self._login_at - time.monotonic())
+            self._login_at = time.monotonic() + self._logins.next(at_most=login._OUTAGE_RETRY)
+            self._proved_at = max(int(time.time()), self._proved_at + 1)
+            token = await self._ca.call("POST", login.HostLogin.path, self._proof(self._proved_at))
+            self._ca.token = token["SecretID"]
