@@ -7,11 +7,12 @@ after it sent a leaf, when a server connects, before a census, and before it sto
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import takewhile
+from operator import itemgetter
 from sys import intern
 
 from msgspec.structs import replace
@@ -65,6 +66,7 @@ class Receipts:
         self._most = most
         self._process = entropy.bytes(8).hex()
         self._known: dict[tuple[int, str], tuple[int, Receipt]] = {}  # serial, holder -> number, receipt; by number
+        self._order: list[tuple[int, Receipt]] = []  # the values of ``_known``, and some replaced ones
         self._number = 0  # of the latest receipt
         self._latest = 0.0  # time of any receipt; later ones get a later time, even if the clocks of servers differ
         self._sweep_above = min(PAGE, most)
@@ -137,11 +139,14 @@ class Receipts:
         key = receipt.serial, receipt.holder
         self._number += 1
         self._known.pop(key, None)
-        self._known[key] = self._number, receipt
+        self._known[key] = numbered = self._number, receipt
+        self._order.append(numbered)
         self._latest = max(self._latest, receipt.at)
         self._grown.set()
         if len(self._known) > self._sweep_above:
             self._sweep()
+        elif len(self._order) > 2 * self._sweep_above:
+            self._order = list(self._known.values())
 
     def _sweep(self) -> None:
         """Drop the receipts of expired leaves, and those above the limit. All receipts of a leaf go together."""
@@ -153,6 +158,7 @@ class Receipts:
             key for key, (_, each) in self._known.items() if each.not_after <= now or each.index <= self._floor
         ]:
             del self._known[key]
+        self._order = list(self._known.values())
         self._sweep_above = min(self._most, 2 * len(self._known) + PAGE)
 
     def _latest_restore(self) -> tuple[int, int]:
@@ -197,14 +203,14 @@ class Receipts:
         return self._page(peer)
 
     def _page(self, peer: _Peer) -> ReceiptPage:
-        news = list(takewhile(lambda each: each[0] > peer.sent, reversed(self._known.values())))
-        more = len(news) > PAGE
+        first = bisect_right(self._order, peer.sent, key=itemgetter(0))
+        news, more = self._order[first : first + PAGE], first + PAGE < len(self._order)
         return ReceiptPage(
             process=self._process,
             after=peer.sent,
-            until=news[-PAGE][0] if more else self._number,
+            until=news[-1][0] if more else self._number,
             more=more,
-            receipts=tuple([each for _, each in reversed(news[-PAGE:])]),
+            receipts=tuple([each for number, each in news if self._known[each.serial, each.holder][0] == number]),
             received=(peer.process, peer.received),
             floor=self._floor,
             restore=self._latest_restore(),
