@@ -23,8 +23,8 @@ from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Sealed
 
 VERSION = 1  # of Consul's meta.json
-ARCHIVE_MAX = 128 << 20  # bytes, compressed
 STATE_MAX = 256 << 20  # bytes of state.bin
+ARCHIVE_MAX = STATE_MAX  # bytes, compressed; random descriptions shrink only a little
 CONSUL_STATE_MAX = 8 << 30  # bytes of Consul's state.bin, which is never in memory as a whole
 _PIECE = 1 << 20
 _SMALL_MAX = 64 << 10  # bytes of meta.json, and of SHA256SUMS

@@ -113,7 +113,7 @@ class BackupFiles(Struct, frozen=True):
             path,
             at=datetime.fromisoformat(path.name.partition("-")[0]),
             essentials=essentials(snapshot.state, sealed_key_id(snapshot.meta.seal)),
-            fullness=max(snapshot.meta.size / archive.STATE_MAX, len(data) / archive.ARCHIVE_MAX),
+            fullness=snapshot.meta.size / archive.STATE_MAX,
             index=snapshot.state.index,
             restored_index=snapshot.state.restored_index,
         )

@@ -13,6 +13,7 @@ import io
 from collections.abc import Callable, Mapping
 
 import structlog
+from immutables import Map
 from msgspec import Struct, structs
 
 from caserver.acl.gate import TokenHasher
@@ -82,7 +83,8 @@ class Backups:
     async def save(self, state: CAState) -> list[bytes]:
         """Return a snapshot of ``state`` in pieces. Other requests are served meanwhile."""
         async with self._making:  # only one at a time, to limit memory
-            making = Making(encode_state(structs.replace(state, restoring=None)), index=state.index)
+            saved = structs.replace(state, restoring=None, requests=Map())  # no limit bounds them, no restore uses them
+            making = Making(encode_state(saved), index=state.index)
             while making.advance():
                 await self._clock.sleep(0)
             nonce = self._entropy.bytes(NONCE_BYTES)

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from pathlib import Path
 
 import pytest
+from immutables import Map
+from msgspec import structs
 
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.node import archive
@@ -96,7 +98,7 @@ async def test_saving_answers_as_consul_does(world: World) -> None:
     assert answer.headers["Transfer-Encoding"] == "chunked"
     assert not {"Content-Encoding", "Content-Length", "Server"} & set(answer.headers)
     meta, state = archive.read(io.BytesIO(unchunked(answer.body)))
-    assert state == b"".join(encode_state(world.log.state))
+    assert state == b"".join(encode_state(structs.replace(world.log.state, requests=Map())))
     assert (meta.index, meta.configuration.servers[0].address) == (world.log.state.index, "127.0.0.1:18611")
 
 
