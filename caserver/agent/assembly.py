@@ -26,6 +26,7 @@ from caserver.audit.trail import Trail
 from caserver.authority.access.acl_writes import ACLWrites
 from caserver.authority.access.hosts import Hosts
 from caserver.authority.access.key_sets import KeySets
+from caserver.authority.access.limits import size_problems
 from caserver.authority.access.logins import Logins
 from caserver.authority.access.tokens import ResetFile, Tokens
 from caserver.authority.authority import Authority
@@ -100,7 +101,8 @@ def assemble(
 
     def problems() -> tuple[Problem, ...]:
         https = [("HTTPSFilesRejected", fault)] if (fault := https_fault()) else []
-        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *schedule.problems(), *https)
+        sizes = (*schedule.problems(), *size_problems(log.state.acl))
+        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *sizes, *https)
 
     def certificates() -> tuple[Expiry, ...]:
         if (validity := certificate()) is None:
@@ -145,7 +147,7 @@ def assemble(
     )
     key_sets = KeySets(log, clock=clock)
     logins = Logins(log, gate=gate, hasher=hasher, writes=writes, key_sets=key_sets)
-    hosts = Hosts(gate=gate, hasher=hasher, writes=writes)
+    hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes)
     receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy)
     authority = Authority(
         audited_log,

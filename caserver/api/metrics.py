@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from caserver.api.documents.ca import Count, Document, go_float
 from caserver.api.documents.servers import Readiness
+from caserver.authority.access.limits import SIZE_MAX
 from caserver.authority.cluster_servers import are_healthy, failure_tolerance, servers
 from caserver.authority.dispatch import Dispatcher
 from caserver.environment import Clock
@@ -162,7 +163,10 @@ class Telemetry(Struct, frozen=True):
 
 
 def _of_state(state: CAState, now: float) -> list[Reading]:
-    found = [Reading(metrics.LEDGER_LEAVES, state.ledger.leaf_count)]
+    found = [
+        Reading(metrics.LEDGER_LEAVES, state.ledger.leaf_count),
+        Reading(metrics.ACL_FULLNESS, state.acl.lookup.size / SIZE_MAX),
+    ]
     root = state.active_root
     if root is not None:
         signer_ends = issues_until(root) if root.intermediates else root.not_after

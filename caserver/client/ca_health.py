@@ -35,6 +35,7 @@ REMEDIES = {
     "ACLModeDiffers": "correct the file, then caserver reload",
     "AuditFailed": "make room, or correct the permissions",
     "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",
+    "TokensNearLimit": "delete unused hosts and tokens",
     "BackupNearLimit": "delete unused hosts and tokens",
     "HTTPSFilesRejected": "correct the files; the server notices it",
     "CertificateInvalid": "replace cert_file and key_file; the server notices it",

@@ -22,7 +22,7 @@ from caserver.node.archive import Meta
 from caserver.pki.certificates import describe, format_time, is_issued_by, load_certificate
 from caserver.pki.keys import load_private_key
 from caserver.pki.spiffe import normalise_cluster_id
-from caserver.state.acl import ANONYMOUS_ID, ACLState, earliest_expiry, tokens_by_hash
+from caserver.state.acl import ANONYMOUS_ID, ACLState, with_tokens
 from caserver.state.chains import root_of
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
 from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, Removals
@@ -135,8 +135,7 @@ class Takeover:
             else token
             for token, secret in self.access.tokens
         }
-        acl = ACLState(tokens=Map(tokens), policies=Map(self.access.policies), by_hash=tokens_by_hash(tokens.values()))
-        return replace(acl, next_expiry=earliest_expiry(acl))
+        return with_tokens(ACLState(policies=Map(self.access.policies)), list(tokens.values()))
 
     def _known(self, config: Mapping[str, object]) -> dict[str, object]:
         """Return the settings that Consul reads: it ignores the case of a key, but prefers its own spelling."""

@@ -17,7 +17,7 @@ from msgspec import convert
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.state.acl import ACLMode, ACLState, Policy, Token, earliest_expiry, tokens_by_hash
+from caserver.state.acl import ACLMode, ACLState, Policy, Token, with_tokens
 from caserver.state.codec import encode_state
 from caserver.state.ledger import with_batches
 from caserver.state.model import CARoot, CAState, LeafBatch, Ledger, RequestRecord
@@ -62,14 +62,12 @@ def read_state(encoded: bytes) -> CAState:
         elif kind == "policies":
             acl = replace(acl, policies=acl.policies.update({each.id: each for each in convert(body, list[Policy])}))
         elif kind == "tokens":
-            tokens = {each.accessor_id: each for each in convert(body, list[Token])}
-            acl = replace(acl, tokens=acl.tokens.update(tokens))
+            acl = with_tokens(acl, convert(body, list[Token]))
         elif kind == "hour":
             hour, first, following, rows = body
             ledger = with_batches(ledger, hour, first, following, ((at, leaf(*row[1:])) for at, row in rows))
         elif kind == "restoring":
             break
-    acl = replace(acl, by_hash=tokens_by_hash(acl.tokens.values()), next_expiry=earliest_expiry(acl))
     return replace(state, ledger=ledger, acl=acl)
 
 

@@ -7,12 +7,16 @@ rules were parsed to, so that servers of different versions decide alike.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection, Sequence
+from typing import Any
 from uuid import UUID
 
 from immutables import Map
+from msgspec import UNSET
+from msgspec.json import encode
+from msgspec.structs import replace
 
-from caserver.state.login import AuthMethod, BindingRule, Host
+from caserver.state.login import HOST_METHOD, AuthMethod, BindingRule, Host
 from caserver.state.value import Value
 
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
@@ -23,6 +27,8 @@ MANAGEMENT_NAME = "global-management"
 MANAGEMENT_DESCRIPTION = "Builtin Policy that grants unlimited access"
 RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"  # of the ids of built-in tokens and policies
 HASH_BYTES = 32
+TOKENS_RESERVED = 2  # for each host: the one in use, and the next one
+_HOST_BYTES, _HOST_TOKEN_BYTES = 256, 380  # stored at most, without the services and the description of the host
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 
@@ -54,14 +60,14 @@ class Policy(Value, frozen=True):
         return _digest(self.name, self.description, self.rules, *self.datacenters)
 
 
-class ServiceIdentity(Value, frozen=True, array_like=True):
+class ServiceIdentity(Value, frozen=True, array_like=True, gc=False):
     """Permissions of one service and its proxy, without a policy."""
 
     service: str
     datacenters: tuple[str, ...] = ()  # empty: everywhere
 
 
-class Token(Value, frozen=True):
+class Token(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     """An ACL token, known by its accessor ID."""
 
     accessor_id: str  # UUID; not secret
@@ -103,6 +109,18 @@ class ACLMode(Value, frozen=True, array_like=True):
         return f'enabled, default policy "{policy}"' if self.enabled else "disabled"
 
 
+Group = Map[str | bytes, int]  # accessor ID of a token -> 0; credential of a host -> bytes of one of its tokens
+_NO_GROUP: Group = Map()
+
+
+class Lookup(Value, frozen=True):
+    """Finds tokens and hosts without a scan. It is neither stored nor hashed; only ``reindexed`` changes it."""
+
+    subjects: Map[tuple[str, str], Group] = Map()  # by auth method in lower case and subject; a host is with its tokens
+    expiring: Map[int, Group] = Map()  # by instant
+    size: int = 0  # bytes of the stored tokens and hosts, and of the tokens that are reserved for hosts
+
+
 class ACLState(Value, frozen=True):
     """Everything about access control: its mode, tokens and policies, and who may log in."""
 
@@ -116,6 +134,12 @@ class ACLState(Value, frozen=True):
     index: int = 0  # of the last change
     bootstrap_index: int = 0  # of the latest bootstrap, or of a restore since; 0: no management token was created
     mode: ACLMode | None = None  # None: not stored yet, each server uses its own file
+    derived: Any = UNSET  # ``lookup``; UNSET while it is empty, and in stored states
+
+    @property
+    def lookup(self) -> Lookup:
+        """The indexes of tokens and hosts."""
+        return self.derived or Lookup()
 
     def token_of(self, secret_hash: bytes) -> Token | None:
         """Return the token whose secret has this hash."""
@@ -136,7 +160,19 @@ class ACLState(Value, frozen=True):
 
     def host(self, host_id: str) -> Host | None:
         """Return the host with this ID."""
-        return next((each for each in self.hosts.values() if each.id == host_id), None)
+        return next(iter(self.hosts_in(self.group(HOST_METHOD, host_id))), None)
+
+    def group(self, method: str, subject: str) -> Group:
+        """Return the keys of the tokens that a subject got from an auth method; for a host, also its own key."""
+        return self.lookup.subjects.get((method.lower(), subject), _NO_GROUP)
+
+    def tokens_in(self, keys: Collection[str | bytes]) -> list[Token]:
+        """Return the tokens of a group, in any order."""
+        return [self.tokens[each] for each in keys if isinstance(each, str)]
+
+    def hosts_in(self, keys: Collection[str | bytes]) -> list[Host]:
+        """Return the hosts of a group, in any order."""
+        return [self.hosts[each] for each in keys if isinstance(each, bytes)]
 
 
 def new_id(random: bytes) -> str:
@@ -144,15 +180,81 @@ def new_id(random: bytes) -> str:
     return str(UUID(bytes=random, version=4))
 
 
-def tokens_by_hash(tokens: Iterable[Token]) -> Map[bytes, str]:
-    """Return the accessor IDs of ``tokens`` by the hash of the secret."""
-    return Map({token.secret_hash: token.accessor_id for token in tokens if token.secret_hash})
+def with_tokens(acl: ACLState, new: Sequence[Token] = (), gone: Sequence[Token] = ()) -> ACLState:
+    """Return ``acl`` without the tokens ``gone``, and with the ``new`` ones. A changed token belongs in both."""
+    tokens, by_hash = acl.tokens.mutate(), acl.by_hash.mutate()
+    for token in gone:
+        del tokens[token.accessor_id]
+        by_hash.pop(token.secret_hash, None)
+    for token in new:
+        tokens[token.accessor_id] = token
+        if token.secret_hash:
+            by_hash[token.secret_hash] = token.accessor_id
+    return reindexed(replace(acl, tokens=tokens.finish(), by_hash=by_hash.finish()), new, gone)
 
 
-def earliest_expiry(acl: ACLState) -> int | None:
-    """Return the instant at which the first token or join token expires."""
-    expiries = (each.expires_at for each in (*acl.tokens.values(), *acl.hosts.values()))
-    return min((each for each in expiries if each is not None), default=None)
+def with_hosts(acl: ACLState, new: Sequence[Host] = (), gone: Sequence[Host] = ()) -> ACLState:
+    """As ``with_tokens``, for hosts. Their tokens stay."""
+    hosts = acl.hosts.mutate()
+    for host in gone:
+        del hosts[host.credential]
+    hosts.update({host.credential: host for host in new})
+    return reindexed(replace(acl, hosts=hosts.finish()), new, gone)
+
+
+def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token | Host]) -> ACLState:
+    """Return ``acl`` with the ``lookup`` and ``next_expiry`` that follow from a change of its tokens or hosts."""
+    subjects, expiring, size = acl.lookup.subjects.mutate(), acl.lookup.expiring.mutate(), acl.lookup.size
+    for sign, items in ((-1, gone), (1, new)):
+        for item in items:
+            subject, key, value = _place(item)
+            size += sign * stored_size(item)
+            if subject[0]:
+                before, after = _regroup(subjects, subject, key, value if sign > 0 else None)
+                size += _reserved(after) - _reserved(before)
+            if item.expires_at is not None:
+                _regroup(expiring, item.expires_at, key, value if sign > 0 else None)
+    lookup = Lookup(subjects.finish(), expiring.finish(), size)
+    instants: Collection[int] = lookup.expiring  # a day has 86,400 at most, whatever the number of hosts
+    if acl.next_expiry is not None and acl.next_expiry in instants:
+        instants = [acl.next_expiry, *(each.expires_at for each in new if each.expires_at is not None)]
+    return replace(acl, derived=lookup if size else UNSET, next_expiry=min(instants, default=None))
+
+
+def stored_size(item: Value) -> int:
+    """Return the bytes of an item in a stored state. For a host it is a bound that its proofs do not change."""
+    return (
+        _HOST_BYTES + len(encode((item.description, item.services)))
+        if isinstance(item, Host)
+        else len(encode(item)) + 1
+    )
+
+
+def host_token_size(host: Host) -> int:
+    """Return a bound for the ``stored_size`` of a token of this host."""
+    return _HOST_TOKEN_BYTES + sum(len(each) + len('["",[]],') for each in host.services)
+
+
+def _place(item: Token | Host) -> tuple[tuple[str, str], str | bytes, int]:
+    """Return the subject of an item, and its key and value in a ``Group``."""
+    if isinstance(item, Host):
+        return (HOST_METHOD, item.id), item.credential, host_token_size(item)
+    return (item.auth_method.lower(), item.subject), item.accessor_id, 0
+
+
+def _regroup(groups: Any, name: object, key: str | bytes, value: int | None) -> tuple[Group, Group]:
+    """Set a member of a group, or remove it for None; return the group before and after."""
+    before = groups.get(name, _NO_GROUP)
+    after = groups[name] = before.delete(key) if value is None else before.set(key, value)
+    if not after:
+        del groups[name]
+    return before, after
+
+
+def _reserved(group: Group) -> int:
+    """Return the bytes of the reserved tokens that the host of a group does not have yet."""
+    missing = 1 + TOKENS_RESERVED - len(group)
+    return missing * sum(group.values()) if missing > 0 else 0
 
 
 def _digest(*parts: str) -> bytes:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection
+from operator import attrgetter
 from typing import TypeVar, assert_never
 
 from immutables import Map
@@ -16,7 +17,9 @@ from caserver.state.acl import (
     ACLState,
     Policy,
     Token,
-    earliest_expiry,
+    reindexed,
+    with_hosts,
+    with_tokens,
 )
 from caserver.state.commands import (
     ACLBootstrap,
@@ -46,6 +49,7 @@ from caserver.state.removals import REMOVALS_LEVEL, bar_host, may_create_initial
 from caserver.state.request_ids import refuse_duplicate, with_request
 
 MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other results are IDs, which have no space
+_INDEXED = attrgetter("id", "description", "services", "expires_at")  # of a host
 
 Step = tuple[CAState, Result]
 StampedT = TypeVar("StampedT", Token, Policy, AuthMethod, BindingRule, Host)
@@ -86,24 +90,24 @@ def _deleted_host(acl: ACLState, command: _Write) -> Host | None:
     return acl.host(command.host_id) if isinstance(command, DeleteHost) else None
 
 
-def with_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
+def with_only_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
     """Return ``acl`` with other hosts, and without the tokens of hosts that are gone."""
-    gone = {each.id for each in acl.hosts.values()} - {each.id for each in hosts.values()}
-    tokens = [each for each in acl.tokens.values() if each.auth_method == HOST_METHOD and each.subject in gone]
-    left = _without_tokens(replace(acl, hosts=hosts), tokens)
-    return replace(left, next_expiry=earliest_expiry(left))
+    gone = _differing(acl.hosts, hosts)
+    left = reindexed(replace(acl, hosts=hosts), _differing(hosts, acl.hosts), gone)
+    ids = {each.id for each in gone if left.host(each.id) is None}
+    return with_tokens(left, gone=left.tokens_in([key for each in ids for key in left.group(HOST_METHOD, each)]))
+
+
+def _differing(hosts: Map[bytes, Host], others: Map[bytes, Host]) -> list[Host]:
+    """Return the hosts that ``others`` lacks, or has with a difference for the indexes. A proof makes none."""
+    return [host for key, host in hosts.items() if key not in others or _INDEXED(host) != _INDEXED(others[key])]
 
 
 def without_expired(acl: ACLState, now: int) -> ACLState:
     """Return ``acl`` without expired tokens and join tokens."""
     if acl.next_expiry is None or acl.next_expiry > now:
         return acl
-    over = [
-        credential for credential, host in acl.hosts.items() if host.expires_at is not None and host.expires_at <= now
-    ]
-    left = _without_tokens(acl, [each for each in acl.tokens.values() if each.is_expired(now)])
-    left = replace(left, hosts=without(acl.hosts, over))
-    return replace(left, next_expiry=earliest_expiry(left))
+    return _without(acl, [key for at, group in acl.lookup.expiring.items() if at <= now for key in group])
 
 
 def _initialize(state: CAState, command: ACLInitialize) -> Step:
@@ -260,7 +264,7 @@ def _with_token_change(acl: ACLState, command: _TokenWrite, index: Index) -> _Ch
         case SetToken(token=token):
             return _with_token(acl, token, index), token.accessor_id
         case DeleteToken(accessor_id=accessor_id):
-            return _without_tokens(acl, [acl.tokens[accessor_id]]), accessor_id
+            return _without(acl, [accessor_id]), accessor_id
         case SetPolicy(policy=policy):
             return _with_policy(acl, policy, index), policy.id
         case DeletePolicy(policy_id=policy_id):
@@ -286,13 +290,12 @@ def _with_login_change(acl: ACLState, command: LoginCommand, index: Index) -> _C
                 auth_methods=without(acl.auth_methods, [name.lower()]),
                 binding_rules=without(acl.binding_rules, [each.id for each in acl.rules_of(name)]),
             )
-            return _without_logins(left, name), name
+            logins = [each for each in acl.tokens.values() if each.auth_method.lower() == name.lower()]
+            return with_tokens(left, gone=logins), name
         case DeleteBindingRule(rule_id=rule_id):
             return replace(acl, binding_rules=without(acl.binding_rules, [rule_id])), rule_id
         case DeleteHost(host_id=host_id):
-            gone = [credential for credential, each in acl.hosts.items() if each.id == host_id]
-            left = _without_logins(replace(acl, hosts=without(acl.hosts, gone)), HOST_METHOD, host_id)
-            return replace(left, next_expiry=earliest_expiry(left)), host_id
+            return _without(acl, acl.group(HOST_METHOD, host_id)), host_id
         case _:
             assert_never(command)
 
@@ -301,11 +304,8 @@ def _with_host(acl: ACLState, command: SetHost, index: Index) -> _Changed:
     host, known, token = command.host, acl.hosts.get(command.former), command.token
     other = acl.hosts.get(host.credential)
     if other is not None and other.id != host.id:  # the same machine joins again, for other services
-        acl = _without_logins(acl, HOST_METHOD, other.id)
-    hosts = acl.hosts if known is None else without(acl.hosts, [command.former])
-    acl = replace(acl, hosts=hosts.set(host.credential, _stamped(host, known, index)))
-    if any(each is not None and each.expires_at is not None for each in (host, known, other)):
-        acl = replace(acl, next_expiry=earliest_expiry(acl))
+        acl = with_tokens(acl, gone=acl.tokens_in(acl.group(HOST_METHOD, other.id)))
+    acl = with_hosts(acl, [_stamped(host, known, index)], [each for each in {known, other} if each is not None])
     return (acl, host.id) if token is None else (_with_token(acl, token, index), token.accessor_id)
 
 
@@ -315,30 +315,13 @@ def _stamped(new: StampedT, known: StampedT | None, index: Index) -> StampedT:
 
 
 def _with_token(acl: ACLState, token: Token, index: Index) -> ACLState:
-    token = _stamped(token, acl.tokens.get(token.accessor_id), index)
-    expiries = [each for each in (acl.next_expiry, token.expires_at) if each is not None]
-    return replace(
-        acl,
-        tokens=acl.tokens.set(token.accessor_id, token),
-        by_hash=acl.by_hash.set(token.secret_hash, token.accessor_id) if token.secret_hash else acl.by_hash,
-        next_expiry=min(expiries, default=None),
-    )
+    known = acl.tokens.get(token.accessor_id)
+    return with_tokens(acl, [_stamped(token, known, index)], [] if known is None else [known])
 
 
-def _without_logins(acl: ACLState, method: str, subject: str | None = None) -> ACLState:
-    """Return ``acl`` without the tokens of an auth method; with a ``subject``, only without those that it got."""
-    gone = [each for each in acl.tokens.values() if each.auth_method.lower() == method.lower()]
-    return _without_tokens(acl, [each for each in gone if subject in {None, each.subject}])
-
-
-def _without_tokens(acl: ACLState, gone: Sequence[Token]) -> ACLState:
-    left = replace(
-        acl,
-        tokens=without(acl.tokens, [each.accessor_id for each in gone]),
-        by_hash=without(acl.by_hash, [each.secret_hash for each in gone if each.secret_hash]),
-    )
-    is_next = acl.next_expiry is not None and any(each.expires_at == acl.next_expiry for each in gone)
-    return replace(left, next_expiry=earliest_expiry(left)) if is_next else left
+def _without(acl: ACLState, keys: Collection[str | bytes]) -> ACLState:
+    """Return ``acl`` without the tokens and hosts that have these keys."""
+    return with_hosts(with_tokens(acl, gone=acl.tokens_in(keys)), gone=acl.hosts_in(keys))
 
 
 def _with_policy(acl: ACLState, policy: Policy, index: Index) -> ACLState:
@@ -346,8 +329,9 @@ def _with_policy(acl: ACLState, policy: Policy, index: Index) -> ACLState:
 
 
 def _without_policy(acl: ACLState, policy_id: str, index: Index) -> ACLState:
-    tokens = acl.tokens
-    for token in [each for each in acl.tokens.values() if policy_id in each.policies]:
-        kept = tuple(each for each in token.policies if each != policy_id)
-        tokens = tokens.set(token.accessor_id, replace(token, policies=kept, modify_index=index))
-    return replace(acl, tokens=tokens, policies=without(acl.policies, [policy_id]))
+    linked = [each for each in acl.tokens.values() if policy_id in each.policies]
+    unlinked = [
+        replace(token, policies=tuple(each for each in token.policies if each != policy_id), modify_index=index)
+        for token in linked
+    ]
+    return replace(with_tokens(acl, unlinked, linked), policies=without(acl.policies, [policy_id]))

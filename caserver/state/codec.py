@@ -9,20 +9,21 @@ Each cluster level has a version of its own. So a release that meets data of a l
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
+from heapq import merge
 from io import BytesIO
 from itertools import islice
 from sys import intern
 from typing import Any, TypeVar, get_args
 
 from immutables import Map
-from msgspec import DecodeError, convert
+from msgspec import UNSET, DecodeError, Raw, convert
 from msgspec.json import Decoder, Encoder
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
 from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
-from caserver.state.acl import Policy, Token, tokens_by_hash
+from caserver.state.acl import Policy, Token, with_hosts, with_tokens
 from caserver.state.commands import Command, RaiseLevel
 from caserver.state.ledger import with_batches
 from caserver.state.login import Host
@@ -30,6 +31,7 @@ from caserver.state.model import CAState, Index, LeafBatch, Ledger, LedgerHour, 
 from caserver.state.value import Value
 
 T = TypeVar("T")
+K = TypeVar("K", str, bytes)
 
 _COMMAND_BASE, _STATE_BASE = 5, 6  # a version is its base plus the level
 _VERSION_DIGITS = 4  # at most
@@ -129,10 +131,10 @@ def decode_command(data: bytes) -> Command:
 
 
 def encode_state(state: CAState) -> Iterator[bytes]:
-    """Yield the bytes of ``state``, one line at a time; each takes about a millisecond."""
+    """Yield the bytes of ``state``, one line or nothing at a time; each step takes a few milliseconds."""
     yield _encode(Format(_STATE_BASE + state.level)) + b"\n"
     for line in _lines(state):
-        yield _encode(line) + b"\n"
+        yield b"" if line is None else _encode(line) + b"\n"
 
 
 def decode_state(data: bytes) -> CAState:
@@ -159,23 +161,30 @@ def _require_readable(what: str, level: int, highest: int) -> None:
         raise Corrupt(f"{what} has cluster level {level}, but the highest level here is {highest}; {_OTHER_VERSION}")
 
 
-def _lines(state: CAState) -> Iterator[Line]:
+def _lines(state: CAState) -> Iterator[Line | None]:
+    """Yield the lines of a state, and None after each step of work that completes no line."""
     if state.restoring is not None:
         yield from _lines(state.restoring.state)
         yield Restore(replace(state.restoring, state=CAState()))
     acl, ledger = state.acl, state.ledger
-    yield from (Policies(some) for some in _slices(acl.policies[each] for each in sorted(acl.policies)))
-    yield from (Tokens(some) for some in _slices(acl.tokens[each] for each in sorted(acl.tokens)))
-    yield from (Hosts(some) for some in _slices(acl.hosts[each] for each in sorted(acl.hosts)))
+    tables: dict[Any, Map[Any, Any]] = {Policies: acl.policies, Tokens: acl.tokens, Hosts: acl.hosts}
+    for kind, table in tables.items():
+        for keys in (yield from _key_slices(table)):
+            yield kind(tuple(map(table.__getitem__, keys)))
     for hour in sorted(ledger.hours):
         within = ledger.hours[hour]
         for root_id, batches in _batch_slices(within):
             yield Batches(hour, within.first, within.next, root_id, batches)
+    requests = []  # hundreds of thousands after many hosts have joined
+    for ids in (yield from _key_slices(state.requests)):
+        requests.append(_encode([(each, state.requests[each]) for each in ids])[1:-1])
+        yield None
     yield Rest(
         replace(
             state,
-            acl=replace(acl, policies=Map(), tokens=Map(), by_hash=Map(), hosts=Map()),
+            acl=replace(acl, policies=Map(), tokens=Map(), by_hash=Map(), hosts=Map(), derived=UNSET),
             ledger=Ledger(leaves_max=ledger.leaves_max),
+            requests=Raw(b"[%b]" % b",".join(requests)),
             restoring=None,
         )
     )
@@ -207,6 +216,16 @@ def _batches(line: Batches) -> Iterator[tuple[int, LeafBatch]]:
         yield number, LeafBatch(root_id, not_before, not_after, shared, serials, index, backdated)
 
 
+def _key_slices(table: Map[K, Any]) -> Generator[None, None, Iterator[tuple[K, ...]]]:
+    """Sort the keys in steps, and return them as ``_slices``. To sort all at once would delay heartbeats."""
+    runs = []
+    for keys in _slices(table):
+        runs.append(sorted(keys))
+        if len(keys) == _ITEMS_PER_LINE:
+            yield None
+    return _slices(merge(*runs))
+
+
 def _slices(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
     """Yield ``items`` in tuples for one line each; one empty tuple if there are none."""
     left = iter(items)
@@ -222,24 +241,21 @@ def _with_line(state: CAState, line: Line, level: int) -> CAState:
         case Policies(policies=policies):
             found = state.acl.policies.update({each.id: each for each in policies})
             return replace(state, acl=replace(state.acl, policies=found))
-        case Tokens(tokens=tokens):
-            by_id = state.acl.tokens.update({each.accessor_id: each for each in tokens})
-            by_hash = state.acl.by_hash.update(tokens_by_hash(tokens))
-            return replace(state, acl=replace(state.acl, tokens=by_id, by_hash=by_hash))
-        case Hosts(hosts=hosts):
-            joined = state.acl.hosts.update({each.credential: each for each in hosts})
-            return replace(state, acl=replace(state.acl, hosts=joined))
+        case Tokens() | Hosts():
+            acl = with_tokens(state.acl, line.tokens) if isinstance(line, Tokens) else with_hosts(state.acl, line.hosts)
+            # Only ``Rest`` sets the expiry, as in every release: servers also hash a partly restored state.
+            return replace(state, acl=replace(acl, next_expiry=state.acl.next_expiry))
         case Batches(hour=hour, first=first, next=following):
             return replace(state, ledger=with_batches(state.ledger, hour, first, following, _batches(line)))
         case Restore(restoring=restoring):
             return CAState(restoring=replace(restoring, state=state))
         case Rest(state=rest):
             _require_readable("the snapshot", rest.level, level)
-            acl, ledger = state.acl, state.ledger
+            read = {name: getattr(state.acl, name) for name in ("policies", "tokens", "by_hash", "hosts", "derived")}
             return replace(
                 rest,
-                acl=replace(rest.acl, policies=acl.policies, tokens=acl.tokens, by_hash=acl.by_hash, hosts=acl.hosts),
-                ledger=replace(ledger, leaves_max=rest.ledger.leaves_max),
+                acl=replace(rest.acl, **read),
+                ledger=replace(state.ledger, leaves_max=rest.ledger.leaves_max),
                 restoring=state.restoring,
             )
     return state

@@ -95,12 +95,11 @@ class Census(Struct):
                 arrived[key] = min(each.first_at, arrived.get(key, each.first_at))
             if done % _AT_ONCE == 0:
                 yield
-        names = {f"host {h.id}": f"host {h.description} ({h.id})" for h in state.acl.hosts.values() if h.description}
         for done, (key, each) in enumerate(latest.items(), 1):
             if each.root_id in active:
                 self.moved_at[each.service] = max(int(arrived[key]), self.moved_at.get(each.service, 0))
             elif each.not_after > now:
-                self.behind.setdefault(each.service, {})[names.get(each.holder, each.holder)] = each.batch
+                self.behind.setdefault(each.service, {})[_named(state, each.holder)] = each.batch
             if done % _AT_ONCE == 0:
                 yield
         yield from self._compare(state, accounted, now)
@@ -127,3 +126,8 @@ class Census(Struct):
         for root_id, hours in missing.items():
             if not all(hour_is_over(hour, now) for hour in +hours):
                 self.unlisted[root_id] = "the ledger is full and has dropped leaves"
+
+
+def _named(state: CAState, holder: str) -> str:
+    host = state.acl.host(holder.removeprefix("host ")) if holder.startswith("host ") else None
+    return f"host {host.description} ({host.id})" if host and host.description else holder

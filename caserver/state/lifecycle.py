@@ -25,7 +25,7 @@ from caserver.state.model import (
     Restoring,
     RootID,
 )
-from caserver.state.request_ids import forgettable
+from caserver.state.request_ids import last_forgettable
 
 RENEW_WINDOW_MIN = 30.0  # seconds; Consul spreads renewals after a rotation over this time
 RENEW_SHARE = 0.5  # of the signing limit; the rest is for the requests of clients
@@ -33,6 +33,7 @@ SIGNED_MAX = 500.0  # leaves per second that any leader can sign, whatever the l
 _SERVERS_MAX = 5  # each caches a leaf of its own for a service
 RENEW_PAUSE_MIN = 5.0  # seconds between two renewals of a leaf
 EXPIRED_KEPT = 60  # seconds; tokens that expire one after the other are removed together
+EXPIRED_AT_ONCE = 1000  # tokens; the thread of Raft does nothing else while it removes them
 EXTERNAL_LEAD = 60 * 24 * HOUR  # seconds before the end of a chain below an external root; its owner may need weeks
 IDLE = float(HOUR)  # seconds; longest wait between two checks of the state
 _RENEW_FROM, _RENEW_UNTIL = 0.6, 0.9  # share of a leaf's life
@@ -166,10 +167,19 @@ def _expiries(state: CAState) -> Iterator[int]:
     """Yield the instants from which ``ExpireLeaves`` has something to remove."""
     for hour in state.ledger.hours:
         yield (hour + 1) * HOUR
-    if old := forgettable(state.requests):  # the last one: a command for each of them would be too many
-        yield state.requests[old[-1]].at + REQUEST_IDS_KEPT + 1
+    if old := last_forgettable(state.requests):  # the last one: a command for each of them would be too many
+        yield old.at + REQUEST_IDS_KEPT + 1
     if state.acl.next_expiry is not None:
         yield state.acl.next_expiry + EXPIRED_KEPT
+
+
+def expiry_step(state: CAState, now: int) -> int:
+    """Return the instant for ``ExpireLeaves``: ``now``, or an earlier one if many tokens have expired."""
+    expiring, count = state.acl.lookup.expiring, 0
+    for at in sorted(each for each in expiring if each < now):
+        if (count := count + len(expiring[at])) >= EXPIRED_AT_ONCE:
+            return at
+    return now
 
 
 def unexpired(ledger: Ledger, now: int) -> Iterator[LeafBatch]:

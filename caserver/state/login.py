@@ -70,7 +70,7 @@ class BindingRule(Value, frozen=True):
     modify_index: int = 0
 
 
-class Host(Value, frozen=True):
+class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     """A host that may get tokens for its services, or may join with its join token until then."""
 
     id: str  # UUID

@@ -6,6 +6,7 @@ The memory exists from cluster level 2 on. A restore merges that of the cluster 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from heapq import nsmallest
 
 from immutables import Map
 from msgspec import UNSET
@@ -33,7 +34,7 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
     # Keys that were generated here go first: no configuration can name them again.
     roots = sorted(removals.roots, key=lambda root: (not root.generated, root.distrusted))
     hosts = removals.hosts
-    oldest = sorted(hosts, key=lambda each: (hosts[each], each))[:-HOSTS_MAX] if len(hosts) > HOSTS_MAX else []
+    oldest = [each for _, each in nsmallest(len(hosts) - HOSTS_MAX, zip(hosts.values(), hosts, strict=True))]
     bounded = replace(
         removals,
         roots=tuple(roots[-ROOTS_MAX:]),

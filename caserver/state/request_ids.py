@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from heapq import nlargest
+from operator import attrgetter
 
 from immutables import Map
 
@@ -30,18 +31,22 @@ def with_request(state: CAState, request_id: str, record: RequestRecord) -> Map[
 
 def recent(requests: Map[str, RequestRecord], now: int) -> Map[str, RequestRecord]:
     """Return the requests that must still be known at ``now``."""
+    limit = now - REQUEST_IDS_KEPT
+    old = [(request_id, record.index) for request_id, record in requests.items() if record.at < limit]
+    if not old or (last := last_forgettable(requests)) is None:
+        return requests
     left = requests.mutate()
-    for request_id in forgettable(requests):
-        if requests[request_id].at + REQUEST_IDS_KEPT < now:
+    for request_id, index in old:
+        if index <= last.index:
             del left[request_id]
     return left.finish()
 
 
-def forgettable(requests: Mapping[str, RequestRecord]) -> list[str]:
-    """Return all IDs except the latest ``REQUEST_IDS_MIN``, oldest first.
+def last_forgettable(requests: Map[str, RequestRecord]) -> RequestRecord | None:
+    """Return the newest request before the latest ``REQUEST_IDS_MIN``; None if there are no more than those.
 
     A retry comes within a minute. Those latest IDs protect it even if a clock was set forward in between.
     """
     if len(requests) <= REQUEST_IDS_MIN:
-        return []
-    return sorted(requests, key=lambda request_id: requests[request_id].index)[:-REQUEST_IDS_MIN]
+        return None
+    return nlargest(REQUEST_IDS_MIN + 1, requests.values(), key=attrgetter("index"))[-1]

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.state.acl_apply import with_hosts
+from caserver.state.acl_apply import with_only_hosts
 from caserver.state.codec import with_lines
 from caserver.state.commands import (
     Applied,
@@ -145,7 +145,7 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
     keeps_ca = predates_removal(snapshot, state) or predates_intermediate(snapshot, state)
     kept = _with_present_ca(state, snapshot) if keeps_ca else snapshot
     kept = replace(kept, pending_key=_pending_key(state, snapshot, kept))
-    restored = _replaced(state, replace(kept, acl=with_hosts(kept.acl, restored_hosts(state, snapshot))), now)
+    restored = _replaced(state, replace(kept, acl=with_only_hosts(kept.acl, restored_hosts(state, snapshot))), now)
     return with_removals(restored, merged_removals(state, snapshot, restored, now))
 
 

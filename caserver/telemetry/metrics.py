@@ -60,6 +60,7 @@ EXPIRING = _gauge(
 )
 TLS_EXPIRY = _gauge("consul.agent.tls.cert.expiry", "seconds until the HTTPS certificate of this server expires")
 LEDGER_LEAVES = _gauge("caserver.ledger.leaves", "leaves in the ledger")
+ACL_FULLNESS = _gauge("caserver.acl.fullness", "size of hosts and tokens as a share of their limit")
 LEAVES_SIGNED = _counter("caserver.leaves.signed", "leaves signed by this server as leader")
 CSR_REFUSED = _counter("caserver.csr.refused", "signing requests refused by this server as leader", "reason")
 AUDIT_LINES = _gauge("caserver.audit.sequence", "sequence number of the last line in the audit trail of this server")

@@ -9,7 +9,7 @@ import argparse
 from pathlib import Path
 from types import ModuleType
 
-from scripts.benchmarks import commit, compare, fleet, flood, growth, overload, peers, start, vault, waiters
+from scripts.benchmarks import commit, compare, fleet, flood, growth, hosts, overload, peers, start, vault, waiters
 
 
 def parse() -> argparse.Namespace:
@@ -39,6 +39,7 @@ def parse() -> argparse.Namespace:
     add("vault", vault, seconds=5)
     flood_options = add("flood", flood, seconds=5)
     flood_options.add_argument("--kind", choices=flood.FLOODS, action="append", help="repeatable; default all")
+    add("hosts", hosts).add_argument("--hosts", type=int, action="append", help="repeatable; default 1000 to 100000")
     growth_options = add("growth", growth)
     growth_options.add_argument("--most", type=int, default=1_000_000, help="skip larger sizes (default 1000000)")
     growth_options.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")

@@ -11,14 +11,15 @@ from caserver.state.acl import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
     MANAGEMENT_NAME,
+    TOKENS_RESERVED,
     ACLMode,
     ACLState,
     Grant,
     Policy,
     ServiceIdentity,
     Token,
-    earliest_expiry,
-    tokens_by_hash,
+    host_token_size,
+    stored_size,
 )
 from caserver.state.commands import (
     ACLBootstrap,
@@ -174,12 +175,31 @@ def fitting(draw: st.DrawFn, acl: ACLState, at: int, request_id: str) -> ACLComm
     return draw(st.sampled_from(commands))
 
 
+def check_derived(acl):
+    """Compare everything that is derived from tokens and hosts with a plain scan."""
+    assert dict(acl.by_hash) == {each.secret_hash: key for key, each in acl.tokens.items() if each.secret_hash}
+    subjects, expiring = {}, {}
+    for key, each in (*acl.tokens.items(), *acl.hosts.items()):
+        subject = (HOST_METHOD, each.id) if isinstance(each, Host) else (each.auth_method.lower(), each.subject)
+        if subject[0]:
+            subjects.setdefault(subject, set()).add(key)
+        if each.expires_at is not None:
+            expiring.setdefault(each.expires_at, set()).add(key)
+    assert {name: set(group) for name, group in acl.lookup.subjects.items()} == subjects
+    assert {at: set(group) for at, group in acl.lookup.expiring.items()} == expiring
+    assert acl.next_expiry == min(expiring, default=None)
+    reserved = sum(
+        host_token_size(each) * max(0, 1 + TOKENS_RESERVED - len(subjects[HOST_METHOD, each.id]))
+        for each in acl.hosts.values()
+    )
+    assert acl.lookup.size == reserved + sum(map(stored_size, (*acl.tokens.values(), *acl.hosts.values())))
+
+
 def check_invariants(acl: ACLState, index: int) -> None:
     """Check the invariants of all tokens and policies."""
     assert acl.index <= index
     assert acl.bootstrap_index <= acl.index
-    assert acl.by_hash == tokens_by_hash(acl.tokens.values())
-    assert acl.next_expiry == earliest_expiry(acl)
+    check_derived(acl)
     names = [each.name for each in acl.policies.values()]
     assert len(names) == len(set(names))
     hashes = [each.secret_hash for each in acl.tokens.values() if each.secret_hash]

@@ -13,6 +13,7 @@ import structlog
 
 from caserver.acl.gate import Gate
 from caserver.acl.permissions import Caller
+from caserver.authority.access.limits import admitted
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import ACLDisabled, CommitUnknown, Conflict, NotInitialized
 from caserver.operations.acl import ModeStored, PolicyWritten, TokenWritten
@@ -48,6 +49,7 @@ class ACLWrites:
         self._log = log
         self._gate = gate
         self._clock = clock
+        self._pending = 0  # bytes that the commands on their way add to the state
 
     @property
     def now(self) -> int:
@@ -83,6 +85,8 @@ class ACLWrites:
                 decision = decide(self._log.state, caller, request)
             if isinstance(decision, Removed):
                 return decision
+            added = admitted(self._log.state.acl, decision, self._pending)
+            self._pending += added
             try:
                 result = await submit(self._log, decision)
             except CommitUnknown:
@@ -90,6 +94,8 @@ class ACLWrites:
                 if caller.request_id not in self._log.state.requests:
                     raise
                 return _answer_of(self._log.state, caller, request)
+            finally:
+                self._pending -= added
             if isinstance(result, Applied) or result.reason is Reason.DUPLICATE_REQUEST:
                 return _answer_of(self._log.state, caller, request)
             _log.debug("ACL write decided again", reason=result.reason, detail=result.detail)

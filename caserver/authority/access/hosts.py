@@ -6,6 +6,7 @@ must be later.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
@@ -14,16 +15,20 @@ from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.gate import Gate, TokenHasher, refused_login
 from caserver.acl.permissions import Caller
 from caserver.authority.access.acl_writes import ACLWrites
+from caserver.authority.access.limits import surplus
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
-from caserver.errors import InvalidRequest
+from caserver.errors import InvalidRequest, Unavailable
 from caserver.fields import format_go_duration
+from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost
+from caserver.operations.request import Answer
 from caserver.operations.table import Handlers
 from caserver.pki.host_proof import checked_proof
 from caserver.pki.jws import NotVerified
 from caserver.state.acl import ServiceIdentity, Token
-from caserver.state.commands import ACLCommand, DeleteHost, SetHost
+from caserver.state.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
+from caserver.state.log import Log, submit
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState
 
@@ -34,13 +39,14 @@ SERVICES_MAX = 100  # of one host
 class Hosts:
     """Creates join tokens, and tokens for hosts, on the leader."""
 
-    def __init__(self, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites) -> None:
+    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites) -> None:
+        self._log = log
         self._gate = gate
         self._hasher = hasher
         self._writes = writes
         self.handlers: Handlers = {
             CreateJoinToken: partial(writes.manage, self._create_join_token),
-            Join: partial(writes.manage, self._join),
+            Join: self._join,
             RemoveHost: partial(writes.manage, self._remove),
         }
 
@@ -61,7 +67,15 @@ class Hosts:
         )
         return SetHost(caller.request_id, now, host, b"", 0)
 
-    def _join(self, state: CAState, caller: Caller, request: Join) -> ACLCommand:
+    async def _join(self, caller: Caller, request: Join) -> Answer:
+        answer = await self._writes.manage(self._token_of_proof, caller, request)
+        if isinstance(answer, TokenWritten) and (oldest := surplus(self._log.state.acl, answer.token.subject)):
+            command = DeleteToken(f"{caller.request_id} surplus", self._writes.now, oldest.accessor_id)
+            with suppress(Unavailable):  # the host needs its answer, and the token expires anyway
+                await submit(self._log, command)
+        return answer
+
+    def _token_of_proof(self, state: CAState, caller: Caller, request: Join) -> ACLCommand:
         now = self._writes.now
         try:
             credential, proved_at = checked_proof(request.proof.reveal(), now)

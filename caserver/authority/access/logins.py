@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections import Counter
 from contextlib import suppress
 from functools import partial
 
@@ -22,7 +21,7 @@ from caserver.acl.permissions import Caller
 from caserver.authority.access.acl_writes import ACLWrites
 from caserver.authority.access.key_sets import KeySets
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
-from caserver.errors import InvalidRequest, NotFound, PermissionDenied, RateLimited
+from caserver.errors import InvalidRequest, NotFound, PermissionDenied
 from caserver.fields import format_go_duration
 from caserver.operations.ca import Removed
 from caserver.operations.login import (
@@ -51,9 +50,7 @@ from caserver.state.log import Log
 from caserver.state.login import AuthMethod, BindingRule
 from caserver.state.model import CAState
 
-SUBJECT_TOKENS_MAX = 2000  # valid ones of one subject of an auth method; replicas of a service may share it
 SUBJECT_MAX = 256  # characters that are stored
-RECOUNT = 10  # seconds
 _LOCAL, _GLOBAL = "local", "global"
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 
@@ -69,8 +66,6 @@ class Logins:
         self._hasher = hasher
         self._writes = writes
         self._key_sets = key_sets
-        self._counts: Counter[tuple[str, str]] = Counter()  # tokens by auth method and subject
-        self._counted_at = 0
         self.handlers: Handlers = {
             PutAuthMethod: partial(writes.manage, self._put_method),
             RemoveAuthMethod: partial(writes.manage, self._remove_method),
@@ -158,7 +153,6 @@ class Logins:
             raise refused_login(
                 self._gate, caller, needs=request.auth_method, reason=f"the JWT was refused: {exc}"
             ) from None
-        self._count(state.acl, method.name, subject, now)
         token = Token(
             accessor_id=request.accessor_id,
             secret_hash=self._hasher.hash(state, request.secret),
@@ -186,15 +180,6 @@ class Logins:
         if not services:
             raise NotVerified("no binding rule matches")
         return method, str(claims.get("sub", ""))[:SUBJECT_MAX], services
-
-    def _count(self, acl: ACLState, method: str, subject: str, now: int) -> None:
-        """Raise RateLimited if the subject has too many valid tokens. They are counted from time to time only."""
-        if abs(now - self._counted_at) >= RECOUNT:
-            self._counts = Counter((each.auth_method, each.subject) for each in acl.tokens.values() if each.auth_method)
-            self._counted_at = now
-        if self._counts[method, subject] >= SUBJECT_TOKENS_MAX:
-            raise RateLimited(f"{subject} has {SUBJECT_TOKENS_MAX} valid tokens; use them until they expire", 60.0)
-        self._counts[method, subject] += 1
 
     def _log_out(self, _state: CAState, caller: Caller, _request: LogOut) -> ACLCommand:
         token = None if caller.token is None else self._gate.token(caller)

@@ -28,7 +28,7 @@ from caserver.pki.certificates import describe, format_time
 from caserver.raft.ports import Leadership
 from caserver.state.chains import cross_signer, issuer_of, usable_until
 from caserver.state.commands import ExpireLeaves, PruneRoots, RestoreAbort
-from caserver.state.lifecycle import CleanUp, Due, Expire, GiveUpRestore, Prune, due, next_due, rotation_at
+from caserver.state.lifecycle import CleanUp, Due, Expire, GiveUpRestore, Prune, due, expiry_step, next_due, rotation_at
 from caserver.state.log import Log, commit
 from caserver.state.model import CARoot, CAState, Index, PendingCleanup
 
@@ -169,7 +169,7 @@ class Maintenance:
                     _log.info("pruning old unused root CA", id=root_id)
                 await commit(self._log, PruneRoots(at=now, expect_epoch=state.ca_epoch, root_ids=root_ids))
             case Expire():
-                await commit(self._log, ExpireLeaves(at=now))
+                await commit(self._log, ExpireLeaves(at=expiry_step(state, now)))
             case GiveUpRestore(request_id=request_id):
                 _log.warning("giving up a restore that makes no progress", request_id=request_id)
                 await commit(self._log, RestoreAbort(request_id=request_id, at=now))

@@ -26,6 +26,7 @@ from caserver.state.acl import ANONYMOUS_ID, ServiceIdentity
 from caserver.state.codec import encode_state
 from caserver.state.lifecycle import kept_until
 from caserver.state.sealing import sealed_values
+from tests.testkit.acl_states import check_derived
 from tests.testkit.cluster import ROOT, Cluster, run_cli
 from tests.testkit.company import Company
 from tests.testkit.vault import own_root
@@ -206,6 +207,7 @@ def test_records_of_later_versions_are_understood_or_skipped():
     takeover = taken((NODE, peer), (22, b"\xff"), (42, b"\x0a\x00"), (63, [1]), later)
     acl = first_state(takeover).acl
 
+    check_derived(acl)
     assert (takeover.datacenter, acl.next_expiry) == ("dc1", META.saved_at + 60)
     assert acl.tokens["added"].service_identities == (ServiceIdentity("web"),)
     assert [acl.policies[each].rules.split("{")[0] for each in acl.tokens["added"].policies] == ['node "web" ']

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from msgspec.structs import replace
 
@@ -19,6 +21,7 @@ from caserver.state.commands import (
     DeletePolicy,
     DeleteToken,
     ExpireLeaves,
+    RaiseLevel,
     Reason,
     Refused,
     SetACLMode,
@@ -31,7 +34,9 @@ from caserver.state.commands import (
 from caserver.state.lifecycle import EXPIRED_KEPT, Expire, due
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
-from tests.testkit.acl_states import MANAGEMENT, NOW, auth_method, binding_rule, host, policy, token
+from caserver.state.restore_apply import restored_state
+from tests.testkit.acl_states import MANAGEMENT, NOW, auth_method, binding_rule, check_derived, host, policy, token
+from tests.testkit.seeds import seeded
 from tests.testkit.states import applied, bootstrapped
 
 INITIALIZE = ACLInitialize(NOW, None, MANAGEMENT, None)
@@ -302,3 +307,36 @@ def test_an_unused_join_token_expires():
 )
 def test_what_does_not_exist_cannot_be_changed(command: ACLCommand):
     assert refused(with_acls(), command) is Reason.NO_SUCH_LOGIN
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_the_indexes_equal_a_scan_after_any_commands_restores_and_loads(level):
+    chance = random.Random(seeded(level))
+    state = apply(apply(bootstrapped(), RaiseLevel(NOW, level))[0], SetAuthMethod("m", NOW, auth_method(), 0))[0]
+    earlier = [state]
+    for step in range(1500):
+        acl, name, expiry = state.acl, f"r{step}", chance.choice([None, NOW + 1, NOW + 2, NOW + 3])
+        known = chance.choice(
+            [host(f"h{chance.randrange(6)}", credential=b"new"), *sorted(acl.hosts.values(), key=repr)]
+        )
+        changed = replace(known, credential=b"key %d" % chance.randrange(6), expires_at=expiry)
+        issued = replace(
+            token(name, expires_at=expiry), auth_method=chance.choice([HOST_METHOD, "M1", ""]), subject=known.id
+        )
+        some = acl.tokens[chance.choice(sorted(acl.tokens))] if acl.tokens else issued
+        commands = [
+            *[SetHost(name, NOW, changed, known.credential, known.modify_index, issued)] * 5,
+            SetHost(name, NOW, changed, b"", 0),
+            SetToken(name, NOW, replace(some, description=name, policies=("p1",)), some.modify_index),
+            DeleteToken(name, NOW, some.accessor_id),
+            DeleteHost(name, NOW, known.id),
+            ExpireLeaves(NOW + chance.randrange(4)),
+            chance.choice([SetPolicy(name, NOW, policy(), 0), DeletePolicy(name, NOW, "p1")]),
+            chance.choice([SetAuthMethod(name, NOW, auth_method(), 0), DeleteAuthMethod(name, NOW, "m1")]),
+        ]
+        state = apply(state, chance.choice(commands))[0]
+        if step % 25 == 0:
+            earlier.append(decode_state(b"".join(encode_state(state))))
+            assert earlier[-1] == state
+            state = restored_state(state, chance.choice(earlier), NOW)
+        check_derived(state.acl)

@@ -4,7 +4,7 @@ import pytest
 from immutables import Map
 from msgspec.structs import replace
 
-from caserver.state.acl import INITIAL_DESCRIPTION
+from caserver.state.acl import INITIAL_DESCRIPTION, with_hosts
 from caserver.state.apply import apply
 from caserver.state.commands import DeleteToken, DistrustRoot, PruneRoots, RaiseLevel, SetToken
 from caserver.state.lifecycle import Prune, due, next_due
@@ -38,10 +38,7 @@ def test_a_forgotten_root_does_not_return_and_an_operators_key_is_not_forgotten(
 def test_a_host_whose_deletion_is_forgotten_does_not_return():
     deleted, living = (Host(name, "", ("web",), name.encode(), NOW - DAY, None) for name in ("deleted", "living"))
     empty = at_level_2()
-    snapshot, state = (
-        replace(empty, acl=replace(empty.acl, hosts=Map({each.credential: each for each in hosts})))
-        for hosts in ([deleted, living], [living])
-    )
+    snapshot, state = (replace(empty, acl=with_hosts(empty.acl, hosts)) for hosts in ([deleted, living], [living]))
     state = with_removals(state, Removals(hosts=Map({str(number): NOW for number in range(HOSTS_MAX)})))
 
     state = bar_host(state, deleted)

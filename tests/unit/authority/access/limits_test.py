@@ -1,0 +1,209 @@
+"""The limits of hosts, tokens and policies on the leader, and the work that one host causes."""
+
+import asyncio
+import sys
+from uuid import uuid4
+
+import pytest
+from immutables import Map
+from msgspec.json import encode
+from msgspec.structs import replace
+
+from caserver.acl.bootstrap_secret import BootstrapSecret
+from caserver.acl.permissions import Caller
+from caserver.authority.access import limits
+from caserver.environment import epoch_seconds
+from caserver.errors import Conflict, InvalidRequest, RateLimited
+from caserver.fields import Secret
+from caserver.node.archive import STATE_MAX
+from caserver.operations.acl import (
+    BootstrapACL,
+    CreatePolicy,
+    CreateToken,
+    PolicyFields,
+    RemoveToken,
+    TokenFields,
+    UpdateToken,
+)
+from caserver.operations.login import CreateBindingRule, CreateJoinToken, Join, LogIn, PutAuthMethod, RemoveHost
+from caserver.pki.host_proof import make_proof
+from caserver.state.acl import ACLState, ServiceIdentity, host_token_size, stored_size, with_tokens
+from caserver.state.commands import ExpireLeaves
+from caserver.state.lifecycle import EXPIRED_AT_ONCE, expiry_step
+from tests.sim.service_logins import CONFIG
+from tests.testkit import jwts
+from tests.testkit.acl_states import auth_method, binding_rule, check_derived, policy, token
+from tests.testkit.fleets import leader_with, with_fleet
+from tests.testkit.keys import private_key
+from tests.testkit.nodes import KEYRING
+
+LONG = "x" * 60_000
+FULL = r"the cluster is full: \d+ hosts and \d+ tokens take \d+ of 160 MiB; delete unused hosts and tokens"
+
+
+def fresh():
+    return str(uuid4()), Secret(str(uuid4()))
+
+
+def filled(size):
+    """Return a function that adds large tokens until hosts and tokens have ``size`` bytes."""
+
+    def fill(acl, _now):
+        count = (size - acl.lookup.size) // stored_size(token(fresh()[0], description=LONG)) - 1
+        acl = with_tokens(acl, [token(fresh()[0], description=LONG) for _ in range(count)])
+        last = token(fresh()[0])
+        return with_tokens(acl, [replace(last, description="x" * (size - acl.lookup.size - stored_size(last)))])
+
+    return fill
+
+
+def join_token(services=("web",), description=""):
+    return CreateJoinToken(*fresh(), services, description, 600)
+
+
+async def prove(leader, created, seconds=0):
+    proof = make_proof(private_key("ec-256"), epoch_seconds(leader.clock) + seconds)
+    return (await leader.ask(Join(Secret(proof), created.secret, *fresh()))).token
+
+
+async def with_method(leader):
+    await leader.ask(PutAuthMethod(replace(auth_method(), config=CONFIG), "jwt"))
+    await leader.ask(CreateBindingRule(binding_rule()))
+
+
+def login(subject):
+    return LogIn("m1", Secret(jwts.sign(jwts.claims_at(0, exp=2**33, sub=subject))), {}, *fresh())
+
+
+def tokens_of(leader, created):
+    return {each for each in leader.log.state.acl.tokens.values() if each.subject == created.host_id}
+
+
+def test_everything_that_the_limits_allow_fits_into_a_backup():
+    ledger, rest = 100_000 * (400 + 80), 2 << 20
+    assert limits.RENEWALS_MAX + limits.RULES_MAX + ledger + rest < STATE_MAX
+
+
+def test_100_000_usual_hosts_cause_no_warning():
+    assert 100 * with_fleet(ACLState(), 1000, 1_800_000_000).lookup.size < limits.SIZE_NEAR
+
+
+@pytest.mark.parametrize("services", [("a",), tuple(f"{number:0256}" for number in range(100))])
+async def test_a_host_and_its_token_are_never_larger_than_they_are_counted(services):
+    leader, created = await leader_with(lambda acl, _: acl), join_token(services, "\x01é" * 512)
+    waiting = (await leader.ask(created)).host
+    issued, old = await prove(leader, created), {"create_index": 10**12, "modify_index": 10**12}
+
+    for host in (waiting, leader.log.state.acl.host(created.host_id)):
+        assert len(encode(replace(host, **old))) < stored_size(waiting)
+    assert stored_size(replace(issued, **old)) <= host_token_size(waiting)
+
+
+async def test_a_full_cluster_refuses_growth_and_serves_those_that_it_knows():
+    leader, created = await leader_with(filled(limits.SIZE_MAX - 1700)), join_token()
+    await with_method(leader)
+    await leader.ask(created)
+    await leader.ask(login("known"))
+    large = next(each for each in leader.log.state.acl.tokens.values() if each.description == LONG)
+
+    for request in (join_token(), CreateToken(*fresh(), TokenFields(description="x" * 900)), login("new")):
+        with pytest.raises(Conflict, match=FULL):
+            await leader.ask(request)
+    assert "TokensNearLimit" in {each.code for each in leader.server.node.ready().degraded}
+    issued = [await prove(leader, created, seconds) for seconds in range(5)]
+    assert tokens_of(leader, created) == set(issued[-2:])
+    assert leader.log.state.acl.lookup.size <= limits.SIZE_MAX
+    await leader.ask(login("known"))
+    await leader.ask(RemoveToken(large.accessor_id))
+    await leader.ask(join_token())
+
+
+async def test_a_cluster_above_every_limit_can_be_bootstrapped_and_shrunk():
+    leader = await leader_with(filled(limits.RENEWALS_MAX + (1 << 20)))
+    large = next(each for each in leader.log.state.acl.tokens.values() if each.description == LONG)
+    shown = Caller(request_id="boot", token=BootstrapSecret(KEYRING).next(leader.log.state))
+
+    await leader.server.dispatcher.execute(shown, BootstrapACL(*fresh()))
+
+    assert (await leader.ask(UpdateToken(large.accessor_id, TokenFields()))).token.description == ""
+
+
+async def test_requests_at_the_same_time_do_not_pass_the_limit_together():
+    leader = await leader_with(filled(limits.SIZE_MAX - 5000))
+
+    answers = await asyncio.gather(*(leader.ask(join_token()) for _ in range(20)), return_exceptions=True)
+
+    assert sum(not isinstance(each, Conflict) for each in answers) == len(leader.log.state.acl.hosts) == 4
+
+
+async def test_a_host_that_asks_all_the_time_loses_its_oldest_tokens():
+    leader, created = await leader_with(lambda acl, _: acl), join_token()
+    await leader.ask(created)
+
+    issued = [await prove(leader, created, seconds) for seconds in range(-5, limits.HOST_TOKENS_MAX)]
+
+    assert tokens_of(leader, created) == set(issued[5:])
+    check_derived(leader.log.state.acl)
+
+
+async def test_one_subject_gets_a_limited_number_of_tokens():
+    held = [replace(token(str(number)), auth_method="M1", subject="busy") for number in range(1999)]
+    leader = await leader_with(lambda acl, _: with_tokens(acl, held))
+    await with_method(leader)
+    await leader.ask(login("busy"))
+
+    with pytest.raises(RateLimited, match="busy has 2000 valid tokens"):
+        await leader.ask(login("busy"))
+    await leader.ask(login("other"))
+
+
+async def test_a_huge_token_and_too_many_policies_are_refused():
+    policies = Map({str(number): policy(str(number), rules="x" * (1 << 20)) for number in range(16)})
+    leader = await leader_with(lambda acl, _: replace(acl, policies=policies))
+    identities = tuple(ServiceIdentity(f"{number:0256}") for number in range(300))
+
+    with pytest.raises(InvalidRequest, match=r"the token has \d+ bytes, the limit is 65536"):
+        await leader.ask(CreateToken(*fresh(), TokenFields(service_identities=identities)))
+    for request in (
+        CreatePolicy(fresh()[0], PolicyFields(name="more")),
+        PutAuthMethod(replace(auth_method(), config=CONFIG), "jwt"),
+    ):
+        with pytest.raises(Conflict, match="would exceed 16 MiB; delete unused ones"):
+            await leader.ask(request)
+
+
+async def test_many_expired_tokens_are_removed_in_steps():
+    leader = await leader_with(lambda acl, now: with_fleet(acl, 1800, now))
+    log, later, counts = leader.log, epoch_seconds(leader.clock) + 7200, []
+
+    while log.state.acl.next_expiry is not None:
+        before = len(log.state.acl.tokens)
+        log.commit(ExpireLeaves(expiry_step(log.state, later)))
+        counts.append(before - len(log.state.acl.tokens))
+
+    assert counts == [EXPIRED_AT_ONCE] * 3 + [600]
+
+
+async def test_the_life_of_a_host_takes_as_many_steps_in_a_large_fleet_as_in_a_small_one():
+    async def steps(size):
+        leader, created, count = await leader_with(lambda acl, now: with_fleet(acl, size, now + 900)), join_token(), 0
+        await with_method(leader)
+
+        def trace(frame, _event, _argument):
+            nonlocal count
+            count += 1
+            return trace if frame.f_globals["__name__"].startswith("caserver.") else None
+
+        former = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            for request in (created, join_token(), login("web")):
+                await leader.ask(request)
+            await prove(leader, created)
+            await prove(leader, created, 1)
+            await leader.ask(RemoveHost(created.host_id))
+        finally:
+            sys.settrace(former)
+        return count
+
+    assert await steps(3000) <= await steps(30) + 1000  # a scan takes several steps for each host
