@@ -80,7 +80,7 @@ class Gate:
         self._datacenter = datacenter
         self._of: ACLState | None = None  # source of what is remembered below
         self._rules: dict[str, Rules] = {}  # by accessor id
-        self._tokens: dict[Secret, Token] = {}  # valid secrets only, so that no flood of others fills the memory
+        self._tokens: dict[str, Token] = {}  # valid secrets only, so that no flood of others fills the memory
 
     @property
     def mode(self) -> ACLMode:
@@ -94,6 +94,16 @@ class Gate:
         except Unavailable:
             return ""
 
+    def is_valid(self, secret: Secret | None) -> bool | None:
+        """Whether a token exists and has not expired; None while ACLs are off."""
+        state = self._log.state
+        if not (state.acl.mode or mode_in_force(state.acl, self._settings())).enabled:
+            return None
+        try:
+            return secret is not None and self._valid(state, secret) is not None
+        except Unavailable:  # the token cannot be checked; the caller learns why if it needs a permission
+            return False
+
     def refusal(self, caller: Caller, permission: Permission | None) -> PermissionDenied | None:
         """Return why the caller lacks the permission; None if it has it. A service permission without a name means any service."""
         state = self._log.state  # read once: the thread of Raft may replace it at any moment
@@ -101,7 +111,7 @@ class Gate:
         mode = acl.mode or mode_in_force(acl, self._settings())
         if permission is None or not (mode.enabled or permission.always):
             return None
-        token = self._valid(state, caller)
+        token = self._valid(state, caller.token)
         if token is None and caller.token is not None:
             return PermissionDenied(UNKNOWN_TOKEN)
         unnamed = permission.resource is Resource.SERVICE and not permission.name
@@ -115,17 +125,17 @@ class Gate:
         if caller.token is None:
             return ANONYMOUS_ID
         try:
-            token = self._token(self._log.state, caller)
+            token = self._token(self._log.state, caller.token)
         except Unavailable:  # tokens cannot be checked now; requests that need no permission still work
             token = None
         return UNKNOWN_ACCESSOR if token is None else token.accessor_id
 
     def token(self, caller: Caller) -> Token | None:
         """Return the caller's token, or the anonymous one; None if the token is unknown or has expired."""
-        return self._valid(self._log.state, caller)
+        return self._valid(self._log.state, caller.token)
 
-    def _valid(self, state: CAState, caller: Caller) -> Token | None:
-        token = self._token(state, caller)
+    def _valid(self, state: CAState, secret: Secret | None) -> Token | None:
+        token = self._token(state, secret)
         if token is None or token.expires_at is None:
             return token
         return None if token.is_expired(self._clock.now().timestamp()) else token
@@ -134,15 +144,15 @@ class Gate:
         """Record a refusal."""
         self._refusals.record(refusal)
 
-    def _token(self, state: CAState, caller: Caller) -> Token | None:
-        if caller.token is None:
+    def _token(self, state: CAState, secret: Secret | None) -> Token | None:
+        if secret is None:
             return state.acl.tokens.get(ANONYMOUS_ID)
         self._remember(state.acl)
-        token = self._tokens.get(caller.token)
+        token = self._tokens.get(secret.reveal())
         if token is None:
-            token = state.acl.token_of(self._hasher.hash(state, caller.token))
+            token = state.acl.token_of(self._hasher.hash(state, secret))
             if token is not None:
-                self._tokens[caller.token] = token
+                self._tokens[secret.reveal()] = token
         return token
 
     def _remember(self, acl: ACLState) -> None:

@@ -8,8 +8,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
+from typing import TypeVar
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.api.documents import ca as documents
@@ -37,6 +39,8 @@ from caserver.state.lifecycle import links
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
 from caserver.text_files import decode
+
+Key = TypeVar("Key")
 
 BLOCKED_MAX = 8192  # blocking queries at once
 BODIES_MAX = 16  # in the cache
@@ -106,6 +110,24 @@ class BodyCache:
         return body
 
 
+class SharedReplies:
+    """Replies that depend only on a key, and on the state, the leadership and the settings of this server."""
+
+    def __init__(self) -> None:
+        self._state = self._leadership = self._settings = object()
+        self._replies: dict[object, Reply] = {}
+
+    def get(self, node: NodeView, state: CAState, key: Key, build: Callable[[NodeView, CAState, Key], Reply]) -> Reply:
+        """Return ``build(node, state, key)``. It runs again when one of the three immutable values was replaced."""
+        leadership, settings = node.log.leadership, node.settings()
+        if state is not self._state or leadership is not self._leadership or settings is not self._settings:
+            self._state, self._leadership, self._settings, self._replies = state, leadership, settings, {}
+        reply = self._replies.get((build, key))
+        if reply is None:
+            reply = self._replies[build, key] = replace(build(node, state, key), is_shared=True)
+        return reply
+
+
 class LocalIndex:
     """Selects the index for blocking queries on facts that are not replicated; it grows when they change.
 
@@ -158,6 +180,7 @@ class NodeView(Struct, frozen=True):
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, _members))
     bodies: BodyCache = field(default_factory=BodyCache)
+    replies: SharedReplies = field(default_factory=SharedReplies)
     requests: Counter[tuple[str, str, int]] = field(default_factory=Counter)  # (path, method, status) -> answers
 
     @property
@@ -211,7 +234,7 @@ class Call(Struct, frozen=True):
             raise InvalidQuery(self.options.namespace_fault)
 
 
-class Reply(Struct, frozen=True):
+class Reply(Struct, frozen=True, eq=False):
     """Answer of a handler; a body is JSON unless ``content_type`` says otherwise."""
 
     body: Body | None = None
@@ -219,9 +242,7 @@ class Reply(Struct, frozen=True):
     content_type: str = "application/json"
     status: int = 200
     pieces: Sequence[bytes] | None = None  # body to send in chunks, without compression
-    # Whether equal requests still get this reply. The server asks before it repeats one, and at most within one second,
-    # because tokens and leaves expire at whole seconds. None: it is never repeated.
-    is_current: Callable[[], bool] | None = None
+    is_shared: bool = False  # many requests get this same object, so its encoding is kept; it has no ETag and no secret
     on_end: Callable[[bool], None] | None = None  # learns whether the client was still there to get the reply
 
 

@@ -142,7 +142,7 @@ def wait_time(options: Options) -> float:
 
 def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str]:
     """Return the X-Consul headers; with a leader, an answer that is not ``stale`` shows no time since the last contact."""
-    is_known = node.log.leadership.leader is not None and not _frozen_for(node)
+    is_known = node.log.leadership.leader is not None and not frozen_for(node)
     contact = min(_last_contact(node), CONTACT_MAX) if stale or not is_known else 0.0
     return {
         "X-Consul-Index": str(max(1, index)),
@@ -152,10 +152,10 @@ def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str
 
 
 def _last_contact(node: NodeView) -> float:
-    return node.log.leadership.last_contact + _frozen_for(node)
+    return node.log.leadership.last_contact + frozen_for(node)
 
 
-def _frozen_for(node: NodeView) -> float:
+def frozen_for(node: NodeView) -> float:
     """Return the age of the leadership in seconds if the disk hangs or the process was paused, otherwise 0."""
     age = node.clock.monotonic() - node.log.leadership.seen_at
     return age if age > FROZEN_AFTER else 0.0

@@ -17,7 +17,7 @@ _INDEX_MAX = 1 << 64
 _TOKEN_HEADER = "x-consul-token"  # noqa: S105 the header's name
 _TOKEN_MAX = 256  # characters of the longest valid token, see ``config.acl_settings``
 _NAMESPACE_HEADER = "X-Consul-Namespace"
-_OPTION_HEADERS = ("idempotency-key", "cache-control", _NAMESPACE_HEADER.lower(), "x-consul-partition")
+_OPTION_HEADERS = frozenset(("idempotency-key", "cache-control", _NAMESPACE_HEADER.lower(), "x-consul-partition"))
 _DIGITS_MAX = 9  # of a parameter that is a number
 _COMMON = {"dc", "ns", "partition", "pretty", "stale", "consistent"}  # parameters that every client may send
 _TRUE = {"", "1", "t", "true"}
@@ -67,20 +67,17 @@ class Options(Struct, frozen=True):
             raise InvalidQuery(f'Unknown parameter "{unknown[0]}"; use {", ".join(names)}')
 
 
-_PLAIN_OPTIONS = Options()
-
-
 def parse(query: str, headers: Mapping[str, str], *, reading: bool = True) -> Options:
     """Parse the raw query string and the headers, whose names are in lower case; InvalidQuery with Consul's text.
 
     A write (``reading`` is false) has only a datacenter and a token: like Consul, it ignores the options of reads, even
     invalid ones.
     """
-    token = _token("", headers)
-    if not query and headers.keys().isdisjoint(_OPTION_HEADERS):
-        return _PLAIN_OPTIONS if token is None else Options(token=token)
+    token = token_of(query, headers)
+    if not query and _OPTION_HEADERS.isdisjoint(headers):
+        return Options(token=token)
     flags = _flags(query)
-    token = _token(flags.pop("token", ""), headers)
+    flags.pop("token", None)
     if (partition := flags.get("partition") or headers.get("x-consul-partition", "")) not in {"", "default"}:
         raise InvalidQuery(f"Invalid partition {json.dumps(partition)}: there are no partitions; leave it out")
     options = Options(
@@ -120,14 +117,15 @@ def _with_read_options(options: Options, headers: Mapping[str, str]) -> Options:
 
 
 def token_of(query: str, headers: Mapping[str, str]) -> Secret | None:
-    """Return the caller's token without parsing the rest of the request."""
-    named = parse_qsl(query, keep_blank_values=True, errors="replace") if "token=" in query else ()
-    return _token(next((value for name, value in named if name == "token"), ""), headers)
+    """Return the caller's token without parsing the rest of the request.
 
-
-def _token(parameter: str, headers: Mapping[str, str]) -> Secret | None:
-    """Prefer the parameter to the header, and the header to a bearer token; an empty token counts as absent."""
-    found = parameter or headers.get(_TOKEN_HEADER)
+    The parameter comes before the header, and the header before a bearer token; an empty token counts as absent.
+    """
+    found = None
+    if "token" in query or "%" in query:  # the name may be escaped
+        named = parse_qsl(query, keep_blank_values=True, errors="replace")
+        found = next((value for name, value in named if name == "token"), None)
+    found = found or headers.get(_TOKEN_HEADER)
     if not found:
         scheme, _, value = headers.get("authorization", "").strip().partition(" ")
         words = value.split()  # a bearer token is one word (RFC 6750)

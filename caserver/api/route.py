@@ -11,8 +11,6 @@ from caserver.acl.permissions import Permission
 from caserver.api.call import Call, NodeView, Reply
 from caserver.api.documents.ca import Duration, Index
 from caserver.operations.request import Request
-from caserver.raft.ports import Leadership
-from caserver.state.model import CAState
 
 KIB = 1024
 BODY_MAX = 64 * KIB
@@ -77,8 +75,6 @@ class Route(Struct, frozen=True):
     admission: Admission | None = None  # runs before a large body is read
     # Returns the reply of ``handler`` if that would not wait for anything. It checks the permission itself, if one is needed.
     ready: Ready | None = None
-    fresh: bool = False  # ``ready`` is called when the state is as fresh as the caller asked
-    index: Callable[[CAState, Leadership], int] | None = None  # with ``ready``: index for which blocking queries wait
 
     @property
     def summary(self) -> str:

@@ -44,12 +44,9 @@ class NodeGate:
         """ACL mode in force."""
         return self._gate.mode
 
-    def is_valid(self, token: Secret | None) -> bool:
-        """Whether a token exists and has not expired."""
-        try:
-            return token is not None and self._gate.token(Caller(token=token)) is not None
-        except CaserverError:  # the token cannot be checked; the caller learns why if it needs a permission
-            return False
+    def is_valid(self, token: Secret | None) -> bool | None:
+        """Return ``Gate.is_valid``."""
+        return self._gate.is_valid(token)
 
     def would_refuse(self, caller: Caller, permission: Permission) -> bool:
         """Whether the copy refuses the caller now, without catching up."""

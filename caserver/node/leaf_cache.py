@@ -149,12 +149,6 @@ class LeafCache:
         self._entry(caller, service)
         return self._served(entry, held, now, hit=True)
 
-    def is_latest(self, service: str, leaf: IssuedLeaf) -> bool:
-        """Whether ``leaf`` is the leaf of a service that this cache holds, of the current CA epoch, and not void."""
-        entry = self._entries.get(service)
-        held = None if entry is None else entry.held
-        return held is not None and held.leaf is leaf and self._is_current(held) and not self._is_void(leaf)
-
     async def leaf(
         self,
         caller: Caller,

@@ -410,8 +410,8 @@ class Engine:
 
     def leadership_key(self) -> Hashable:
         """Changes whenever ``leadership`` changes in more than its times; cheaper to compute."""
-        members = self.members
-        return self._leader(), members.stage, members.changes, members.keys, self._transfer is None
+        members, has_lease = self.members, self._clock.monotonic() < self._reads.fresh_until()
+        return self._leader(), members.stage, members.changes, members.keys, self._transfer is None, has_lease
 
     def _leader(self) -> tuple[str | None, int, bool]:
         """The known leader, the term, and whether this server leads."""

@@ -283,7 +283,10 @@ class CAState(Value, frozen=True):
     @property
     def active_root(self) -> CARoot | None:
         """The active root, or None before the CA is initialized."""
-        return next((root for root in self.roots if root.active), None)
+        for root in self.roots:
+            if root.active:
+                return root
+        return None
 
     @property
     def former_root(self) -> CARoot | None:

@@ -7,22 +7,20 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 
-from msgspec.structs import replace
-
 from caserver.acl.permissions import SERVICE_WRITE
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest
 from caserver.api.documents.debug_config import debug_config
-from caserver.api.freshness import CONTACT_MAX, initialized, metadata, wait_time
+from caserver.api.freshness import CONTACT_MAX, frozen_for, initialized, metadata, refresh, wait_time
 from caserver.api.handlers.connect_ca import (
     check_ca,
     check_enabled,
+    newer_roots,
     renew_after,
     roots_body,
     roots_key,
     roots_now,
-    same_roots,
 )
 from caserver.authority.cluster_servers import servers
 from caserver.errors import InvalidCSR, InvalidQuery, InvalidRequest
@@ -31,31 +29,30 @@ from caserver.pki.spiffe import ServiceID, is_other_identity, parse_service_uri
 from caserver.state.model import CAState
 
 _RENEWAL = 1.0  # second in which this server renews a leaf
-_RECENT = 1.0  # seconds since the last contact with the leader, above which the headers about it are always exact
 _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 
 async def get_roots(node: NodeView, call: Call) -> Reply:
     """Return the trust bundle from this server's state; ``Age`` is the time since the last contact with the leader."""
     check_ca(node, call)
-    return _roots_reply(node, call, await initialized(node, call))
+    await refresh(node, call.options)
+    return _shared_roots(node, call, await newer_roots(node, call))
 
 
 def ready_roots(node: NodeView, call: Call) -> Reply | None:
-    """Return the reply of ``get_roots`` if there is a root."""
+    """Return the reply of ``get_roots`` if there are roots for which the caller need not wait."""
     state = roots_now(node, call)
-    if state is None:
-        return None
-
-    def is_current() -> bool:
-        return same_roots(node.log.state, state) and node.log.leadership.last_contact < _RECENT
-
-    return replace(_roots_reply(node, call, state), is_current=is_current)
+    return None if state is None else _shared_roots(node, call, state)
 
 
-def _roots_reply(node: NodeView, call: Call, state: CAState) -> Reply:
+def _shared_roots(node: NodeView, call: Call, state: CAState) -> Reply:
     pretty = call.is_pretty(node)
     hit = not call.options.index and roots_key(state, pretty=pretty) in node.bodies
+    return node.replies.get(node, state, (pretty, hit, frozen_for(node)), _roots_reply)
+
+
+def _roots_reply(node: NodeView, state: CAState, key: tuple[bool, bool, float]) -> Reply:
+    pretty, hit, _frozen = key
     headers = metadata(node, state.roots_index) | _cache_headers(hit=hit, age=node.log.leadership.last_contact)
     return Reply(roots_body(node, state, pretty=pretty), headers)
 
@@ -144,13 +141,7 @@ def ready_leaf(node: NodeView, call: Call) -> Reply | None:
     check_ca(node, call)
     may_wait = call.options.index or call.options.revalidate
     cached = None if may_wait else node.leaf_cache.cached(call.caller(node), call.tail)
-    if cached is None:
-        return None
-
-    def is_current() -> bool:  # a repeated answer goes to the same holder, so it needs no receipt
-        return node.leaf_cache.is_latest(call.tail, cached.leaf) and not node.gate.is_shut
-
-    return replace(_leaf_reply(node, call, cached), is_current=is_current)
+    return None if cached is None else _leaf_reply(node, call, cached)
 
 
 def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:

@@ -18,7 +18,16 @@ from caserver.api import status
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import CSR, Cleanups, Configuration, Forecast, Leaf, NotSigned, Plan, Roots, Success
-from caserver.api.freshness import fresh_state, initialized, metadata
+from caserver.api.freshness import (
+    block,
+    fresh_state,
+    frozen_for,
+    initialized,
+    is_fresh,
+    metadata,
+    refresh,
+    with_servers,
+)
 from caserver.environment import epoch_seconds
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized
 from caserver.fields import Secret
@@ -42,7 +51,7 @@ from caserver.operations.ca import (
 )
 from caserver.operations.request import Failure
 from caserver.pki.certificates import load_certificate
-from caserver.state.lifecycle import reissued_leaves, renew_at, renew_window
+from caserver.state.lifecycle import reissued_leaves, renew_at, renew_window, roots_index
 from caserver.state.model import BarredRoot, CAState
 from caserver.state.removals import REMOVALS_LEVEL, removals_of
 from caserver.text_files import decode, der_as_pem
@@ -78,24 +87,22 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
     """Return the trust bundle, as JSON or with ``?pem=true`` as one PEM file."""
     check_ca(node, call)
     call.options.flag("pem")
-    return _roots_reply(node, call, await initialized(node, call))
+    await refresh(node, call.options)
+    return _shared_roots(node, call, await newer_roots(node, call))
 
 
 def ready_roots(node: NodeView, call: Call) -> Reply | None:
-    """Return the reply of ``get_roots`` if there is a root."""
+    """Return the reply of ``get_roots`` if it would not wait."""
     state = roots_now(node, call)
-    if state is None:
-        return None
-    reply = _roots_reply(node, call, state)
-    if call.options.stale or "servers" in call.options.flags:  # their headers change without the roots
-        return reply
-    return replace(reply, is_current=lambda: same_roots(node.log.state, state))
+    return _shared_roots(node, call, state) if state is not None and is_fresh(node, call.options) else None
 
 
 def roots_now(node: NodeView, call: Call) -> CAState | None:
-    """Return this server's state if it has a root; fails if the CA is disabled or the call names another datacenter."""
+    """Return this server's state if it has roots for which the caller need not wait; fails like ``check_ca``."""
     check_ca(node, call)
-    state = node.log.state
+    state, options = node.log.state, call.options
+    if options.index and options.index >= with_servers(node, options, roots_index)(state, node.log.leadership):
+        return None
     return None if state.active_root is None else state
 
 
@@ -104,14 +111,30 @@ def same_roots(state: CAState, other: CAState) -> bool:
     return state.roots_index == other.roots_index and state.restored_index == other.restored_index
 
 
-def _roots_reply(node: NodeView, call: Call, state: CAState) -> Reply:
-    headers = metadata(node, state.roots_index, stale=call.options.stale) | _signing_facts(node, state)
-    if "servers" in call.options.flags:
+async def newer_roots(node: NodeView, call: Call) -> CAState:
+    """Return this server's state after the wait of a blocking query, and once it has roots."""
+    await block(node, call, with_servers(node, call.options, roots_index))
+    state = node.log.state
+    return await initialized(node, call) if state.active_root is None else state
+
+
+def _shared_roots(node: NodeView, call: Call, state: CAState) -> Reply:
+    options = call.options
+    as_pem = "pem" in options.flags and options.flag("pem")
+    key = (as_pem, options.pretty, "servers" in options.flags, options.stale, frozen_for(node))
+    return node.replies.get(node, state, key, _roots_reply)
+
+
+def _roots_reply(node: NodeView, state: CAState, key: tuple[bool, bool, bool, bool, float]) -> Reply:
+    as_pem, pretty, with_list, stale, _frozen = key
+    headers = metadata(node, state.roots_index, stale=stale) | _signing_facts(node, state)
+    if with_list:
         headers["X-Caserver-Servers"] = ",".join(https_servers(node))
         headers["X-Caserver-Servers-Index"] = str(node.log.leadership.list_index)
-    if call.options.flag("pem"):
-        return Reply(Body(documents.pem_bundle(state)), headers, content_type=PEM_TYPE)
-    return Reply(roots_body(node, state, pretty=call.is_pretty(node)), headers)
+    if as_pem:
+        body = node.bodies.get(("pem", *roots_key(state, pretty=False)), lambda: documents.pem_bundle(state))
+        return Reply(body, headers, content_type=PEM_TYPE)
+    return Reply(roots_body(node, state, pretty=pretty or node.settings().dev), headers)
 
 
 def https_servers(node: NodeView) -> tuple[str, ...]:

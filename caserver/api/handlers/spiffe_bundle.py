@@ -11,13 +11,12 @@ from typing import Annotated, Literal
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import UNSET, Meta, UnsetType
-from msgspec.structs import replace
 
 from caserver.api.call import Call, NodeView, Reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import Count, Document
 from caserver.api.freshness import initialized
-from caserver.api.handlers.connect_ca import check_ca, roots_key, roots_now, same_roots
+from caserver.api.handlers.connect_ca import check_ca, roots_key, roots_now
 from caserver.pki.certificates import load_certificate
 from caserver.state.model import CAState
 
@@ -76,9 +75,7 @@ async def get_bundle(node: NodeView, call: Call) -> Reply:
 def ready_bundle(node: NodeView, call: Call) -> Reply | None:
     """Return the reply of ``get_bundle`` if there is a root."""
     state = roots_now(node, call)
-    if state is None:
-        return None
-    return replace(_reply(node, call, state), is_current=lambda: same_roots(node.log.state, state))
+    return None if state is None else _reply(node, call, state)
 
 
 def _reply(node: NodeView, call: Call, state: CAState) -> Reply:

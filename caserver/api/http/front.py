@@ -28,8 +28,6 @@ SLOWEST = 256 << 10  # bytes per second that a large body needs
 # A refused body is skipped up to these limits, so that its sender can read the error (Go skips as many bytes).
 LINGER_BYTES = 256 << 10
 LINGER_SECONDS = 2.0
-KNOWN_MAX = 1024  # remembered reads of each listener, for each kind of connection
-KNOWN_BYTES = 1024  # size of the largest one
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -40,21 +38,12 @@ class SlowBody(CaserverError):
 class Front:
     """The shared part of all connections of a server."""
 
-    def __init__(
-        self,
-        begin: Callable[[Connection, Request], None],
-        refuse_again: Callable[[Connection, bytes], bool],
-        *,
-        clock: Clock,
-        idle_seconds: float,
-    ) -> None:
+    def __init__(self, begin: Callable[[Connection, Request], None], *, clock: Clock, idle_seconds: float) -> None:
         """``begin`` answers a request, now or later, with ``Connection.answer``.
 
-        ``refuse_again`` may refuse a whole request by its bytes; it returns whether it did.
         ``idle_seconds`` is how long a client may take to send the head of a request, or to read an answer.
         """
         self.begin = begin
-        self.refuse_again = refuse_again
         self.clock = clock
         self.idle_seconds = idle_seconds
         self.piece = memoryview(bytearray(PIECE))  # read buffer; its bytes are copied at once
@@ -82,9 +71,6 @@ class Entrance:
     ) -> None:
         """``exposed``: plain HTTP that other machines can reach."""
         self.exposed = exposed
-        # Requests of the last second with an answer that may be repeated, by ``Connection.is_loopback``.
-        # They carry the result of their checks, so the two kinds of connections must never share one.
-        self.known: dict[bool, dict[bytes, Request]] = {False: {}, True: {}}
         self.listening = Listening(address, connection=partial(Connection, front, self), limits=limits, tls=tls)
 
 
@@ -99,7 +85,6 @@ class Connection(asyncio.BufferedProtocol):
         self.client = ""  # the same, or the user of a Unix socket
         self.remote = ""  # with the port
         self.is_loopback = False  # both ends have a loopback address
-        self.known = entrance.known[False]
         self.request: Request | None = None  # the current one
         self.task: asyncio.Task[None] | None = None  # that answers it; cancelled if the client disconnects
         self.has_eof = False  # the client sends nothing more; it may still read, or be gone
@@ -124,21 +109,13 @@ class Connection(asyncio.BufferedProtocol):
         """Take received bytes; start the request if they complete one and it is its turn."""
         if self.transport.is_closing():
             return
-        data = bytes(self._front.piece[:nbytes])
         if self._linger is not None:
             self._linger -= nbytes
             if self._linger < 0:
                 self.transport.pause_reading()
             return
-        incoming = self._incoming
-        is_next = self.request is None and self._drained is None and incoming.is_empty
-        if is_next and (known := self.known.get(data)) is not None:
-            self._begin(known)
-            return
-        if is_next and self._front.refuse_again(self, data):
-            return
-        incoming.waiting += data
-        self._advance(data if is_next else b"")
+        self._incoming.waiting += self._front.piece[:nbytes]
+        self._advance()
 
     def eof_received(self) -> bool:
         """Answer the requests that have arrived, then close. Over TLS, asyncio always closes at once."""
@@ -152,8 +129,8 @@ class Connection(asyncio.BufferedProtocol):
         if self.has_eof:
             self.transport.close()
 
-    def _advance(self, whole: bytes = b"") -> None:
-        """Begin the next request if it is its turn; ``whole`` may be one complete request.
+    def _advance(self) -> None:
+        """Begin the next request if it is its turn.
 
         Later requests begin in later turns of the event loop, so that a pipelining client does not delay others.
         """
@@ -165,9 +142,8 @@ class Connection(asyncio.BufferedProtocol):
                 self._end(is_last=True)
             else:
                 if request is not None:
-                    if len(whole) <= KNOWN_BYTES and self._incoming.is_empty and request.method == "GET":
-                        request.raw = whole
-                    self._begin(request)
+                    self.request, self._since = request, 0.0
+                    self._front.begin(self, request)
                 elif self.has_eof:
                     self.transport.close()
         if self._arrival is not None and not self._arrival.done():
@@ -185,21 +161,10 @@ class Connection(asyncio.BufferedProtocol):
 
     def _next(self) -> Request | None:
         incoming = self._incoming
-        if incoming.is_in_body:
-            incoming.body()  # skip the rest of an answered request; it is short, see ``skip_body``
+        if not incoming.is_in_body:
+            return incoming.head()
+        incoming.body()  # skip the rest of an answered request; it is short, see ``skip_body``
         return None if incoming.is_in_body else incoming.head()
-
-    def _begin(self, request: Request) -> None:
-        self.request, self._since = request, 0.0
-        self._front.begin(self, request)
-
-    def remember(self, request: Request) -> None:
-        """Remember a read for a second; clients repeat them byte by byte."""
-        if not request.raw or len(self.known) >= KNOWN_MAX:
-            return
-        if not self.known:
-            asyncio.get_running_loop().call_later(1.0, self.known.clear)  # also because some answers contain keys
-        self.known[request.raw] = request
 
     # -- the body of the current request
 
@@ -246,6 +211,8 @@ class Connection(asyncio.BufferedProtocol):
         request = self.request
         if request is None or request.is_last:
             return False
+        if not self._incoming.is_in_body:
+            return True
         with suppress(InvalidRequest):
             self._incoming.body()
         # Otherwise the rest is too long, or never comes because the client waits for the status 100.
@@ -302,7 +269,6 @@ class Connection(asyncio.BufferedProtocol):
             self.address = self.client = str(peer[0])
             self.remote = f"{peer[0]}:{peer[1]}"
             self.is_loopback = _is_loopback(peer) and _is_loopback(made.get_extra_info("sockname"))
-            self.known = self.entrance.known[self.is_loopback]
         else:
             with suppress(OSError):
                 self.client = self.remote = client_of(made.get_extra_info("socket"), peer)

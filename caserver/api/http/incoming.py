@@ -20,6 +20,7 @@ LINES_MAX = 256  # of a head
 # Bytes around the chunks that a body may have, in addition to as many as its content: tiny chunks cost time.
 OVERHEAD_MAX = 16 << 10
 _ONCE = ("host", "content-length", "transfer-encoding")  # two of them could mean different things to a proxy
+_FRAMING = frozenset(("content-length", "transfer-encoding", "connection"))
 _VERSIONS = ("1.1", "1.0")  # "0.9" is a request line without a version
 _END_OF_HEAD = b"\r\n\r\n"
 _BLANKS = " \t"
@@ -40,19 +41,23 @@ class InvalidHTTP(Exception):
 class Request:
     """The head of a request. Names of header fields are in lower case; of equal ones, the first counts."""
 
-    __slots__ = ("headers", "is_last", "length", "method", "plan", "raw", "target", "version")
+    __slots__ = ("headers", "is_last", "length", "method", "path", "query", "target", "version")
 
     def __init__(self, method: str, target: str, version: str, headers: Mapping[str, str]) -> None:
         self.method = method
-        self.target = target  # path and query as sent
+        self.target = target  # as sent
+        self.path, _, self.query = target.partition("?")
         self.version = version  # "1.1" or "1.0"
         self.headers = headers
-        digits = headers.get("content-length", "").lstrip("0")  # the parser limits the value, but not its zeros
-        self.length = None if "transfer-encoding" in headers else int(digits or 0)  # None: in chunks
-        options = {each.strip() for each in headers.get("connection", "").lower().split(",")}
-        self.is_last = "close" in options if version == "1.1" else "keep-alive" not in options or self.length is None
-        self.raw = b""  # the request as sent, if an equal one may get the same answer
-        self.plan: object = None  # what the server derived from the head
+        self.length: int | None = 0  # None: in chunks
+        self.is_last = version != "1.1"
+        if not _FRAMING.isdisjoint(headers):
+            digits = headers.get("content-length", "").lstrip("0")  # the parser limits the value, but not its zeros
+            self.length = None if "transfer-encoding" in headers else int(digits or 0)
+            options = {each.strip() for each in headers.get("connection", "").lower().split(",")}
+            self.is_last = (
+                "close" in options if version == "1.1" else "keep-alive" not in options or self.length is None
+            )
 
     @property
     def awaits_continue(self) -> bool:
@@ -105,11 +110,6 @@ class Incoming:
         self._is_chunked = False  # more lines follow
         self._expected = _Line.SIZE
         self._overhead = 0  # bytes around the chunks
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether nothing of the next request has arrived."""
-        return not self.waiting and self.is_between_requests
 
     @property
     def is_between_requests(self) -> bool:

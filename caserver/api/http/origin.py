@@ -17,7 +17,7 @@ from caserver.errors import Misdirected, PermissionDenied
 _SAFE_METHODS = {"GET", "HEAD", "OPTIONS"}
 _OWN_SITES = {"same-origin", "none"}  # values of Sec-Fetch-Site; none: typed by the user
 # Browsers omit the others for same-origin reads over plain HTTP, but always send Accept-Language.
-_OF_BROWSERS = ("origin", "sec-fetch-site", "sec-fetch-mode", "sec-fetch-dest", "accept-language")
+_OF_BROWSERS = frozenset(("origin", "sec-fetch-site", "sec-fetch-mode", "sec-fetch-dest", "accept-language"))
 # Node's fetch. A page can set Accept-Language, too, but a browser never sends Sec-Fetch-Mode without Sec-Fetch-Site.
 _OF_NODE = {"sec-fetch-mode": "cors", "accept-language": "*"}
 
@@ -32,8 +32,10 @@ class Hosts:
 
     def check(self, method: str, headers: Mapping[str, str]) -> None:
         """Raise Misdirected if a browser used an unknown name, PermissionDenied for a write from a foreign page."""
+        if _OF_BROWSERS.isdisjoint(headers):
+            return
         marks = {name: headers[name] for name in _OF_BROWSERS if name in headers}
-        if not marks or marks == _OF_NODE:
+        if marks == _OF_NODE:
             return
         host = headers.get("host", "")
         name = _name_of(host)
@@ -76,7 +78,7 @@ class Restrictions(Struct, frozen=True):
 
     def check_path(self, path: str) -> None:
         """Raise PermissionDenied with Consul's text for a blocked path."""
-        if any(path.startswith(each) for each in self.blocked):
+        if path.startswith(self.blocked):
             raise PermissionDenied("Endpoint is blocked by agent configuration")
 
     def check_write(self, method: str, client: str) -> None:

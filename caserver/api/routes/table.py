@@ -72,7 +72,6 @@ from caserver.node.archive import ARCHIVE_MAX
 from caserver.operations import ca, cluster
 from caserver.operations.request import Request
 from caserver.pki.ca_list import CAList
-from caserver.state.lifecycle import roots_index
 
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
 _Refused = Annotated[str, Meta(max_length=0)]
@@ -131,8 +130,6 @@ ROUTES: tuple[Route, ...] = (
         ),
         metadata=True,
         ready=connect_ca.ready_roots,
-        fresh=True,
-        index=roots_index,
     ),
     Route(
         "GET",
@@ -206,7 +203,6 @@ ROUTES: tuple[Route, ...] = (
         answer=Roots,
         parameters=(*READ, _CACHED),
         ready=agent.ready_roots,
-        index=roots_index,
     ),
     Route(
         "GET",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Mapping
 from html import escape
 from http import HTTPStatus
@@ -19,6 +20,7 @@ from caserver.api.serving.responses import text_reply
 
 _NO_ROUTE = "caserver serves only the CA endpoints of Consul's API; `caserver help api` lists them"
 _HTML = "text/html; charset=utf-8"
+_PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)  # needs no decoding or cleaning
 _PATH_SAFE = "/$&+,:;=@~!*'()"
 
 
@@ -41,14 +43,21 @@ def _endpoints(*, subtrees: bool) -> dict[str, Endpoint]:
 
 
 EXACT = _endpoints(subtrees=False)
-SUBTREES = sorted(_endpoints(subtrees=True).values(), key=lambda each: -len(each.path))  # the longest match wins
+SUBTREES = dict(sorted(_endpoints(subtrees=True).items(), key=lambda each: -len(each[0])))  # the longest match wins
 
 
 def find(request: Request) -> tuple[Endpoint, str] | Reply:
     """Return the endpoint and the decoded rest of the path, or the reply to a path without one."""
-    path, _, query = request.target.partition("?")
+    path, query = request.path, request.query
     if endpoint := EXACT.get(path):
         return endpoint, ""
+    above, _, name = path.rpartition("/")
+    if (endpoint := SUBTREES.get(above + "/")) and _PLAIN_NAME.fullmatch(name) and path + "/" not in SUBTREES:
+        return endpoint, name
+    return _find_unusual(request.method, path, query)
+
+
+def _find_unusual(method: str, path: str, query: str) -> tuple[Endpoint, str] | Reply:
     if not path.startswith("/"):
         path = _path_of_url(path)
     decoded = unquote_to_bytes(path).decode("utf-8", "surrogateescape")
@@ -56,16 +65,16 @@ def find(request: Request) -> tuple[Endpoint, str] | Reply:
         return Reply(status=HTTPStatus.BAD_REQUEST)
     cleaned = _clean(decoded)
     if cleaned != decoded:
-        return _redirect(request.method, cleaned, query) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
+        return _redirect(method, cleaned, query) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
     if decoded in {"/", "/ui"}:
-        return _redirect(request.method, "ui/", query)  # relative, because a proxy may serve the page below a path
+        return _redirect(method, "ui/", query)  # relative, because a proxy may serve the page below a path
     if endpoint := EXACT.get(decoded):
         return endpoint, ""
-    for each in SUBTREES:
+    for each in SUBTREES.values():
         if decoded.startswith(each.path):
             return each, decoded[len(each.path) :]
         if decoded + "/" == each.path:
-            return _redirect(request.method, each.path, query)
+            return _redirect(method, each.path, query)
     return text_reply(_NO_ROUTE, HTTPStatus.NOT_FOUND) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
 
 

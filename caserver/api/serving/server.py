@@ -73,9 +73,7 @@ class ApiServer:
             restrictions=restrictions or Restrictions(),
             rate=unauthenticated_per_second,
         )
-        self._front = Front(
-            self._responder.begin, self._responder.refuse_again, clock=node.clock, idle_seconds=idle_deadline
-        )
+        self._front = Front(self._responder.begin, clock=node.clock, idle_seconds=idle_deadline)
         self._limits = Limits(
             connections, connections_per_client, opening_deadline, bare_answer(HTTPStatus.SERVICE_UNAVAILABLE)
         )
@@ -122,8 +120,6 @@ class ApiServer:
         self._responder.renew(hosts=hosts, restrictions=restrictions, rate=unauthenticated_per_second)
         for entrance, listener in zip(self._entrances, listeners, strict=False):
             entrance.exposed = listener.exposed
-            for known in entrance.known.values():
-                known.clear()
             entrance.listening.renew(limits=self._limits, tls=listener.tls)
 
     async def close(self, *, grace: float = SHUTDOWN_DEADLINE) -> None:

@@ -237,7 +237,7 @@ class _Server:
         self._skips = skips
         self._seen: list[_Reading] = []
         self._tasks: list[asyncio.Task[None]] = []
-        self._front = Front(self._begin, lambda *_: False, clock=SystemClock(), idle_seconds=3600)
+        self._front = Front(self._begin, clock=SystemClock(), idle_seconds=3600)
         limits = Limits(connections=1, per_client=0)
         self._entrance = Entrance(self._front, ("127.0.0.1", 0), limits=limits, tls=None, exposed=False)  # not started
 
@@ -254,7 +254,6 @@ class _Server:
         if not self.skips(reading.head):
             with suppress(InvalidRequest):
                 reading.body = await connection.read_body(1 << 64)
-        connection.remember(request)
         connection.answer(b"answer", is_last=not connection.skip_body())
 
     async def receive(self, stream: bytes, sizes: Iterable[int]) -> tuple[list[_Reading], bool]:

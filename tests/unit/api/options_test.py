@@ -7,7 +7,7 @@ from caserver.fields import Secret
 
 
 def options(query: str = "", **headers: str) -> Options:
-    return parse(query, CIMultiDict({name.replace("_", "-"): value for name, value in headers.items()}))
+    return parse(query, {name.replace("_", "-").lower(): value for name, value in headers.items()})
 
 
 def test_an_empty_query_has_default_options() -> None:

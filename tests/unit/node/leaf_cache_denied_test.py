@@ -32,11 +32,10 @@ async def test_the_key_of_a_denied_service_is_deleted_at_once() -> None:
 
 async def test_a_cached_leaf_is_not_served_before_its_deletion() -> None:
     rig = Rig()
-    leaf = (await rig.get("web")).leaf
+    await rig.get("web")
     deny(rig, "web")
     rig.signer.failure = PermissionDenied("Permission denied")
 
-    assert not rig.cache.is_latest("web", leaf)
     assert rig.cache.cached(CALLER, "web") is None
     with pytest.raises(PermissionDenied):
         await rig.get("web")
@@ -83,7 +82,7 @@ async def test_a_leaf_of_a_withdrawn_root_is_replaced_at_the_next_read() -> None
     old = await rig.get("web")
     rig.log.rotate("r2")  # the new state has no other root
 
-    assert not rig.cache.is_latest("web", old.leaf)
+    assert rig.cache.cached(CALLER, "web") is None
     assert (old.leaf.root_id, (await rig.get("web")).leaf.root_id) == ("r1", "r2")
 
 

@@ -43,7 +43,7 @@ class Wire(asyncio.Transport):
 def listener(world):
     """Return a function that sends the same bytes over a new connection to one exposed listener."""
     responder = Responder(world.node, hosts=Hosts(), restrictions=Restrictions(), rate=0)
-    front = Front(responder.begin, responder.refuse_again, clock=world.clock, idle_seconds=3600)
+    front = Front(responder.begin, clock=world.clock, idle_seconds=3600)
     entrance = Entrance(front, ("127.0.0.1", 0), limits=Limits(connections=1, per_client=0), tls=None, exposed=True)
 
     async def get(ends, path, method="GET"):

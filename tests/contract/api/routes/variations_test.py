@@ -47,10 +47,10 @@ async def server() -> AsyncIterator[World]:
         yield found
 
 
-@pytest.mark.parametrize("endpoint", [*EXACT.values(), *SUBTREES], ids=lambda endpoint: endpoint.path)
+@pytest.mark.parametrize("endpoint", [*EXACT.values(), *SUBTREES.values()], ids=lambda endpoint: endpoint.path)
 async def test_unsupported_methods_are_refused(server: World, endpoint: Endpoint) -> None:
     allow = ",".join(("OPTIONS", *(each for each in endpoint.methods if each != "OPTIONS")))
-    path = endpoint.path + ("x" if endpoint in SUBTREES else "")
+    path = endpoint.path + ("x" if endpoint in SUBTREES.values() else "")
     if path != "/v1/status/ready":
         offered = await server.fetch("OPTIONS", path)
         assert (offered.status, offered.body, offered.headers["Allow"]) == (200, b"", allow)
@@ -91,7 +91,7 @@ async def test_only_the_default_partition_exists(server: World, path: str) -> No
 @pytest.mark.parametrize("path", EXACT)
 async def test_only_the_exact_path_has_a_route(server: World, path: str) -> None:
     for other in (path + "/", path.upper(), path + "x", path + "%20", path + ";a", path[:-1]):
-        if other in EXACT or any(f"{other}/".startswith(each.path) for each in SUBTREES):
+        if other in EXACT or any(f"{other}/".startswith(each.path) for each in SUBTREES.values()):
             continue
         answered = await server.fetch("GET", other)
         assert (answered.status, answered.text) == (404, NO_ROUTE), other
@@ -107,7 +107,9 @@ async def test_only_the_exact_path_has_a_route(server: World, path: str) -> None
 
 
 @pytest.mark.parametrize(
-    "endpoint", [each for each in SUBTREES if each.path.rstrip("/") not in EXACT], ids=lambda endpoint: endpoint.path
+    "endpoint",
+    [each for each in SUBTREES.values() if each.path.rstrip("/") not in EXACT],
+    ids=lambda endpoint: endpoint.path,
 )
 async def test_a_subtree_without_its_slash_is_redirected(server: World, endpoint: Endpoint) -> None:
     moved = await server.fetch("GET", endpoint.path.rstrip("/") + "?a=b")

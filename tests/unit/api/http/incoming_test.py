@@ -45,7 +45,8 @@ def test_requests_are_the_same_in_any_pieces(requests: list[bytes], data: st.Dat
 
     expected = {READ: ("/a?b=%20", b""), WRITE: ("/b", b"he\r\nlo"), CHUNKS: ("/c", b"he\r\nlo"), UPGRADE: ("/d", b"")}
     assert found == [expected[each] for each in requests]
-    assert incoming.is_empty
+    assert incoming.is_between_requests
+    assert not incoming.waiting
 
 
 def test_a_later_request_waits_unparsed() -> None:
