@@ -11,7 +11,7 @@ import resource
 import structlog
 from msgspec import Struct
 
-PUBLIC_MAX = 16384  # connections of all public listeners together; each one needs about 10 KiB
+PUBLIC_MAX = 16384  # connections of all public listeners together; a waiting one needs about 40 KB over HTTPS
 PEERS_MAX = 1024  # connections from all other servers together
 OTHERS_MAX = 4096  # descriptors that the peers, the log and its files can need
 LOW_LIMIT = 512  # below it, few clients can connect

@@ -11,7 +11,6 @@ import contextlib
 import errno
 import os
 import socket
-from asyncio import sslproto
 from collections.abc import Callable
 from functools import partial
 from ssl import SSLContext
@@ -24,13 +23,15 @@ from caserver.net import unix_socket
 from caserver.net.acceptor import Acceptor
 from caserver.net.open_connections import OpenConnections, client_address
 from caserver.net.throttle import Throttle
+from caserver.net.tls_memory import READ_BYTES, NarrowTLS, return_free_memory
 from caserver.net.unix_socket import UnixSocket
 
 OPENING_SECONDS = 10.0
 GRACE_SECONDS = 1.0
+MANY = 64  # connections or overlapping handshakes; the memory of fewer is not worth any processor time
 _BACKLOG = 1024
 _READ_BYTES = 64 << 10
-_TLS_BYTES = 16 << 10  # one TLS record
+_RETURN_SECONDS = 1.0  # between two returns of memory
 
 _log = structlog.get_logger("caserver.listening")
 
@@ -52,17 +53,6 @@ class Limits(Struct, frozen=True):
 Address = tuple[str, int] | UnixSocket
 Protocol = asyncio.Protocol | asyncio.BufferedProtocol
 _Arrival = asyncio.Task[tuple[asyncio.WriteTransport, bool]]
-
-
-class _NarrowTLS(sslproto.SSLProtocol):
-    """TLS with a small buffer; that of asyncio needs 256 KiB for each connection."""
-
-    max_size = _TLS_BYTES
-
-    @property
-    def has_certificate(self) -> bool:
-        """Whether the client has a valid certificate."""
-        return bool(self._get_extra_info("peercert"))
 
 
 class _Accepted(Struct):
@@ -100,6 +90,8 @@ class Listening:
         self._accepted: dict[asyncio.BaseProtocol, _Accepted] = {}
         self._open: OpenConnections[asyncio.BaseProtocol] = OpenConnections()
         self._throttle = Throttle()
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._return_at = 0.0  # loop time
 
     async def start(self) -> None:
         """Bind all addresses of the host and accept connections; OSError if one cannot be bound, and then none is."""
@@ -197,12 +189,30 @@ class Listening:
             self._refuse(connection)
             return
         loop, protocol = asyncio.get_running_loop(), self._connection()
-        task = loop.create_task(_connected(protocol, connection, self._tls))
+        task = loop.create_task(self._connected(protocol, connection))
         self._open.add(protocol, client)
         timer = loop.call_later(self._limits.opening_seconds, self._end, protocol)
         self._accepted[protocol] = _Accepted(task.cancel, timer, loop.time())
         self._arriving[protocol] = task
         task.add_done_callback(partial(self._arrived, protocol, connection))
+
+    async def _connected(self, protocol: Protocol, connection: socket.socket) -> tuple[asyncio.WriteTransport, bool]:
+        """Connect ``protocol``, after the handshake if there is TLS; return whether the client has a certificate, too."""
+        loop = asyncio.get_running_loop()
+        if self._tls is None:
+            plain, _ = await loop.connect_accepted_socket(lambda: protocol, connection)
+            return plain, False
+        shaken: asyncio.Future[None] = loop.create_future()
+        narrow = NarrowTLS(protocol, self._tls, shaken, self._buffer)
+        narrow.is_one_of_many = self.count > MANY
+        transport, _ = await loop.connect_accepted_socket(lambda: narrow, connection)
+        transport.set_write_buffer_limits(high=1)
+        try:
+            await shaken
+        except BaseException:
+            transport.close()
+            raise
+        return transport, narrow.has_certificate
 
     def _make_room(self, client: str) -> bool:
         """Return whether ``client`` can have another connection; close others for it if necessary."""
@@ -228,13 +238,17 @@ class Listening:
 
     def _arrived(self, protocol: Protocol, connection: socket.socket, task: _Arrival) -> None:
         self._arriving.pop(protocol, None)
+        loop = task.get_loop()
+        if self._tls is not None and len(self._arriving) >= MANY and loop.time() >= self._return_at:
+            self._return_at = loop.time() + _RETURN_SECONDS
+            loop.call_at(self._return_at, return_free_memory)
         failure = None if task.cancelled() else task.exception()
         if task.cancelled() or failure is not None:
             connection.close()  # necessary if the task was cancelled before it started
             self.left(protocol)
             if failure is not None and not isinstance(failure, OSError):
                 context = {"message": "cannot serve a new connection", "exception": failure}
-                task.get_loop().call_exception_handler(context)
+                loop.call_exception_handler(context)
             return
         transport, has_certificate = task.result()
         accepted = self._accepted.get(protocol)
@@ -274,23 +288,3 @@ def _reason(exc: OSError) -> str:
     if isinstance(exc, FileExistsError | socket.gaierror) or not exc.errno:
         return exc.strerror or str(exc)
     return os.strerror(exc.errno).lower()
-
-
-async def _connected(
-    protocol: Protocol, connection: socket.socket, tls: SSLContext | None
-) -> tuple[asyncio.WriteTransport, bool]:
-    """Connect ``protocol``, after the handshake if there is TLS; return whether the client has a certificate, too."""
-    loop = asyncio.get_running_loop()
-    if tls is None:
-        plain, _ = await loop.connect_accepted_socket(lambda: protocol, connection)
-        return plain, False
-    shaken: asyncio.Future[None] = loop.create_future()
-    narrow = _NarrowTLS(loop, protocol, tls, shaken, server_side=True)
-    transport, _ = await loop.connect_accepted_socket(lambda: narrow, connection)
-    transport.set_write_buffer_limits(high=1)
-    try:
-        await shaken
-    except BaseException:
-        transport.close()
-        raise
-    return transport, narrow.has_certificate
