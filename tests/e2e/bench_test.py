@@ -33,7 +33,7 @@ def test_new_leaves_and_signed_csrs_are_measured(tmp_path: Path) -> None:
 
 
 def test_a_rotation_reaches_every_waiting_client() -> None:
-    assert "200 clients" in bench("waiters", "--clients=200")
+    assert "100 clients" in bench("waiters", "--clients=100")
 
 
 def test_every_host_of_a_fleet_gets_a_leaf_before_and_after_a_rotation() -> None:

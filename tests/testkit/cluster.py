@@ -14,6 +14,7 @@ import random
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -143,6 +144,7 @@ class Node:
     address: str = LOOPBACK
     prefix: list[str] = field(default_factory=list)  # a command that runs the server, such as nsenter
     module: list[str] = field(default_factory=lambda: ["caserver"])  # what Python runs
+    tls: ssl.SSLContext | None = None  # of clients, if ``http_port`` serves HTTPS
 
     @property
     def config_file(self) -> Path:
@@ -176,6 +178,11 @@ class Node:
     def answering(self) -> bool:
         return self.running and not self.paused
 
+    def connection(self, timeout: float = ANSWERS_WITHIN) -> http.client.HTTPConnection:
+        if self.tls is None:
+            return http.client.HTTPConnection(self.address, self.http_port, timeout=timeout)
+        return http.client.HTTPSConnection(self.address, self.http_port, timeout=timeout, context=self.tls)
+
     def request(
         self,
         method: str,
@@ -188,7 +195,7 @@ class Node:
     ) -> Reply:
         """Send one HTTP request. A text body is sent unchanged, others as JSON. OSError: the server did not answer."""
         data = body if isinstance(body, str | bytes | None) else json.dumps(body)
-        connection = http.client.HTTPConnection(self.address, self.http_port, timeout=timeout)
+        connection = self.connection(timeout)
         try:
             connection.request(method, path, data, {**({"X-Consul-Token": token} if token else {}), **(headers or {})})
             response = connection.getresponse()
