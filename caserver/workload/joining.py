@@ -72,9 +72,8 @@ def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
         )
     addresses = tuple(f"https://{each}" for each in given.servers)
     settings = replace(access.client, token=None, https=True, verify=True)
-    ca = Servers(
-        access.servers or addresses, settings=settings, authorities=Authorities(fingerprints=given.fingerprints)
-    )
+    known, start = Authorities(fingerprints=given.fingerprints), int(given.host, 16)  # hosts begin at different servers
+    ca = Servers(access.servers or addresses, settings=settings, start=start, authorities=known)
     ca.check = _trust_domain  # no request goes to a server that has not shown its CA
     try:
         with closing(ca):

@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from caserver.client import Answer, ClientError, ClientSettings
 from caserver.workload import joining
 from caserver.workload.access import Access
+from caserver.workload.settings import Settings
+from tests.testkit.fake_ca import FakeCA, serving
 from tests.unit.client.authorities_test import NEW, cas
 from tests.unit.client.join_string_test import JOIN
 
@@ -22,6 +24,18 @@ def test_a_wrong_clock_is_not_reported_as_a_used_or_expired_string(ahead):
 
     with pytest.raises(ClientError, match="the clock of this host shows"):
         joining._check_time(Answer(headers, b""), replace(JOIN, expires_at=now), Path("web.join"))
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_hosts_begin_to_join_at_different_servers(tmp_path, first):
+    fakes = [FakeCA(), FakeCA()]
+    (tmp_path / "join").write_text(replace(JOIN, host=f"0000000{first}", fingerprints=()).reveal())
+    with serving(fakes[0]) as one, serving(fakes[1]) as two:
+        wanted = Settings(Access((one, two), ClientSettings()), None, None, "INFO", False, (), "other.consul")
+        with pytest.raises(ClientError, match="for the trust domain"):
+            joining.join(tmp_path / "join", tmp_path, wanted)
+
+    assert fakes[first].asked
 
 
 def joined(directory, **members):
