@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from email.message import Message
     from http.client import HTTPResponse
 
-    from caserver.client.connection import Connection
+    from caserver.client.connection import Connection, Kept
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
 CONNECT_TIMEOUT = 5.0  # seconds
@@ -38,6 +38,7 @@ READ_TIMEOUT = 60.0
 ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
 _HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
+_CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
 _RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TOKEN = re.compile(r"[\x20-\x7e]*")
@@ -142,9 +143,9 @@ class Client:
     ``Client(ClientSettings(token=...)).leaf("web").json()`` returns a leaf and its key.
     """
 
-    def __init__(self, settings: ClientSettings) -> None:
-        """ClientError if the address or the token is invalid."""
-        self._settings = settings
+    def __init__(self, settings: ClientSettings, kept: Kept | None = None) -> None:
+        """ClientError if the address or the token is invalid. With ``kept``, calls reuse connections and may be sent twice."""
+        self._settings, self._kept = settings, kept
         if settings.token is not None and not _TOKEN.fullmatch(settings.token.reveal()):
             raise ClientError(
                 "the token has characters that are not allowed in a header",
@@ -308,13 +309,14 @@ class Client:
         from caserver.client.connection import Connection, FileFailed, copy  # noqa: PLC0415
 
         target = self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
-        context = _tls_context(self._settings) if self._https else None
-        name = self._settings.tls_server_name or self._host
-        connection = Connection(
+        files = _tls_files(self._settings) if self._https else None
+        key = replace(self._settings, token=None, read_timeout=0), files  # changed files need a new handshake
+        name, response, is_reusable = self._settings.tls_server_name or self._host, None, False
+        connection = (self._kept and self._kept.take(key)) or Connection(
             self._host,
             self._port or None,
             socket_path=self._socket,
-            tls=context,
+            tls=files and _tls_context(self._settings, *files),
             server_name=name,
             timeout=CONNECT_TIMEOUT,
         )
@@ -325,15 +327,18 @@ class Client:
             answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
             if into is not None and response.status == _HTTP_OK:
                 copy(response, into)
+            is_reusable = response.status == _HTTP_OK and response.isclosed() and connection.calls < _CALLS_MAX
         except FileFailed as exc:
             raise exc.error from None
         except (OSError, HTTPException) as exc:
-            raise self._failed(method, target, exc) from exc
+            if response or connection.calls <= 1 or self._interrupted or isinstance(exc, TimeoutError):
+                raise self._failed(method, target, exc) from exc
+            return self.call(method, path, query=query, body=body, into=into)  # the server has closed the kept one
         except ValueError:  # an impossible host name; from None, because http.client quotes headers in its messages
             raise _invalid(self._settings) from None
         finally:
             self._open.discard(connection)
-            connection.close()
+            self._kept.keep(key, connection) if self._kept and is_reusable and connection.sock else connection.close()
         if response.status != _HTTP_OK:
             raise _unexpected(response, answer)
         return Answer(response.headers, _whole(answer))
@@ -341,7 +346,7 @@ class Client:
     def check_tls(self) -> None:
         """Raise ClientError if calls need the files with CA, certificate and key, and cannot use them."""
         if self._https:
-            _tls_context(self._settings)
+            _tls_context(self._settings, *_tls_files(self._settings))
 
     def interrupt(self) -> None:
         """Let all calls fail with ConnectionFailed: those of other threads at once, later ones when they have connected."""
@@ -351,7 +356,8 @@ class Client:
 
     def _connect(self, connection: Connection, method: str, target: str) -> None:
         try:
-            connection.connect()
+            if connection.sock is None:
+                connection.connect()
         except ssl.SSLError as exc:
             remedy = "name the CA that signed the server's certificate with -ca-file or CONSUL_CACERT"
             remedy += "; with tls.auto, `caserver operator keyring https-ca` on a server prints it"
@@ -417,25 +423,29 @@ def _invalid(settings: ClientSettings) -> ClientError:
     return ClientError(f'invalid address "{without_password(settings.address)}"', remedy)
 
 
-def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
-    # Imported here because it loads the certificate library, which plain HTTP does not need.
-    from caserver.pki import tls  # noqa: PLC0415
-
+def _tls_files(settings: ClientSettings) -> tuple[str | None, Secret | None, tuple[str, ...]]:
+    """Read the certificate and the key of the client, and the CAs."""
     cert, key = settings.client_cert, settings.client_key
     try:
         if cert and not key and "PRIVATE KEY-----" in read_text(cert):
             key = cert
-        context = tls.client_context(
-            read_certificates(cert) if cert else None,
-            read_key(key) if key else None,
-            ca_pems=(*settings.ca_pems, *read_authorities(settings.ca_file, settings.ca_path))
-            if settings.verify
-            else (),
-            check_hostname=settings.verify,
-            minimum=tls.TLS12,
-        )
+        own = read_certificates(cert) if cert else None, read_key(key) if key else None
+        cas = (*settings.ca_pems, *read_authorities(settings.ca_file, settings.ca_path)) if settings.verify else ()
     except Unreadable as exc:
         raise ClientError(f"cannot set up TLS: {exc.problem}", exc.remedy) from exc
+    except ValueError as exc:  # an impossible path
+        raise ClientError(f"cannot set up TLS: {exc}", "check the CA, certificate and key files") from exc
+    return *own, cas
+
+
+def _tls_context(
+    settings: ClientSettings, cert: str | None, key: Secret | None, cas: tuple[str, ...]
+) -> ssl.SSLContext:
+    # Imported here because it loads the certificate library, which plain HTTP does not need.
+    from caserver.pki import tls  # noqa: PLC0415
+
+    try:
+        context = tls.client_context(cert, key, ca_pems=cas, check_hostname=settings.verify, minimum=tls.TLS12)
     except (OSError, ValueError) as exc:  # ssl.SSLError is an OSError
         raise ClientError(f"cannot set up TLS: {exc}", "check the CA, certificate and key files") from exc
     if settings.verify and not (settings.ca_file or settings.ca_path or settings.ca_pems):

@@ -39,6 +39,7 @@ class Connection(http.client.HTTPConnection):
         self._socket_path = socket_path
         self._tls = tls
         self._server_name = server_name
+        self.calls = 0
 
     def connect(self) -> None:
         """Connect; OSError if that is impossible."""
@@ -65,6 +66,7 @@ class Connection(http.client.HTTPConnection):
         self, method: str, target: str, body: bytes | BinaryIO | None, headers: Mapping[str, str]
     ) -> http.client.HTTPResponse:
         """Send one request and return the answer, whose body is not read yet."""
+        self.calls += 1
         try:
             self.request(method, target, body=body, headers=headers)
         except (BrokenPipeError, ConnectionResetError):
@@ -72,6 +74,31 @@ class Connection(http.client.HTTPConnection):
                 raise
             # The server refused the request before it had read all of it. Its answer says why.
         return self.getresponse()
+
+
+class Kept:
+    """An idle connection, which saves the next call its TLS handshake. Threads can share it."""
+
+    def __init__(self) -> None:
+        self._idle: list[tuple[object, Connection]] = []
+
+    def keep(self, key: object, connection: Connection) -> None:
+        """Keep a connection; ``key`` has everything that it was opened with."""
+        self._idle.append((key, connection))
+
+    def take(self, key: object) -> Connection | None:
+        """Return a connection that was kept with this key, and close those that come before it."""
+        with contextlib.suppress(IndexError):
+            while (found := self._idle.pop())[0] != key:
+                found[1].close()
+            return found[1]
+        return None
+
+    def close(self) -> None:
+        """Close all idle connections."""
+        self.take(None)
+
+    __del__ = close
 
 
 def copy(response: http.client.HTTPResponse, into: BinaryIO) -> None:

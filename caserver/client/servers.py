@@ -27,6 +27,7 @@ from caserver.client.client import (
     UnexpectedResponse,
     variable,
 )
+from caserver.client.connection import Kept
 from caserver.client.join_string import is_server
 from caserver.fields import Secret
 from caserver.quoting import without_password
@@ -129,7 +130,7 @@ class Servers:
         self._wait = _WAIT
         self._timeout = _FIRST_ANSWER_TIME if len(self.addresses) > 1 else _ANSWER_TIME
         self._calling: dict[Client, str | None] = {}  # with the server whose failure ends the call
-        self._closed = False
+        self._kept, self._closed = Kept(), False
         for each in self.addresses:
             self._client(each, None, 0)
 
@@ -230,6 +231,7 @@ class Servers:
     def close(self) -> None:
         """End all calls in progress; they and later ones raise ClientError."""
         self._closed = True
+        self._kept.close()
         for client in tuple(self._calling):
             client.interrupt()
 
@@ -266,6 +268,7 @@ class Servers:
     def _leave(self, at: str, *, interrupt: bool = True) -> None:
         if self._current == at:  # otherwise another thread has already left it
             self._current, self._checked = next((each for each in self._in_turn(at) if each != at), at), None
+            self._kept.close()
             for client, server in tuple(self._calling.items()):
                 if interrupt and server == at:
                     client.interrupt()
@@ -281,10 +284,11 @@ class Servers:
         settings = replace(self._settings, address=at, token=None, read_timeout=_ANSWER_TIME)
         try:
             pems = self.authorities.of_server(settings, call)
-            clients.append(client := Client(replace(settings, ca_pems=pems)))
+            clients.append(client := Client(replace(settings, ca_pems=pems), self._kept))
             result = self._roots_of(client, None, None), pems
         except ClientError as exc:
             result = exc
+            self._kept.close()  # a load balancer may have a better server
         finally:
             report((at, result))
 
@@ -313,10 +317,12 @@ class Servers:
             return client.call(method, path, query=query, body=body)
         finally:
             self._calling.pop(client, None)
+            if self._calling or self._closed:  # a waiting host holds only one connection
+                self._kept.close()
 
     def _client(self, address: str, token: Secret | None, timeout: float) -> Client:
-        pems = self.authorities.pems
-        return Client(replace(self._settings, address=address, token=token, read_timeout=timeout, ca_pems=pems))
+        settings = replace(self._settings, address=address, token=token, read_timeout=timeout)
+        return Client(replace(settings, ca_pems=self.authorities.pems), self._kept)
 
 
 def is_outage(error: ClientError) -> bool:

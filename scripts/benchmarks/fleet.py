@@ -66,6 +66,8 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
 
     async def serve() -> None:
         received = asyncio.Queue[tuple[str, bytes]]()
+        if parent := multiprocessing.parent_process():
+            asyncio.get_running_loop().add_reader(parent.sentinel, os._exit, 1)  # the benchmark was killed
         async with asyncio.TaskGroup() as group:
             for host in hosts:
                 group.create_task(host.run(received))

@@ -120,9 +120,16 @@ class Servers:
     def __init__(self, shared: Shared, source: str, start: int, *, follows: bool) -> None:
         self._shared, self._source, self._follows = shared, source, follows
         self._turn = deque(shared.servers)  # the current one is first
-        self._turn.rotate(-start)
+        self._turn.rotate(start % len(self._turn))
         self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
-        self.token = ""
+        self._kept: Connection | None = None
+        self._calling, self.token = 0, ""
+
+    def keep(self, connection: Connection | None = None) -> None:
+        """Keep this connection for the next call, and close the former one."""
+        if self._kept is not None:
+            self._kept.socket.close()
+        self._kept = connection
 
     async def _send(
         self, at: Address, method: str, path: str, seconds: float, *, body: str = "", token: str = ""
@@ -131,22 +138,30 @@ class Servers:
         headers |= {"Idempotency-Key": os.urandom(16).hex()} if body else {}
         headers |= {"X-Consul-Token": token} if token else {}
         counts, step = self._shared.counts, "handshake"
-        connection = Connection(at)
+        shares, is_done = not path.startswith(authorities.PATH), False  # that connection is not verified
+        if shares and self._kept is not None and self._kept.at == at:
+            connection, self._kept = self._kept, None
+        else:
+            connection = Connection(at)
+        self._calling += 1
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT):
-                await connection.open(self._shared.tls, self._source)
-            counts["handshakes"] += 1
+            if not isinstance(connection.socket, ssl.SSLSocket):
+                async with asyncio.timeout(CONNECT_TIMEOUT):
+                    await connection.open(self._shared.tls, self._source)
+                counts["handshakes"] += 1
             counts["requests"] += 1
             step = "answer"
             async with asyncio.timeout(seconds):
                 answer = await connection.ask(request_bytes(method, path, headers, body))
+            is_done = True
         except (OSError, Refused) as exc:
             problem = f"no {step}: {'timeout' if isinstance(exc, TimeoutError) else 'closed'}"
             refused = exc if isinstance(exc, Refused) else Refused(problem)
             self._shared.failures[str(refused)] += 1
             raise refused from None
         finally:
-            connection.socket.close()
+            self._calling -= 1
+            self.keep(connection) if is_done and shares and not self._calling else connection.socket.close()
         counts["unauthenticated"] += not token
         return answer
 
@@ -206,6 +221,7 @@ class Servers:
         if self._turn[0] == at:
             self._turn.rotate(-1)
             self._is_checked = False
+            self.keep()
 
 
 class Host:
@@ -217,7 +233,7 @@ class Host:
         self._key, *keys = (_entropy.private_key("ec", 256) for _ in range(3))
         uri = ServiceID(shared.trust_domain, "dc1", self.service).uri
         self._orders = [(make_csr(key, uri), public_key_der(key.public_key())) for key in keys]
-        self._ca = Servers(shared, self._source, int(_entropy.uniform(0, len(shared.servers))), follows=True)
+        self._ca = Servers(shared, self._source, hash(self.service), follows=True)
         self._renewals, self._logins = Renewals([self.service], _entropy), Backoff(*login._RETRY, _entropy)
         self._proved_at, self._login_at = 0, 0.0
 
@@ -247,16 +263,16 @@ class Host:
             await asyncio.sleep(process._JOIN_PAUSE)
 
     async def _join_once(self) -> None:
-        ca = Servers(self._shared, self._source, 0, follows=False)
+        ca = Servers(self._shared, self._source, hash(self._join_token), follows=False)
         await ca.roots()
-        for age in (1, 0):
-            try:
-                await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()) - age, self._join_token))
-            except Refused as exc:
-                if not age or exc.status != HTTPStatus.FORBIDDEN:
-                    raise
-            else:
-                return
+        try:
+            await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()) - 1, self._join_token))
+        except Refused as exc:
+            if exc.status != HTTPStatus.FORBIDDEN:
+                raise
+            await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()), self._join_token))
+        finally:
+            ca.keep()
 
     def _proof(self, at: int, join_token: str = "") -> dict[str, str]:
         return {"Proof": make_proof(self._key, at), "JoinToken": join_token}  # type: ignore[arg-type]

@@ -68,6 +68,8 @@ class FakeCA:
         self.orders: list[list[str]] = []  # services of each signing request
         self.roots = [Root("ec-256", root("ec-256", start=self.clock.now()))]
         self.headers: dict[str, str] = {}  # of every answer
+        self.keeps_connections = False  # otherwise it closes each one after its answer, without a warning
+        self.opened = self.closed = 0  # connections
         self._serial = 0
 
     def rotate(self, key_name: str = "ec-384", *, keep: bool = True) -> None:
@@ -93,6 +95,17 @@ class FakeCA:
         """Wait until ``count`` requests for ``path`` have arrived."""
         with self.changed:
             assert self.changed.wait_for(lambda: sum(path in each[1] for each in self.asked) >= count, 20), self.asked
+
+    @contextmanager
+    def connection(self) -> Iterator[None]:
+        with self.changed:
+            self.opened += 1
+        try:
+            yield
+        finally:
+            with self.changed:
+                self.closed += 1
+                self.changed.notify_all()
 
     def roots_document(self) -> dict[str, Any]:
         return {
@@ -143,16 +156,15 @@ def serving(ca: FakeCA, tls: ssl.SSLContext | None = None) -> Iterator[str]:
     stopping = threading.Event()
 
     class Handler(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
+        protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
 
-        def do_GET(self) -> None:
-            self._answer(b"")
+        def handle(self) -> None:
+            with ca.connection():
+                super().handle()
 
-        def do_PUT(self) -> None:
-            self._answer(self.rfile.read(int(self.headers["Content-Length"])))
-
-        def _answer(self, body: bytes) -> None:
-            self.close_connection = True
+        def _answer(self) -> None:
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            self.close_connection = not ca.keeps_connections
             stopping.wait(ca.delay)
             parts = urlsplit(self.path)
             with ca.changed:
@@ -163,10 +175,13 @@ def serving(ca: FakeCA, tls: ssl.SSLContext | None = None) -> Iterator[str]:
                 elif parts.path == ROOTS:
                     index = int(parse_qs(parts.query).get("index", ["0"])[0])
                     ca.changed.wait_for(lambda: stopping.is_set() or ca.index > index)
+                    self.close_connection |= stopping.is_set()
                     if not stopping.is_set():
                         self._send(200, json.dumps(ca.roots_document()).encode())
                 else:
                     self._send(200, json.dumps(ca.sign(json.loads(body)["CSRs"])).encode())
+
+        do_GET = do_PUT = _answer  # noqa: N815 - http.server looks for these names
 
         def _send(self, status: int, body: bytes, headers: dict[str, str] | None = None) -> None:
             self.send_response_only(status)

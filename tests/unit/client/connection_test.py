@@ -1,0 +1,92 @@
+"""Calls to the servers share a connection, so that a waiting fleet needs few TLS handshakes."""
+
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import pytest
+
+from caserver.client.client import ClientError, ClientSettings
+from caserver.client.servers import Servers
+from tests.testkit.fake_ca import ROOTS, FakeCA, Refusal, serving
+from tests.testkit.web_certs import WebCA
+
+
+@pytest.fixture
+def ca():
+    ca = FakeCA()
+    ca.keeps_connections = True
+    return ca
+
+
+@pytest.fixture
+def servers(ca, tmp_path):
+    web, tls = WebCA(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    pair = web.issue("server")
+    tls.load_cert_chain(pair.cert, pair.key)
+    (tmp_path / "trusted.pem").write_text(web.file.read_text())
+    settings = ClientSettings(ca_file=tmp_path / "trusted.pem")
+    with serving(ca, tls) as address, closing(Servers([address], settings=settings)) as servers:
+        yield servers
+
+
+def await_closed(ca, count):
+    with ca.changed:
+        assert ca.changed.wait_for(lambda: ca.closed == count, 20)
+
+
+def test_forty_calls_share_a_connection(ca, servers):
+    servers.roots()
+    for _ in range(39):
+        servers.newer_roots(1)
+    assert ca.opened == 1
+
+    servers.newer_roots(1)
+    assert ca.opened == 2
+
+
+def test_a_connection_that_the_server_has_closed_is_replaced_without_an_error(ca, servers):
+    ca.keeps_connections = False
+    for _ in range(3):
+        assert servers.call("GET", ROOTS).json()["Roots"]
+
+    assert len(ca.asked) == 3
+
+
+def test_a_ca_that_was_removed_from_its_file_is_not_trusted_by_the_next_call(servers, tmp_path):
+    servers.roots()
+    (tmp_path / "trusted.pem").write_text(WebCA(tmp_path, "other", key_name="ec-256").file.read_text())
+
+    with pytest.raises(ClientError, match="x509"):
+        servers.newer_roots(1)
+
+
+def test_a_waiting_host_holds_one_connection_and_none_after_its_end(ca, servers):
+    servers.roots()
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(servers.newer_roots, ca.index)
+        try:
+            ca.await_request("index=")
+            servers.call("GET", ROOTS)
+            await_closed(ca, 1)
+        finally:
+            ca.wake()
+        waiting.result()
+    servers.close()
+
+    await_closed(ca, 2)
+
+
+def refuse(roots):
+    raise ClientError("the roots of another CA")
+
+
+@pytest.mark.parametrize("failure", ["refusal", "unacceptable roots", "suspension"])
+def test_after_a_failure_a_load_balancer_can_choose_another_server(ca, servers, failure):
+    ca.refusals = {ROOTS: Refusal(503, "no leader")} if failure == "refusal" else {}
+    servers.check = refuse if failure == "unacceptable roots" else None
+    with suppress(ClientError):
+        servers.roots()
+        servers.move_on()
+
+    await_closed(ca, 1)
