@@ -56,8 +56,8 @@ SHOWN = {  # figure -> title and unit
     "leaf_cpu": ("New leaf", "us of CPU of all servers, by servers"),
     "service_leaf": ("New leaf", "ms, by services"),
     "service_memory": ("Memory of a server", "MB, by services"),
-    "waiting_memory": ("Memory for blocking queries", "MB, by waiting clients"),
-    "waiting_last": ("New root reaches the last client", "ms, by waiting clients"),
+    "waiting_memory": ("Memory for blocking queries", "MB, by waiting HTTPS clients"),
+    "waiting_last": ("New root reaches the last client", "ms, by waiting HTTPS clients"),
 }
 
 
@@ -163,7 +163,7 @@ def measure_services(count: int) -> Figures:
 def measure_waiting(count: int) -> Figures:
     """Let clients wait for a new root."""
     found = waiters.measure(count)
-    return {"waiting_memory": found["each"] * count / 1e3, "waiting_last": found["last"]}
+    return {"waiting_memory": found["again"] * count / 1e3, "waiting_last": found["last"]}
 
 
 def measured(measure: Callable[[int], Figures], sizes: Sequence[int]) -> Iterator[Curve]:

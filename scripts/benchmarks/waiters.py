@@ -27,7 +27,7 @@ from tests.testkit.web_certs import client_context
 
 ROOTS = "/v1/connect/ca/roots"
 GAUGE = "caserver.http.blocked_queries"
-CROWD = 500  # clients whose handshakes overlap; all must end within the deadline of a new connection
+CROWD = 250  # clients whose handshakes overlap; all must end within the deadline of a new connection
 SETTLE = 1.5  # seconds in which a server returns the memory of the handshakes
 COMMANDS = 100  # unrelated ones, to measure their cost
 RESERVE = 4096  # descriptors for everything else
@@ -179,7 +179,10 @@ def measure(count: int) -> dict[str, float]:
         tokens = new_tokens(leader, count)
         found = {"command_alone": command_cost(leader)}
         before, began = memory(leader), processor_time(leader)
-        clients = Clients(leader, tokens, stack)
+        try:
+            clients = Clients(leader, tokens, stack)
+        except OSError as exc:
+            raise SystemExit(f"bench: a new connection was closed ({exc}); is the machine too busy?") from exc
         found["arrive"] = (processor_time(leader) - began) / count * 1e6
         time.sleep(SETTLE)
         found["each"] = (memory(leader) - before) / count / 1e3
