@@ -157,18 +157,11 @@ def _login_settings(command: LoginCommand, acl: ACLState) -> Mapping[str, object
         case SetBindingRule() | DeleteBindingRule():
             found = acl.binding_rules.get(subject)
         case SetHost() | DeleteHost():
-            host = _host_of(command, acl)
+            host = acl.host(subject)
             return {} if host is None else {"services": host.services, "joined": host.expires_at is None}
         case _:
             assert_never(command)
     return {} if found is None else {name: value for name, value in to_builtins(found).items() if "index" not in name}
-
-
-def _host_of(command: SetHost | DeleteHost, acl: ACLState) -> Host | None:
-    if isinstance(command, DeleteHost):
-        return acl.host(command.host_id)
-    # By credential: a search by ID would make each proof as slow as the fleet is large.
-    return acl.hosts.get(command.former) or acl.hosts.get(command.host.credential)
 
 
 def _policy(policy: Policy | None) -> Mapping[str, object]:
