@@ -97,14 +97,14 @@ class Restoration:
             request_id=caller.request_id, at=epoch_seconds(self._clock), pieces=request.pieces, digest=request.digest
         )
         progress = self._progress(caller, await submit(self._log, command))
-        before, after = state.acl.tokens.keys(), self._log.state.acl.tokens.keys()
+        before, after = state.acl.tokens, self._log.state.acl.tokens
         _log.info(
             "the cluster is restored",
             source=caller.source,
             request_id=caller.request_id,
             index=progress.index,
-            tokens_back=len(set(after) - set(before)),
-            tokens_gone=len(set(before) - set(after)),
+            tokens_back=sum(each not in before for each in after),
+            tokens_gone=sum(each not in after for each in before),
         )
         return RestoreProgress(progress.index, done=True)
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import wraps
+from itertools import islice
 
-from msgspec import UNSET
+from msgspec import UNSET, Raw
+from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.acl.gate import UNKNOWN_TOKEN
@@ -42,6 +45,8 @@ from caserver.raft.ports import Leadership
 from caserver.state.acl import ACLState, Policy, new_id
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
+
+_LISTED_AT_ONCE = 500
 
 _CLONE = "/clone"
 
@@ -84,6 +89,15 @@ def acl_reply(node: NodeView, call: Call, document: object, acl: ACLState) -> Re
     return json_reply(node, call, document, metadata(node, acl.index, stale=call.options.stale))
 
 
+async def list_reply(node: NodeView, call: Call, documents: Iterator[object], acl: ACLState) -> Reply:
+    """As ``acl_reply``, for a list that may take seconds. Other requests and heartbeats go on meanwhile."""
+    parts = []
+    while some := list(islice(documents, _LISTED_AT_ONCE)):
+        parts.append(Raw(encode(some)[1:-1]))
+        await node.clock.sleep(0)
+    return acl_reply(node, call, parts, acl)
+
+
 def new_secret(node: NodeView) -> Secret:
     """Draw the secret of a new token."""
     return Secret(new_id(node.entropy.bytes(16)))
@@ -112,14 +126,14 @@ async def list_tokens(node: NodeView, call: Call) -> Reply:
     flags, now = call.options.flags, node.clock.now().timestamp()
     wanted = flags.get("policy", "").lower()
     method = flags.get("authmethod", "").lower()
-    found = [
-        token
-        for _, token in sorted(acl.tokens.items())
+    found = (
+        TokenAnswer.of(token, acl, secret="")
+        for token in map(acl.tokens.__getitem__, sorted(acl.tokens))
         if not (flags.get("role") or token.is_expired(now))  # tokens never have a role
         and (not wanted or wanted in token.policies)
         and method in {"", token.auth_method.lower()}
-    ]
-    return acl_reply(node, call, [TokenAnswer.of(token, acl, secret="") for token in found], acl)
+    )
+    return await list_reply(node, call, found, acl)
 
 
 async def create_token(node: NodeView, call: Call) -> Reply:

@@ -21,7 +21,7 @@ from caserver.api.documents.login import (
     seconds,
 )
 from caserver.api.freshness import reached
-from caserver.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
+from caserver.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed, written_token
 from caserver.api.handlers.connect_ca import https_servers
 from caserver.client.join_string import JoinString
 from caserver.errors import InvalidRequest
@@ -185,7 +185,7 @@ async def list_hosts(node: NodeView, call: Call) -> Reply:
     """Return the hosts, and the join tokens that were not used yet."""
     acl = await read_acls(node, call)
     hosts = sorted(acl.hosts.values(), key=lambda each: each.id)
-    return acl_reply(node, call, [HostAnswer.of(each) for each in hosts], acl)
+    return await list_reply(node, call, map(HostAnswer.of, hosts), acl)
 
 
 async def delete_host(node: NodeView, call: Call) -> Reply:

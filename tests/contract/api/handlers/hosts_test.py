@@ -17,10 +17,11 @@ from caserver.client.login import HostLogin, Login
 from caserver.pki.host_proof import make_proof
 from caserver.pki.jws import signed
 from caserver.state.codec import encode_command, encode_state
+from caserver.state.commands import SetHost
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.login_test import LEAF, REFUSED, post
 from tests.contract.world import Response, World
-from tests.testkit import jwts
+from tests.testkit import acl_states, jwts
 from tests.testkit.keys import private_key
 
 KEY, OTHER_KEY = (cast("ec.EllipticCurvePrivateKey", private_key(name)) for name in ("ec-256", "ec-256-b"))
@@ -163,3 +164,12 @@ async def test_an_invalid_join_token_is_refused(document: object, text: str) -> 
         answered = await put(world, "/v1/acl/join-token", document)
 
     assert (answered.status, answered.text[: len(text)]) == (400, text)
+
+
+async def test_a_list_that_takes_several_steps_is_whole_and_sorted(world: World) -> None:
+    names = [f"{number:04}" for number in range(1001)]
+    for name in names:
+        world.log.commit(SetHost(name, 0, acl_states.host(name, credential=name.encode()), b"", 0))
+
+    assert [each["ID"] for each in await hosts(world)] == names
+    assert json.loads((await get(world, "/v1/acl/hosts?pretty")).text) == await hosts(world)
