@@ -148,7 +148,7 @@ class Servers:
         clients: list[Client] = []
         idle, failures = self._in_turn(self._current), dict[str, ClientError]()
         results = queue.SimpleQueue[tuple[str, _Shown | ClientError]]()
-        count, is_due = len(idle), True
+        count, is_due, slow = len(idle), True, set[str]()
         try:
             while len(failures) < count:
                 if idle and (is_due or idle[0] not in failures):
@@ -157,11 +157,13 @@ class Servers:
                 try:
                     at, result = results.get(timeout=_HEAD_START)
                 except queue.Empty:
-                    is_due = True
+                    is_due, slow = True, {*self.addresses} - {*idle}
                     continue
                 if not isinstance(result, ClientError):
                     answer, self.authorities.pems = result
                     self._use(at, failures)
+                    if at in slow:  # a call that leaves its queue would only wait again at the next server
+                        self._timeout = _ANSWER_TIME
                     self._follow_list(at, answer)
                     return answer
                 failures[at], is_due = result, False

@@ -166,9 +166,13 @@ class Servers:
         return answer
 
     async def _show(self, at: Address) -> tuple[Address, Answer]:
+        began = time.monotonic()
         await self._send(at, "GET", f"{authorities.PATH}?nonce={os.urandom(16).hex()}", servers._ANSWER_TIME)
         query = f"?servers={self._list_index}" if self._follows else ""
-        return at, await self._send(at, "GET", ROOTS + query, servers._ANSWER_TIME)
+        answer = await self._send(at, "GET", ROOTS + query, servers._ANSWER_TIME)
+        if time.monotonic() - began > servers._HEAD_START:
+            self._timeout = servers._ANSWER_TIME
+        return at, answer
 
     async def roots(self) -> Answer:
         """Return the first roots that any server shows; each has a head start on the next one."""

@@ -163,3 +163,16 @@ def test_a_refused_blocking_query_ends_no_other_call():
         slow.sendall(answer(200))
 
         assert signing.result(20).json() == {}
+
+
+def test_a_server_that_was_slow_with_its_roots_gets_time_for_the_next_call(cas):
+    """When a fleet starts, a login that leaves the queue of one server only waits again at the next one."""
+    (first, one), (second, two) = cas
+    servers, second.refusals = Servers([one, two]), {ROOTS: Refusal(503, "no leader")}
+    with ThreadPoolExecutor() as pool:
+        with first.changed:  # it cannot answer
+            roots = pool.submit(servers.roots)
+            second.await_request(ROOTS)
+        roots.result()
+
+    assert servers._timeout == 30
