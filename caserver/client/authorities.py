@@ -29,7 +29,7 @@ class Authorities:
         """``fingerprints`` name the CAs of a client that has no certificate of them yet."""
         self.pems = pems  # replace them only after a server has worked with the new ones
         self._fingerprints = fingerprints
-        self._follows_files = not (pems or fingerprints)
+        self.follows_files = not (pems or fingerprints)
         self._in_files: Collection[str] = ()  # fingerprints
 
     def of_server(self, settings: ClientSettings, call: Callable[..., Answer] = Client.call) -> tuple[str, ...]:
@@ -37,7 +37,7 @@ class Authorities:
 
         The question goes over a connection that is not verified, so it carries no secret. The answer has its own signature.
         """
-        if self._follows_files:
+        if self.follows_files:
             self._read_files(settings)
         known = [*map(fingerprint, self.pems)] or self._fingerprints or self._in_files
         if not (known and settings.verify and Client(settings).is_https):

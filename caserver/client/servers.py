@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import queue
+import ssl
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -282,17 +283,31 @@ class Servers:
             clients.append(client)
             return self._call_one(client, None, method, path, query=query, body=None)
 
+        def show(pems: tuple[str, ...]) -> _Shown:
+            clients.append(client := Client(replace(settings, ca_pems=pems), self._kept))
+            return self._roots_of(client, None, None), pems
+
         result: _Shown | ClientError = ClientError("unexpected error")
         settings = replace(self._settings, address=at, token=None, read_timeout=_ANSWER_TIME)
         try:
-            pems = self.authorities.of_server(settings, call)
-            clients.append(client := Client(replace(settings, ca_pems=pems), self._kept))
-            result = self._roots_of(client, None, None), pems
+            result = self._with_known_cas(show) or show(self.authorities.of_server(settings, call))
         except ClientError as exc:
             result = exc
             self._kept.close()  # a load balancer may have a better server
         finally:
             report((at, result))
+
+    def _with_known_cas(self, show: Callable[[tuple[str, ...]], _Shown]) -> _Shown | None:
+        """Return None if the server must be asked for its CAs first, which costs it another handshake."""
+        if not self.authorities.pems or self.authorities.follows_files:
+            return None
+        try:
+            shown = show(self.authorities.pems)
+        except ConnectionFailed as exc:
+            if isinstance(exc.__cause__, ssl.SSLError):
+                return None
+            raise
+        return None if self.authorities.is_outdated(shown[0]) else shown
 
     def _roots_of(self, client: Client, at: str | None, query: Mapping[str, str] | None) -> Answer:
         if self._on_list is not None:

@@ -150,6 +150,7 @@ class Servers:
                     await connection.open(self._shared.tls, self._source)
                 counts["handshakes"] += 1
             counts["requests"] += 1
+            counts["unauthenticated"] += not token and "wait=" in path  # others count only if they got their turn
             step = "answer"
             async with asyncio.timeout(seconds):
                 answer = await connection.ask(request_bytes(method, path, headers, body))
@@ -162,12 +163,13 @@ class Servers:
         finally:
             self._calling -= 1
             self.keep(connection) if is_done and shares and not self._calling else connection.socket.close()
-        counts["unauthenticated"] += not token
+        counts["unauthenticated"] += not token and "wait=" not in path
         return answer
 
     async def _show(self, at: Address) -> tuple[Address, Answer]:
         began = time.monotonic()
-        await self._send(at, "GET", f"{authorities.PATH}?nonce={os.urandom(16).hex()}", servers._ANSWER_TIME)
+        if not self._follows:  # a host that has joined knows the CAs
+            await self._send(at, "GET", f"{authorities.PATH}?nonce={os.urandom(16).hex()}", servers._ANSWER_TIME)
         query = f"?servers={self._list_index}" if self._follows else ""
         answer = await self._send(at, "GET", ROOTS + query, servers._ANSWER_TIME)
         if time.monotonic() - began > servers._HEAD_START:

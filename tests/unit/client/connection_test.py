@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 
 import pytest
 
+from caserver.client.authorities import PATH, Authorities
 from caserver.client.client import ClientError, ClientSettings
 from caserver.client.servers import Servers
 from tests.testkit.fake_ca import ROOTS, FakeCA, Refusal, serving
@@ -20,13 +21,18 @@ def ca():
 
 
 @pytest.fixture
-def servers(ca, tmp_path):
+def address(ca, tmp_path):
     web, tls = WebCA(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     pair = web.issue("server")
     tls.load_cert_chain(pair.cert, pair.key)
     (tmp_path / "trusted.pem").write_text(web.file.read_text())
-    settings = ClientSettings(ca_file=tmp_path / "trusted.pem")
-    with serving(ca, tls) as address, closing(Servers([address], settings=settings)) as servers:
+    with serving(ca, tls) as address:
+        yield address
+
+
+@pytest.fixture
+def servers(address, tmp_path):
+    with closing(Servers([address], settings=ClientSettings(ca_file=tmp_path / "trusted.pem"))) as servers:
         yield servers
 
 
@@ -75,6 +81,15 @@ def test_a_waiting_host_holds_one_connection_and_none_after_its_end(ca, servers)
     servers.close()
 
     await_closed(ca, 2)
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_a_joined_host_asks_for_the_cas_only_if_the_server_names_others(ca, address, tmp_path, has_changed):
+    ca.refusals, ca.headers = {PATH: Refusal(404, "")}, {"X-Caserver-Https-Ca": "other"} if has_changed else {}
+    with closing(Servers([address], authorities=Authorities(((tmp_path / "trusted.pem").read_text(),)))) as servers:
+        servers.roots()
+
+    assert any(PATH in path for _, path, _ in ca.asked) == has_changed
 
 
 def refuse(roots):
