@@ -40,6 +40,7 @@ from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, N
 SMALL = 1000  # hosts for which the defaults are enough
 DEFAULTS = {"csr_max_per_second": 50, "http_unauthenticated_per_second": 100}
 LARGE = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
+LARGE |= {"http_unauthenticated_per_second": 500}
 PER_PROCESS = 5000  # hosts; each may have three connections
 SAMPLE = 50  # leaves of each process and phase
 PHASE_MAX = 300.0  # seconds
@@ -58,8 +59,21 @@ class Phase:
     failures: Counter[str]
 
 
+async def collect(received: asyncio.Queue[tuple[str, bytes]], count: int, shared: Shared) -> list[tuple[str, bytes]]:
+    """Wait for ``count`` leaves, and return a sample of them."""
+    leaves = list[tuple[str, bytes]]()
+    try:
+        async with asyncio.timeout(PHASE_MAX):
+            while len(leaves) < count:
+                leaves.append(await received.get())
+    except TimeoutError:
+        missing = f"{count - len(leaves)} of {count} hosts have no leaf after {PHASE_MAX:g} s"
+        raise Failed(f"{missing}: {dict(shared.failures)}") from None
+    return leaves[:: 1 + count // SAMPLE]
+
+
 def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], share: float) -> None:
-    """Run some hosts in this process. The parent asks how many leaves to wait for, and gets them with the counts."""
+    """Run some hosts in this process. The parent says whether to wait for leaves, and gets them with the counts."""
     raise_limit()
     shared = Shared(*common[:3], asyncio.Semaphore(math.ceil(common[3] * share)))
     hosts = [Host(shared, *each) for each in join_tokens.items()]
@@ -72,21 +86,10 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
             for host in hosts:
                 group.create_task(host.run(received))
             while True:
-                leaves = list[tuple[str, bytes]]()
-                if await asyncio.to_thread(pipe.recv):
-                    await collect(received, leaves)
-                pipe.send((leaves[:: 1 + len(leaves) // SAMPLE], shared.counts, shared.failures))
+                count = len(hosts) if await asyncio.to_thread(pipe.recv) else 0
+                pipe.send((await collect(received, count, shared), shared.counts, shared.failures))
                 shared.counts.clear()
                 shared.failures.clear()
-
-    async def collect(received: asyncio.Queue[tuple[str, bytes]], leaves: list[tuple[str, bytes]]) -> None:
-        try:
-            async with asyncio.timeout(PHASE_MAX):
-                while len(leaves) < len(hosts):
-                    leaves.append(await received.get())
-        except TimeoutError:
-            missing = f"{len(hosts) - len(leaves)} of {len(hosts)} hosts have no leaf after {PHASE_MAX:g} s"
-            raise Failed(f"{missing}: {dict(shared.failures)}") from None
 
     pipe.send(None)
     pipe.recv()  # the start
