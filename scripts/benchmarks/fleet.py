@@ -2,6 +2,7 @@
 
 Three durable servers with ACLs and audit trails, and the settings that sizing.md gives for the size. Each simulated host has
 its own address, join token, token and service. The run fails if a host gets no leaf; a sample of the leaves is verified.
+The key exchange of TLS uses P-256, whatever this machine prefers.
 
 A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once), the simulated hosts
 need a faster machine: on a slow one, their own handshakes time out.

@@ -63,6 +63,10 @@ class Shared:
     failures: Counter[str] = field(default_factory=Counter)
     tls: ssl.SSLContext = field(default_factory=ssl._create_unverified_context)
 
+    def __post_init__(self) -> None:
+        # As cheap as X25519, the default of OpenSSL. If openssl.cnf prefers P-384, a handshake costs several times as much.
+        self.tls.set_ecdh_curve("prime256v1")
+
 
 class Connection:
     """A TLS connection without the large buffers of asyncio."""
