@@ -147,7 +147,8 @@ class Gate:
     def _token(self, state: CAState, secret: Secret | None) -> Token | None:
         if secret is None:
             return state.acl.tokens.get(ANONYMOUS_ID)
-        self._remember(state.acl)
+        if self._of is not state.acl:
+            self._forget(state.acl)
         token = self._tokens.get(secret.reveal())
         if token is None:
             token = state.acl.token_of(self._hasher.hash(state, secret))
@@ -155,15 +156,15 @@ class Gate:
                 self._tokens[secret.reveal()] = token
         return token
 
-    def _remember(self, acl: ACLState) -> None:
-        """Forget everything about another ACL state."""
-        if self._of is not acl:
-            self._of, self._rules, self._tokens = acl, {}, {}
+    def _forget(self, acl: ACLState) -> None:
+        """Forget everything about the former ACL state."""
+        self._of, self._rules, self._tokens = acl, {}, {}
 
     def _rules_of(self, acl: ACLState, token: Token | None) -> Rules:
         if token is None:
             return Rules()
-        self._remember(acl)
+        if self._of is not acl:
+            self._forget(acl)
         rules = self._rules.get(token.accessor_id)
         if rules is None:
             rules = self._rules[token.accessor_id] = Rules.of(_grants(acl, token, self._datacenter))

@@ -32,6 +32,7 @@ from caserver.authority.access.tokens import ResetFile, Tokens
 from caserver.authority.authority import Authority
 from caserver.authority.cluster_servers import ClusterServers
 from caserver.authority.dispatch import Dispatcher
+from caserver.authority.leaves.checks import Checker
 from caserver.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy, Workers
@@ -84,6 +85,7 @@ def assemble(
     https_fault: Callable[[], str] = str,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
+    checker: Checker | None = None,
     leader_type: type[LeaderClient] = LeaderClient,
     snapshot_piece: int = PIECE,
 ) -> Server:
@@ -161,6 +163,7 @@ def assemble(
         gate=gate,
         tokens=tokens,
         census=receipts.census,
+        checker=checker,
     )
     cluster_servers = ClusterServers(
         log, raft=raft, clock=clock, problems=problems, certificates=certificates, record=audit.changed_by_caller

@@ -20,6 +20,7 @@ import structlog
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.agent.acl_upkeep import ResetFile
 from caserver.agent.assembly import Server, assemble
+from caserver.agent.check_process import CheckProcess
 from caserver.agent.endpoints import Endpoints
 from caserver.agent.from_snapshot import begin_from_snapshot
 from caserver.agent.machine import (
@@ -137,6 +138,7 @@ class _Agent:
             trail.write("change", operation="RestoreAtStart", **restored)
         log = await start_log(config, stack, keyring=keyring, clock=clock, entropy=entropy)
         channel = channel_to_peers(config, keyring, log, connections=shares.for_peers) if config.peers else None
+        checker = CheckProcess(clock)
         server = assemble(
             lambda: self._settings.config,
             log=log,
@@ -155,13 +157,14 @@ class _Agent:
             https_fault=lambda: self._settings.https_fault,
             trail=trail,
             backup_disk=DetachedWorkers(),
+            checker=checker if len(os.sched_getaffinity(0)) > 1 else None,
         )
         if channel is not None:
             await channel.start(server.execute)
             stack.push_async_callback(self._close, channel)
             stack.push_async_callback(server.node.receipts.hand_over)
         https = {} if config.tls is None else {"HTTPS certificate": self._settings.keep_certificate}
-        for name, work in {**server.background, **https}.items():
+        for name, work in {"check process": checker.run, **server.background, **https}.items():
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)
         return log

@@ -25,6 +25,7 @@ from caserver.authority.ca_keys import CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.initialization import REMEDY, Initialization
+from caserver.authority.leaves.checks import Checker, Checks
 from caserver.authority.leaves.denials import Denials
 from caserver.authority.leaves.issuance import Issuance
 from caserver.authority.restoration import Restoration
@@ -131,6 +132,7 @@ class Authority:
         gate: Gate,
         tokens: Tokens,
         census: TakeCensus,
+        checker: Checker | None,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server."""
         self._log = log
@@ -146,6 +148,7 @@ class Authority:
         self._issuance = Issuance(
             log,
             keys=self._keys,
+            checks=Checks(checker, clock),
             clock=clock,
             entropy=entropy,
             datacenter=datacenter,

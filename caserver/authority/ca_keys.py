@@ -13,7 +13,6 @@ from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
-from caserver.pki.leaf_check import LeafCheck
 from caserver.providers.ports import Cleanup, Provider, Providers
 from caserver.state.chains import carried_until, issuer_of, issues_until
 from caserver.state.configuration import CAConfiguration, open_stored
@@ -59,7 +58,6 @@ class Issuer(Struct, frozen=True):
     effective: Effective
     provider: Provider
     pem: str
-    check: LeafCheck
     not_before: int
     not_after: int
     intermediates: tuple[tuple[str, int], ...]  # PEM and expiry of each
@@ -122,7 +120,6 @@ class CAKeys:
             effective=stored.effective,
             provider=self.provider(configuration, root, trust_domain=trust_domain),
             pem=pem,
-            check=LeafCheck(pem),
             not_before=facts.not_before,
             not_after=issues_until(root),
             intermediates=tuple((f"{each.rstrip()}\n", until) for each, until in carried_until(root).items()),

@@ -5,6 +5,7 @@ Only the service and the public key of a checked CSR go into the leaf. Other nam
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 
 from cryptography import x509
@@ -38,6 +39,7 @@ _BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _LONG_FORM = 0x01, 0x30, 0x
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")
 _SHORT = 512  # bytes; longer extension requests are unusual and would fill the memory
+_CLEAN = re.compile(r"-----BEGIN CERTIFICATE REQUEST-----\n[A-Za-z0-9+/=\n]+\n-----END CERTIFICATE REQUEST-----\n")
 _UNREADABLE = (
     "the extensions of the CSR cannot be read: "
     f"they are damaged, or there are more than {ELEMENTS_MAX} extensions or names"
@@ -73,8 +75,8 @@ class NamedCSR(Struct, frozen=True):
         return self.request.public_bytes(Encoding.PEM).decode()
 
     def proven_key(self) -> bytes:
-        """Return the public key (SubjectPublicKeyInfo, DER) if it is allowed and the CSR is signed with it, or InvalidCSR."""
-        return keys.public_key_der(_sound_key(self.request))
+        """Return ``proven_key`` of the request."""
+        return proven_key(self.request)
 
 
 def read_csr(text: str, *, trust_domain: str, datacenter: str, domains: tuple[str, ...] = ()) -> NamedCSR:
@@ -93,19 +95,20 @@ def _parse(text: str) -> x509.CertificateSigningRequest:
     if len(text) > MAX_CSR_CHARS:
         raise InvalidCSR(f"the CSR has {len(text)} characters; the limit is {MAX_CSR_CHARS}")
     try:
-        block = pem.only(text, pem.REQUEST_LABELS, "CERTIFICATE REQUEST")
+        if not _CLEAN.fullmatch(text):
+            text = pem.only(text, pem.REQUEST_LABELS, "CERTIFICATE REQUEST").pem
     except ValueError as exc:
         is_other = pem.has_certificate(text)  # Consul's text for the usual mistake
         problem = "first PEM-block should be CERTIFICATE REQUEST type" if is_other else exc
         raise InvalidCSR(f"{problem}; send one CSR in PEM") from exc
     try:
-        return x509.load_pem_x509_csr(block.pem.encode("ascii"))
+        return x509.load_pem_x509_csr(text.encode("ascii"))
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as exc:
         raise InvalidCSR("the CSR cannot be parsed: the PEM block contains no PKCS#10 request") from exc
 
 
-def _sound_key(request: x509.CertificateSigningRequest) -> keys.PublicKey:
-    """Return the public key if it is allowed and the CSR is signed with it."""
+def proven_key(request: x509.CertificateSigningRequest) -> bytes:
+    """Return the public key (SubjectPublicKeyInfo, DER) if it is allowed and the CSR is signed with it, or InvalidCSR."""
     try:
         public_key = request.public_key()
         algorithm = request.signature_hash_algorithm
@@ -123,7 +126,7 @@ def _sound_key(request: x509.CertificateSigningRequest) -> keys.PublicKey:
         raise InvalidCSR("the CSR is not signed with SHA-256, SHA-384 or SHA-512")
     if not _is_signed(request, public_key):
         raise InvalidCSR("the signature of the CSR does not match its key; sign the CSR with the key that it contains")
-    return public_key
+    return keys.public_key_der(public_key)
 
 
 def _is_signed(request: x509.CertificateSigningRequest, key: keys.PublicKey) -> bool:

@@ -14,12 +14,7 @@ class CAStateMachine:
     """Implements ``raft.ports.StateMachine``. Only ``state`` may be used outside the Raft thread."""
 
     def __init__(self, state: CAState | None = None) -> None:
-        self._state = CAState() if state is None else state
-
-    @property
-    def state(self) -> CAState:
-        """The state after the last applied command, an immutable value."""
-        return self._state
+        self.state = CAState() if state is None else state  # after the last applied command; an immutable value
 
     def encode(self, command: Command) -> bytes:
         """Return the bytes of a command; ValueError if no server could read them."""
@@ -27,13 +22,13 @@ class CAStateMachine:
 
     def apply(self, command: bytes) -> Result:
         """Apply one committed command; Corrupt if it cannot be read."""
-        self._state, result = apply(self._state, decode_command(command))
+        self.state, result = apply(self.state, decode_command(command))
         return result
 
     def dump(self) -> Iterator[bytes]:
         """Return the bytes of the present state in slices, which are encoded while iterating."""
-        return encode_state(self._state)
+        return encode_state(self.state)
 
     def load(self, snapshot: bytes) -> None:
         """Replace the state; Corrupt if the snapshot cannot be read, then the state stays."""
-        self._state = decode_state(snapshot)
+        self.state = decode_state(snapshot)

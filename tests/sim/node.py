@@ -11,14 +11,16 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from functools import cache
+from functools import cache, partial
 from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
+from caserver.agent.check_process import ANSWER_DEADLINE
 from caserver.config.acl_settings import ACLSettings
+from caserver.environment import Clock, Entropy
 from caserver.errors import CaserverError, Corrupt
 from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.keyring import Keyring
@@ -51,6 +53,7 @@ from tests.sim.network import SimHop, SimNetwork, Wires
 from tests.sim.server import SimServer
 from tests.sim.witness import Witness
 from tests.testkit.assembled import OFF, agent_settings, assembled
+from tests.testkit.checker import FakeChecker
 from tests.testkit.fakes import SeededEntropy
 from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import verify_chains
@@ -381,6 +384,7 @@ class Life:
             initial=parse_initial(None, CA_CONFIG),
             leader_type=SimLeader,
             snapshot_piece=PIECE,
+            checker=FakeChecker(partial(_check_job, clock, entropy)),
         )
         self.dispatcher = server.dispatcher
         self.leader, self.leaf_cache, self.backups = server.node.leader, server.node.leaf_cache, server.node.backups
@@ -477,3 +481,10 @@ def _keyring(secrets: tuple[bytes, ...]) -> Keyring:
 def hash_of(*parts: object) -> int:
     """Return a hash that is equal in every run."""
     return random.Random(repr(parts)).getrandbits(63)
+
+
+async def _check_job(clock: Clock, entropy: Entropy) -> bool:
+    """Let the check process take its time, and sometimes lose a job."""
+    is_lost = entropy.uniform(0.0, 1.0) < 0.05
+    await clock.sleep(ANSWER_DEADLINE if is_lost else entropy.uniform(0.0, 0.02))
+    return not is_lost

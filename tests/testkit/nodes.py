@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives import hashes
 from caserver.acl.permissions import Caller
 from caserver.authority.authority import Authority
 from caserver.authority.dispatch import Dispatcher
+from caserver.authority.leaves.checks import Checker
 from caserver.environment import InlineWorkers
 from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
@@ -143,6 +144,7 @@ def build_node(
     server: FakeVault | None = None,
     seen: Callable[[Log], Log] = lambda log: log,
     handshakes: bool = False,
+    checker: Checker | None = None,
 ) -> Node:
     """Build a server that is not running yet.
 
@@ -161,6 +163,7 @@ def build_node(
         workers=InlineWorkers() if handshakes else WithoutHandshakes(),
         providers=providers or {"consul": factory, **outside},
         initial=(initial or initial_configuration()) if connect else None,
+        checker=checker,
     )
     return Node(log, clock, entropy, control, external, built.authority, built.dispatcher)
 

@@ -20,6 +20,7 @@ import structlog
 from msgspec import Struct, structs
 
 from caserver.authority.ca_keys import CAKeys, Issuer
+from caserver.authority.leaves.checks import AT_ONCE, JOB_MAX, Checks
 from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.authority.leaves.serials import SerialRecorder
 from caserver.environment import Clock, Entropy, epoch_seconds, within
@@ -47,7 +48,6 @@ from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
 
 PIPELINE = 3  # batches in progress
-AT_ONCE = 4  # CSRs of one request that are checked before other requests get a turn
 _STALE = (Reason.STALE_EPOCH, Reason.ROOT_NOT_ACTIVE)
 
 _log = structlog.get_logger("caserver.authority.issuance")
@@ -57,7 +57,7 @@ class _Wanted(Struct, frozen=True):
     """A leaf that its caller may have."""
 
     service: str
-    public_key: bytes  # SubjectPublicKeyInfo, DER
+    public_key: bytes  # SubjectPublicKeyInfo, DER; empty until the CSR has proven it
     csr: NamedCSR | None  # None for a key that a server created
     caller: str  # name in the limiter
 
@@ -98,6 +98,7 @@ class Issuance:
         log: Log,
         *,
         keys: CAKeys,
+        checks: Checks,
         clock: Clock,
         entropy: Entropy,
         datacenter: str,
@@ -106,6 +107,7 @@ class Issuance:
         """``report_failure`` is called if an external provider did not sign."""
         self._log = log
         self._keys = keys
+        self._checks = checks
         self._clock = clock
         self._entropy = entropy
         self._datacenter = datacenter
@@ -137,8 +139,9 @@ class Issuance:
                         checked.append(self._check_key(each, effective, allow))
                         continue
                     checked.append(self._check_csr(each, trust_domain, effective, allow))
-                    if len(checked) % AT_ONCE == 0:
+                    if len(checked) % JOB_MAX == 0:
                         await self._clock.sleep(0)
+                await self._prove(checked)
             return await self._results(checked)
         finally:
             self._release(checked)
@@ -156,7 +159,7 @@ class Issuance:
     def _check_csr(
         self, csr: str, trust_domain: str, effective: Effective, authorize: _Authorize
     ) -> _Wanted | CaserverError:
-        """Check a CSR. The check of its signature comes last because it is expensive."""
+        """Check a CSR, except for its key and signature."""
         try:
             authorize("")
             named = read_csr(
@@ -167,11 +170,20 @@ class Issuance:
             self._limiter.admit(caller, effective)
         except Exception as exc:  # noqa: BLE001 see ``_refusal``
             return _refusal(exc)
-        try:
-            return _Wanted(service, named.proven_key(), named, caller)
-        except Exception as exc:  # noqa: BLE001 see ``_refusal``
-            self._limiter.release(caller)
-            return _refusal(exc)
+        return _Wanted(service, b"", named, caller)
+
+    async def _prove(self, checked: list[_Wanted | CaserverError]) -> None:
+        """Give each wanted leaf the key of its CSR, or replace it by a refusal."""
+        found = [
+            (at, each, each.csr.request) for at, each in enumerate(checked) if isinstance(each, _Wanted) and each.csr
+        ]
+        keys = await self._checks.keys([request for _, _, request in found])
+        for (at, each, _), key in zip(found, keys, strict=True):
+            if isinstance(key, Exception):
+                self._limiter.release(each.caller)
+                checked[at] = _refusal(key)
+            else:
+                checked[at] = structs.replace(each, public_key=key)
 
     def _check_key(self, key: ServiceKey, effective: Effective, authorize: _Authorize) -> _Wanted | CaserverError:
         try:
@@ -263,19 +275,29 @@ class Issuance:
                 self._start(self._sign_externally(request, start, orders, recorded), [request])
                 start += len(request.wanted)
             return
-        signed = await recorded.issuer.provider.sign_leaves(orders)
+        signed = await self._verified(recorded.issuer, orders)
         if self._clock.monotonic() > recorded.deadline:
             raise Unavailable(f"the signature took longer than {DROP_AFTER:g} s and was dropped; try again")
         self._require_no_restore(recorded)
         state = self._log.state
-        outcomes = [
-            denial(state, service) or _outcome(service, order, leaf, recorded)  # it may have been denied meanwhile
+        outcomes = [  # a service may have been denied meanwhile
+            denial(state, service)
+            or (leaf if isinstance(leaf, CaserverError) else _issued(service, order, leaf, recorded))
             for service, order, leaf in zip(recorded.batch.services, orders, signed, strict=True)
         ]
         start = 0
         for request in requests:
             request.settle(outcomes[start : start + len(request.wanted)])
             start += len(request.wanted)
+
+    async def _verified(self, issuer: Issuer, orders: Sequence[SigningOrder]) -> list[SignedLeaf | CaserverError]:
+        """Sign leaves in this process, and replace each one that differs from its order by an error."""
+        signed = list(await issuer.provider.sign_leaves(orders))
+        leaves = {at: (each.pem, orders[at]) for at, each in enumerate(signed) if isinstance(each, SignedLeaf)}
+        for at, fault in zip(leaves, await self._checks.faults(issuer.pem, list(leaves.values())), strict=True):
+            if fault is not None:  # a bug, or a damaged key from another server
+                signed[at] = _refusal(fault)
+        return signed
 
     async def _record(self, requests: Sequence[_Request]) -> tuple[Sequence[_Request], _Recorded | None]:
         """Commit a batch to the log. If the root has changed meanwhile, try once more with the new one.
@@ -407,17 +429,6 @@ def _signable(requests: Sequence[_Request], issuer: Issuer) -> list[_Request]:
         else:
             found.append(request)
     return found
-
-
-def _outcome(service: str, order: SigningOrder, signed: SignedLeaf | CaserverError, recorded: _Recorded) -> _Outcome:
-    """Check a signed leaf and add its chain."""
-    if isinstance(signed, CaserverError):
-        return signed
-    try:
-        recorded.issuer.check.require(signed.pem, order)
-    except (RuntimeError, ValueError) as exc:  # ValueError: a damaged key from another server
-        return _refusal(exc)
-    return _issued(service, order, signed, recorded)
 
 
 def _issued(service: str, order: SigningOrder, signed: SignedLeaf, recorded: _Recorded) -> IssuedLeaf:

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 
 class Places:
     """Work in progress by caller."""
 
     def __init__(self) -> None:
         self.taken = 0
-        self._of_caller: Counter[str] = Counter()  # holds no zeros
+        self._of_caller: dict[str, int] = {}  # holds no zeros
 
     def enter(self, caller: str) -> None:
         """Take a place."""
-        self._of_caller[caller] += 1
+        self._of_caller[caller] = self._of_caller.get(caller, 0) + 1
         self.taken += 1
 
     def leave(self, caller: str) -> None:

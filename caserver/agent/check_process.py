@@ -1,0 +1,126 @@
+"""A child process that verifies signatures for a busy leader, on another core.
+
+It runs only under load, and gets no secret: neither a key nor the environment. Each job and each answer is one line that
+begins with its number. The child ends with its input, so it never outlives the server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from contextlib import suppress
+
+import structlog
+
+from caserver.authority.leaves.checks import answer
+from caserver.environment import Clock, release, within
+
+BUSY = 400  # checks within a second that start the child
+IDLE = 60.0  # seconds without a job that end it, and seconds between a failure and the next start
+ANSWER_DEADLINE = 1.0  # seconds; then it counts as hanging
+START_DEADLINE = 30.0  # seconds
+_CHILD = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import serve; serve()"
+_PASSED = ("LD_LIBRARY_PATH", "PYTHONHOME", "OPENSSL_CONF", "OPENSSL_MODULES")  # variables that the child may need
+
+_log = structlog.get_logger("caserver.agent")
+
+
+class CheckProcess:
+    """Implements ``Checker``; ``run`` starts and ends the child."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._is_busy = asyncio.Event()
+        self._checks, self._second = 0, 0
+        self._child: asyncio.subprocess.Process | None = None  # while it takes jobs
+        self._asked: dict[bytes, asyncio.Future[bytes | None]] = {}
+        self._jobs = 0
+
+    def takes(self, checks: int) -> bool:
+        """Count the checks, and return whether the child runs."""
+        second = int(self._clock.monotonic())
+        self._checks, self._second = checks + (self._checks if second == self._second else 0), second
+        if self._checks >= BUSY:
+            self._is_busy.set()
+        return self._child is not None
+
+    async def ask(self, job: bytes) -> bytes | None:
+        """Return the answer of the child; None if it has ended, or hangs."""
+        child = self._child
+        if child is None or child.stdin is None or child.stdin.is_closing():
+            return None
+        self._jobs += 1
+        number = b"%d" % self._jobs
+        answered = self._asked[number] = asyncio.get_running_loop().create_future()
+        child.stdin.write(b"%b %b\n" % (number, job))
+        try:
+            return await within(self._clock, ANSWER_DEADLINE, answered)
+        except TimeoutError:
+            _kill(child)
+            return None
+        finally:
+            del self._asked[number]
+
+    async def run(self) -> None:
+        """Run a child whenever there is enough work for it, until cancelled."""
+        while True:
+            await self._is_busy.wait()
+            try:
+                await self._run_child()
+            except (OSError, EOFError, ValueError) as exc:  # TimeoutError is an OSError
+                _log.warning(
+                    "the check process failed; the server checks signatures itself", error=str(exc) or "timeout"
+                )
+                await self._clock.sleep(IDLE)
+            self._is_busy.clear()
+
+    async def _run_child(self) -> None:
+        pipe, environment = asyncio.subprocess.PIPE, {name: os.environ[name] for name in _PASSED if name in os.environ}
+        command = (sys.executable, "-S", "-P", "-c", _CHILD, *sys.path)
+        # In its own session, it does not get the signals of the server's terminal.
+        child = await asyncio.create_subprocess_exec(
+            *command, stdin=pipe, stdout=pipe, env=environment, start_new_session=True
+        )
+        try:
+            if (await within(self._clock, START_DEADLINE, _line(child))).decode() != release():
+                raise ValueError("another release is installed now; restart this server")
+            _log.info("started the check process", pid=child.pid)
+            self._child = child
+            with suppress(TimeoutError):
+                while True:
+                    number, _, result = (await within(self._clock, IDLE, _line(child))).partition(b" ")
+                    if (answered := self._asked.get(number)) is not None and not answered.done():
+                        answered.set_result(result)
+        finally:
+            self._child = None
+            for answered in self._asked.values():
+                if not answered.done():
+                    answered.set_result(None)
+            _kill(child)
+            await child.wait()
+
+
+async def _line(child: asyncio.subprocess.Process) -> bytes:
+    line = b"" if child.stdout is None else await child.stdout.readline()
+    if not line.endswith(b"\n"):
+        raise EOFError("it has ended, or gave no answer in time")
+    return line[:-1]
+
+
+def _kill(child: asyncio.subprocess.Process) -> None:
+    with suppress(ProcessLookupError):
+        child.kill()
+
+
+def serve() -> None:
+    """Answer jobs until the input ends. This is the child."""
+    output = sys.stdout.buffer
+    with suppress(BrokenPipeError):
+        output.write(release().encode() + b"\n")
+        output.flush()
+        for line in sys.stdin.buffer:
+            number, _, job = line.partition(b" ")
+            output.write(b"%b %b\n" % (number, answer(job)))
+            output.flush()
+    os._exit(0)  # without a further flush, which fails if the server is gone
