@@ -18,6 +18,7 @@ from caserver.raft.storage import snapshot_file
 from caserver.raft.storage.journal import Journal
 
 _HASHES_KEPT = 8
+_BYTES_PER_INTERVAL = 32 << 20  # of the state; a larger one is written less often, so that an entry costs the same
 
 
 class Draft:
@@ -75,6 +76,7 @@ class Compaction:
         self._core, self._journal, self._machine, self._file = core, journal, machine, file
         self._every, self._seals = every, seals
         self._hashes: dict[int, str] = {}  # of the newest states, by index
+        self._interval = every  # times a power of two, so that all servers share some snapshots
         self._secret_erased = False  # from the state, but no snapshot without it has begun
         self.draft: Draft | None = None  # the engine's driver advances and writes it
         self.stored_keys: frozenset[str] = frozenset()  # keys that sealed secrets in the stored snapshot
@@ -96,7 +98,7 @@ class Compaction:
         """An entry changed the state: begin a snapshot if it is time, or if the log must forget a secret."""
         if before is not after and self._seals.erased(before, after):
             self._secret_erased = True
-        if index % self._every == 0 or self._secret_erased:
+        if index % self._interval == 0 or self._secret_erased:
             self._begin(index)
 
     def compact(self) -> None:
@@ -124,7 +126,7 @@ class Compaction:
     def finish(self, draft: Draft) -> None:
         """Shorten the log: the file is written."""
         self.draft = None
-        self._stored(draft.index, draft.state_hash, draft.keys)
+        self._stored(draft.index, draft.state_hash, draft.keys, draft.size)
         self._shorten(draft.previous, draft.last)
         if self._secret_erased:
             self._begin(self._core.applied_index())
@@ -134,8 +136,9 @@ class Compaction:
         later = self._journal[last[1] - self._core.first()[1] + 1 :] if kept and kept[2] == last[2] else []
         self._journal.rewrite([previous, last, *later])
 
-    def _stored(self, index: int, state_hash: str, keys: frozenset[str]) -> None:
+    def _stored(self, index: int, state_hash: str, keys: frozenset[str], size: int) -> None:
         self.stored_keys = keys
+        self._interval = self._every << (size // _BYTES_PER_INTERVAL).bit_length()
         self._hashes[index] = state_hash
         for old in sorted(self._hashes)[:-_HASHES_KEPT]:
             del self._hashes[old]
@@ -152,7 +155,8 @@ class Compaction:
     def restore(self, snapshot: snapshot_file.Snapshot) -> None:
         """Load the state at the start of the server."""
         self._machine.load(snapshot.state)
-        self._stored(snapshot.last[1], snapshot.state_hash, self._seals.of_state(self._machine.state))
+        keys = self._seals.of_state(self._machine.state)
+        self._stored(snapshot.last[1], snapshot.state_hash, keys, len(snapshot.state))
         self._core.restored(snapshot.last[1])
 
     def install(self, content: bytes) -> bool:
@@ -164,7 +168,8 @@ class Compaction:
         self._machine.load(snapshot.state)
         self._file.write(content)
         self._shorten(snapshot.previous, snapshot.last)
-        self._stored(snapshot.last[1], snapshot.state_hash, self._seals.of_state(self._machine.state))
+        keys = self._seals.of_state(self._machine.state)
+        self._stored(snapshot.last[1], snapshot.state_hash, keys, len(snapshot.state))
         self._core.restored(snapshot.last[1])
         return True
 

@@ -24,6 +24,7 @@ from caserver.raft.storage.journal import Damaged, Owner, require_magic
 SNAPSHOT_FILE = "snapshot"
 SNAPSHOT_MAGIC = b"CASNAP04"
 HEAD_BYTES = len(SNAPSHOT_MAGIC) + KEY_ID_BYTES + MAC_BYTES
+_NO_BYTES, _BYTES = b"\xc4\x00", b"\xc6"  # of MessagePack; the second is followed by a length of 32 bits
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -43,8 +44,12 @@ _DECODER = msgspec.msgpack.Decoder(Snapshot)
 
 def encode(*, previous: Entry, last: Entry, slices: Iterable[bytes]) -> bytes:
     """Return the bytes of a snapshot."""
-    state = b"".join(slices)
-    return msgspec.msgpack.encode(Snapshot(previous, last, hashlib.sha256(state).hexdigest(), state))
+    pieces, digest = list(slices), hashlib.sha256()
+    for piece in pieces:
+        digest.update(piece)
+    # The state is appended by ``join``, which lets other threads run while it copies. The encoder and ``+`` do not.
+    head = msgspec.msgpack.encode(Snapshot(previous, last, digest.hexdigest(), b"")).removesuffix(_NO_BYTES)
+    return b"".join((head, _BYTES, sum(map(len, pieces)).to_bytes(4), *pieces))
 
 
 def decode(content: bytes) -> Snapshot:
@@ -71,7 +76,7 @@ class SnapshotFile:
 
     def write(self, content: bytes) -> None:
         """Store the bytes from ``encode``, durable on return. OSError leaves the former file unchanged."""
-        self._disk.replace(SNAPSHOT_FILE, SNAPSHOT_MAGIC + self._keys.tag(self._covered(content)) + content)
+        self._disk.replace(SNAPSHOT_FILE, b"".join((SNAPSHOT_MAGIC, self._keys.tag(self._covered(content)), content)))
 
     def content(self) -> bytes | None:
         """Return the stored bytes, None if there is no file; Damaged if it was altered, Unreadable if its key is not held."""

@@ -36,6 +36,23 @@ def test_a_snapshot_shortens_the_log_and_a_restart_continues_from_it():
     assert lab["A"].machine.state == (*before, "more")
 
 
+class LargeRegister(Register):
+    def dump(self):
+        yield from super().dump()
+        yield bytes(32 << 20)
+
+
+def test_a_large_state_is_written_less_often_but_at_once_if_a_secret_is_erased():
+    lab = Lab("A", snapshot_every=10, machine=LargeRegister, erased=lambda _, after: after[-1] == "erase")
+    lab["A"].engine.tick()
+    written = set()
+    for command in (*"x" * 90, "erase"):
+        lab["A"].propose(command)
+        lab["A"].compact()
+        written.add(lab["A"].engine.compaction.newest[0])
+    assert sorted(written) == [0, 10, 20, 40, 60, 80, lab["A"].log()[-1][0]]
+
+
 def test_commands_during_a_snapshot_are_accepted_but_not_part_of_it():
     lab = Lab("A", snapshot_every=20)
     lab["A"].engine.tick()
