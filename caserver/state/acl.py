@@ -7,7 +7,8 @@ rules were parsed to, so that servers of different versions decide alike.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import reduce
 from typing import Any
 from uuid import UUID
 
@@ -109,8 +110,7 @@ class ACLMode(Value, frozen=True, array_like=True):
         return f'enabled, default policy "{policy}"' if self.enabled else "disabled"
 
 
-Group = Map[str | bytes, int]  # accessor ID of a token -> 0; credential of a host -> bytes of one of its tokens
-_NO_GROUP: Group = Map()
+Group = Mapping[str | bytes, int]  # accessor ID of a token -> 0; credential of a host -> bytes of one of its tokens
 
 
 class Lookup(Value, frozen=True):
@@ -164,7 +164,7 @@ class ACLState(Value, frozen=True):
 
     def group(self, method: str, subject: str) -> Group:
         """Return the keys of the tokens that a subject got from an auth method; for a host, also its own key."""
-        return self.lookup.subjects.get((method.lower(), subject), _NO_GROUP)
+        return self.lookup.subjects.get((method.lower(), subject), {})
 
     def tokens_in(self, keys: Collection[str | bytes]) -> list[Token]:
         """Return the tokens of a group, in any order."""
@@ -204,17 +204,24 @@ def with_hosts(acl: ACLState, new: Sequence[Host] = (), gone: Sequence[Host] = (
 
 def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token | Host]) -> ACLState:
     """Return ``acl`` with the ``lookup`` and ``next_expiry`` that follow from a change of its tokens or hosts."""
-    subjects, expiring, size = acl.lookup.subjects.mutate(), acl.lookup.expiring.mutate(), acl.lookup.size
-    for sign, items in ((-1, gone), (1, new)):
-        for item in items:
-            subject, key, value = _place(item)
-            size += sign * stored_size(item)
-            if subject[0]:
-                before, after = _regroup(subjects, subject, key, value if sign > 0 else None)
-                size += _reserved(after) - _reserved(before)
-            if item.expires_at is not None:
-                _regroup(expiring, item.expires_at, key, value if sign > 0 else None)
-    lookup = Lookup(subjects.finish(), expiring.finish(), size)
+    former, size = acl.lookup, acl.lookup.size
+    subjects, expiring = _Changes(former.subjects), _Changes(former.expiring)
+    for item in gone:
+        subject, key, _ = _place(item)
+        size -= stored_size(item)
+        if subject[0]:
+            del subjects[subject][key]
+        if item.expires_at is not None:
+            del expiring[item.expires_at][key]
+    for item in new:
+        subject, key, value = _place(item)
+        size += stored_size(item)
+        if subject[0]:
+            subjects[subject][key] = value
+        if item.expires_at is not None:
+            expiring[item.expires_at][key] = value
+    size += sum(_reserved(group) - _reserved(former.subjects.get(name, {})) for name, group in subjects.items())
+    lookup = Lookup(subjects.applied(), expiring.applied(), size)
     instants: Collection[int] = lookup.expiring  # a day has 86,400 at most, whatever the number of hosts
     if acl.next_expiry is not None and acl.next_expiry in instants:
         instants = [acl.next_expiry, *(each.expires_at for each in new if each.expires_at is not None)]
@@ -242,13 +249,17 @@ def _place(item: Token | Host) -> tuple[tuple[str, str], str | bytes, int]:
     return (item.auth_method.lower(), item.subject), item.accessor_id, 0
 
 
-def _regroup(groups: Any, name: object, key: str | bytes, value: int | None) -> tuple[Group, Group]:
-    """Set a member of a group, or remove it for None; return the group before and after."""
-    before = groups.get(name, _NO_GROUP)
-    after = groups[name] = before.delete(key) if value is None else before.set(key, value)
-    if not after:
-        del groups[name]
-    return before, after
+class _Changes(dict[Any, dict[str | bytes, int]]):
+    """Copies of the groups that change."""
+
+    def __init__(self, groups: Map[Any, Group]) -> None:
+        self._groups = groups
+
+    def __missing__(self, name: object) -> dict[str | bytes, int]:
+        return self.setdefault(name, dict(self._groups.get(name, ())))
+
+    def applied(self) -> Map[Any, Group]:
+        return reduce(Map.delete, [name for name, group in self.items() if not group], self._groups.update(self))
 
 
 def _reserved(group: Group) -> int:

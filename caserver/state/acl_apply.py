@@ -92,15 +92,16 @@ def _deleted_host(acl: ACLState, command: _Write) -> Host | None:
 
 def with_only_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
     """Return ``acl`` with other hosts, and without the tokens of hosts that are gone."""
-    gone = _differing(acl.hosts, hosts)
-    left = reindexed(replace(acl, hosts=hosts), _differing(hosts, acl.hosts), gone)
+    former, new = dict(acl.hosts.items()), []
+    for key, host in hosts.items():
+        if (known := former.get(key)) is host or (known and _INDEXED(known) == _INDEXED(host)):
+            del former[key]  # a proof changes nothing in the indexes
+        else:
+            new.append(host)
+    gone = list(former.values())
+    left = reindexed(replace(acl, hosts=hosts), new, gone)
     ids = {each.id for each in gone if left.host(each.id) is None}
     return with_tokens(left, gone=left.tokens_in([key for each in ids for key in left.group(HOST_METHOD, each)]))
-
-
-def _differing(hosts: Map[bytes, Host], others: Map[bytes, Host]) -> list[Host]:
-    """Return the hosts that ``others`` lacks, or has with a difference for the indexes. A proof makes none."""
-    return [host for key, host in hosts.items() if key not in others or _INDEXED(host) != _INDEXED(others[key])]
 
 
 def without_expired(acl: ACLState, now: int) -> ACLState:
