@@ -177,7 +177,7 @@ class _Member:
         rest = _take(self._plain, min(count - len(first), self._left))
         self._left -= len(rest)
         self.hash.update(rest)
-        return first + rest
+        return b"".join((first, rest))  # unlike ``+``, it lets other threads run
 
 
 def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, bytes]:

@@ -30,8 +30,10 @@ from caserver.node import archive
 from caserver.node.archive import Making, Server
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.cluster import AbortRestore, AdmitRestore, CommitRestore, StageRestore
-from caserver.state.codec import decode_state, encode_state
+from caserver.state.acl import Token
+from caserver.state.codec import Keep, decode_state, encode_state
 from caserver.state.log import Log
+from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.state.restore_report import RestoreReport, restore_report
@@ -101,7 +103,7 @@ class Backups:
 
     async def plan(self, data: bytes) -> RestoreReport:
         """Verify a snapshot and return the effects that its restore would have; raises the same refusals."""
-        snapshot = await self._workers.run(verify, data, self._keyring)
+        snapshot = await self._workers.run(verify, data, self._keyring, _is_reported)
         require_keys(snapshot.key_ids, self._log.leadership, self._keyring)
         return await self._workers.run(self._report, self._log.state, snapshot.state)
 
@@ -110,7 +112,7 @@ class Backups:
 
         InvalidArchive: nothing was changed.
         """
-        snapshot = await self._workers.run(verify, data, self._keyring)
+        snapshot = await self._workers.run(verify, data, self._keyring, _is_reported)
         report = await self._workers.run(self._report, self._log.state, snapshot.state)  # refuses before any piece
         caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
         try:
@@ -160,26 +162,33 @@ class Backups:
         return None
 
 
-def decoded(encoded: bytes) -> tuple[bytes, CAState]:
+def _is_reported(item: Token | Host) -> bool:
+    return isinstance(item, Host) or item.auth_method != HOST_METHOD
+
+
+def decoded(encoded: bytes, keep: Keep = None) -> tuple[bytes, CAState]:
     """Return the state of a snapshot of any release, in today's encoding and as a value; InvalidArchive."""
     from caserver.legacy.states import current_backup  # noqa: PLC0415 - few starts need it
 
     try:
         encoded = current_backup(encoded)
-        return encoded, decode_state(encoded)
+        return encoded, decode_state(encoded, keep)
     except Corrupt as exc:
         raise InvalidArchive(f"the state in the snapshot cannot be read: {exc}") from exc
 
 
-def verify(data: bytes, keyring: Keyring) -> Verified:
-    """Check a snapshot completely; InvalidArchive. A large one takes seconds."""
-    return verified(*archive.read(io.BytesIO(data)), keyring)
+def verify(data: bytes, keyring: Keyring, keep: Keep = lambda _: False) -> Verified:
+    """Check a snapshot completely; InvalidArchive. A large one takes seconds.
+
+    By default the result has no tokens and hosts: to free all of them would stop every thread for most of a second.
+    """
+    return verified(*archive.read(io.BytesIO(data)), keyring, keep)
 
 
-def verified(meta: archive.Meta, encoded: bytes, keyring: Keyring) -> Verified:
+def verified(meta: archive.Meta, encoded: bytes, keyring: Keyring, keep: Keep = None) -> Verified:
     """Check the seal and the state of an unpacked snapshot; InvalidArchive."""
     _check_seal(meta.seal, encoded, keyring)
-    encoded, state = decoded(encoded)
+    encoded, state = decoded(encoded, keep)
     if state.active_root is None:
         raise InvalidArchive("the snapshot contains no CA, because it was saved before there was one; use another one")
     key_ids = keys_in_state(state)

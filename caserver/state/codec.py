@@ -9,7 +9,8 @@ Each cluster level has a version of its own. So a release that meets data of a l
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+import gc
+from collections.abc import Callable, Generator, Iterable, Iterator
 from heapq import merge
 from io import BytesIO
 from itertools import islice
@@ -24,6 +25,7 @@ from msgspec.structs import replace
 from caserver.errors import Corrupt
 from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.acl import Policy, Token, with_hosts, with_tokens
+from caserver.state.collector import hide
 from caserver.state.commands import Command, RaiseLevel
 from caserver.state.ledger import with_batches
 from caserver.state.login import Host
@@ -32,6 +34,7 @@ from caserver.state.value import Value
 
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
+Keep = Callable[[Token | Host], bool] | None  # selects the tokens and hosts of a decoded state; None: all
 
 _COMMAND_BASE, _STATE_BASE = 5, 6  # a version is its base plus the level
 _VERSION_DIGITS = 4  # at most
@@ -137,20 +140,28 @@ def encode_state(state: CAState) -> Iterator[bytes]:
         yield b"" if line is None else _encode(line) + b"\n"
 
 
-def decode_state(data: bytes) -> CAState:
+def decode_state(data: bytes, keep: Keep = None) -> CAState:
     """Return the state in ``data``; Corrupt if it is damaged, incomplete or of another version."""
     if first := data[: data.find(b"\n") + 1]:  # before the end is checked: another version may end differently
         with_lines(CAState(), [first])
     if not data.endswith(b"\n") or not data[data.rfind(b"\n", 0, -1) + 1 :].startswith(b'["Rest"'):
         raise Corrupt("the snapshot is cut short")
-    # One line at a time, because all of them would need as much memory again.
-    return with_lines(CAState(), BytesIO(data))
+    state = CAState()
+    gc.disable()  # until the state is hidden; to hide it after each line would take four times as long
+    try:
+        for line in BytesIO(data):  # one at a time, because all of them would need as much memory again
+            state = _with_line(state, _decode(_LINES, line), HIGHEST_LEVEL, keep)
+        hide(state)
+    finally:
+        gc.enable()
+    return state
 
 
 def with_lines(state: CAState, lines: Iterable[bytes], *, level: int = HIGHEST_LEVEL) -> CAState:
     """Return a partly read state with some more lines of its encoding; Corrupt if they cannot be read at ``level``."""
     for data in lines:
-        state = _with_line(state, _decode(_LINES, data), level)
+        state = _with_line(state, _decode(_LINES, data), level, None)
+        hide(state)
     return state
 
 
@@ -234,15 +245,16 @@ def _slices(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
         yield some
 
 
-def _with_line(state: CAState, line: Line, level: int) -> CAState:
+def _with_line(state: CAState, line: Line, level: int, keep: Keep) -> CAState:
     match line:
         case Format(version=version):
             _require_readable("the snapshot", version - _STATE_BASE, level)
         case Policies(policies=policies):
             found = state.acl.policies.update({each.id: each for each in policies})
             return replace(state, acl=replace(state.acl, policies=found))
-        case Tokens() | Hosts():
-            acl = with_tokens(state.acl, line.tokens) if isinstance(line, Tokens) else with_hosts(state.acl, line.hosts)
+        case Tokens(tokens=items) | Hosts(hosts=items):
+            kept: list[Any] = list(filter(keep, items))
+            acl = with_tokens(state.acl, kept) if isinstance(line, Tokens) else with_hosts(state.acl, kept)
             # Only ``Rest`` sets the expiry, as in every release: servers also hash a partly restored state.
             return replace(state, acl=replace(acl, next_expiry=state.acl.next_expiry))
         case Batches(hour=hour, first=first, next=following):

@@ -47,7 +47,7 @@ def from_export(sample):
 
 
 def from_backup(sample):
-    return verify((sample.path / "backup.snap").read_bytes(), sample.keyring).state
+    return verify((sample.path / "backup.snap").read_bytes(), sample.keyring, keep=None).state
 
 
 def samples_with(file):

@@ -12,6 +12,7 @@ from caserver.acl.permissions import Caller
 from caserver.agent.assembly import Server
 from caserver.agent.supervision import Supervisor
 from caserver.client.files import DRAFT
+from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
 from caserver.config.snapshot_settings import SnapshotSettings
 from caserver.environment import InlineWorkers
@@ -19,6 +20,7 @@ from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.internode.keyring import Keyring
 from caserver.node import archive
 from caserver.node.backup_files import BackupFiles
+from caserver.node.snapshots import verify
 from caserver.operations.ca import DistrustRoot, RotateRoot, WithdrawRoot
 from caserver.state.codec import decode_state
 from tests.testkit.assembled import agent_settings, assembled
@@ -98,6 +100,16 @@ async def test_the_newest_files_are_kept_and_private(tmp_path):
         assert list(files(tmp_path / "new")) == [3, 4]
         assert newest(tmp_path / "new").stat().st_mode & 0o777 == 0o600
         assert (rig.problems, rig.age) == ({}, 5)
+
+
+async def test_the_check_of_a_backup_builds_no_second_table_of_tokens(tmp_path):
+    async with started(tmp_path, acl=ACLSettings(enabled=True)) as rig:
+        await rig.server.tokens.initialize()
+        await rig.clock.advance(INTERVAL + 1)
+        saved = newest(tmp_path).read_bytes()
+
+    assert verify(saved, KEYRING, keep=None).state.acl.tokens
+    assert not verify(saved, KEYRING).state.acl.tokens
 
 
 async def test_a_server_without_a_ca_writes_nothing(tmp_path):

@@ -1,0 +1,33 @@
+"""Hides the state from Python's garbage collector, which would stop all threads for a second to visit a large one.
+
+Immutable values form no cycles, so reference counts free them. ``gc=False`` hides the items, but a ``Map`` has no such
+option. ``gc.freeze`` would also keep the cycles of every open connection for ever.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+from functools import cache
+
+from immutables import Map
+
+from caserver.state.value import Value
+
+_NODES = frozenset({"map_bitmap_node", "map_array_node", "map_collision_node"})  # ``immutables`` exports no types
+_AT_ONCE = 500  # parts; other threads run in between
+_untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
+
+
+def hide(state: Value) -> None:
+    """Hide the maps in ``state``. The work is proportional to the parts that are new since the last call."""
+    found: list[object] = [state] if gc.is_tracked(state) else []
+    while found:
+        parts = [each for each in found[-_AT_ONCE:] if _is_part(type(each))]  # type: ignore[arg-type] # types are hashable
+        found[-_AT_ONCE:] = filter(gc.is_tracked, gc.get_referents(*parts))
+        list(map(_untrack, parts))
+
+
+@cache
+def _is_part(kind: type) -> bool:
+    return kind.__name__ in _NODES or issubclass(kind, Map | Value)
