@@ -7,8 +7,11 @@ from operator import attrgetter
 
 from immutables import Map
 
+from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.commands import Reason, Refused
 from caserver.state.model import REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, RequestRecord
+
+_SCANNED = 8  # IDs that are searched for each command, on average, if there are very many
 
 
 def refuse_duplicate(state: CAState, request_id: str) -> Refused | None:
@@ -24,9 +27,10 @@ def refuse_duplicate(state: CAState, request_id: str) -> Refused | None:
 def with_request(state: CAState, request_id: str, record: RequestRecord) -> Map[str, RequestRecord]:
     """Return the known requests with one more. From time to time this removes old ones."""
     known = state.requests
-    if len(known) % REQUEST_IDS_MIN == 0:  # not each time: finding them takes milliseconds if there are thousands
-        known = recent(known, record.at)
-    return known.set(request_id, record)
+    is_due = len(known) % REQUEST_IDS_MIN == 0  # not each time: finding them takes milliseconds if there are thousands
+    if state.level > FIRST_LEVEL and len(known) > _SCANNED * REQUEST_IDS_MIN:
+        is_due = record.index % ((1 << (len(known) // _SCANNED).bit_length()) - 1) == 0  # odd: commands may alternate
+    return (recent(known, record.at) if is_due else known).set(request_id, record)
 
 
 def recent(requests: Map[str, RequestRecord], now: int) -> Map[str, RequestRecord]:
