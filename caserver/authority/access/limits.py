@@ -13,9 +13,9 @@ from caserver.state.commands import ACLCommand, SetAuthMethod, SetBindingRule, S
 from caserver.state.login import HOST_METHOD
 from caserver.state.value import Value
 
-SIZE_MAX = 160 << 20  # bytes of hosts and tokens, as ``Lookup.size`` counts them
-SIZE_NEAR = 128 << 20  # from here on, health warns and hosts keep only their reserved tokens
-RENEWALS_MAX = 192 << 20  # for the login of a subject that has a token already
+SIZE_MAX = 128 << 20  # bytes of hosts and tokens, as ``Lookup.size`` counts them
+SIZE_NEAR = SIZE_MAX * 4 // 5  # from here on, health warns and hosts keep only their reserved tokens
+RENEWALS_MAX = 160 << 20  # for the login of a subject that has a token already
 RULES_MAX = 16 << 20  # bytes of policies, auth methods and binding rules
 TOKEN_MAX = 64 << 10  # bytes of one token; a line of a snapshot has 1,000 of them
 HOST_TOKENS_MAX = 60

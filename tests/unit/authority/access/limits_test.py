@@ -38,7 +38,7 @@ from tests.testkit.keys import private_key
 from tests.testkit.nodes import KEYRING
 
 LONG = "x" * 60_000
-FULL = r"the cluster is full: \d+ hosts and \d+ tokens take \d+ of 160 MiB; delete unused hosts and tokens"
+FULL = r"the cluster is full: \d+ hosts and \d+ tokens take \d+ of 128 MiB; delete unused hosts and tokens"
 
 
 def fresh():
