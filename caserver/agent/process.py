@@ -61,11 +61,7 @@ def end_at_once(reason: str) -> NoReturn:
 
 
 def collect_garbage_rarely() -> None:
-    """Make full garbage collections rare and exempt the loaded state from them.
-
-    With a ledger of 100,000 leaves, each one would stop both event loops for about as long as a heartbeat. Immutable state
-    cannot form cycles: reference counts free it.
-    """
+    """Make full garbage collections rare, and exempt the objects of the start from them."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)

@@ -178,10 +178,7 @@ def decoded(encoded: bytes, keep: Keep = None) -> tuple[bytes, CAState]:
 
 
 def verify(data: bytes, keyring: Keyring, keep: Keep = lambda _: False) -> Verified:
-    """Check a snapshot completely; InvalidArchive. A large one takes seconds.
-
-    By default the result has no tokens and hosts: to free all of them would stop every thread for most of a second.
-    """
+    """Check a snapshot completely; InvalidArchive. ``keep`` little: to free many tokens stops all threads."""
     return verified(*archive.read(io.BytesIO(data)), keyring, keep)
 
 

@@ -52,12 +52,6 @@ class Draft:
         self._hash.update(piece)
         return True
 
-    def take(self) -> Iterator[bytes]:
-        """Yield the slices and forget them, so that the file can use their memory."""
-        self.slices.reverse()
-        while self.slices:
-            yield self.slices.pop()
-
 
 class Compaction:
     """The snapshots of one engine."""
@@ -121,7 +115,9 @@ class Compaction:
 
     def write(self, draft: Draft) -> None:
         """Write the file, durable on return. Safe on another thread."""
-        self._file.write(snapshot_file.encode(previous=draft.previous, last=draft.last, slices=draft.take()))
+        content = snapshot_file.encode(previous=draft.previous, last=draft.last, slices=draft.slices)
+        draft.slices.clear()  # the file needs their memory
+        self._file.write(content)
 
     def finish(self, draft: Draft) -> None:
         """Shorten the log: the file is written."""

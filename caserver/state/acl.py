@@ -206,20 +206,15 @@ def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token |
     """Return ``acl`` with the ``lookup`` and ``next_expiry`` that follow from a change of its tokens or hosts."""
     former, size = acl.lookup, acl.lookup.size
     subjects, expiring = _Changes(former.subjects), _Changes(former.expiring)
-    for item in gone:
-        subject, key, _ = _place(item)
-        size -= stored_size(item)
-        if subject[0]:
-            del subjects[subject][key]
-        if item.expires_at is not None:
-            del expiring[item.expires_at][key]
-    for item in new:
-        subject, key, value = _place(item)
-        size += stored_size(item)
-        if subject[0]:
-            subjects[subject][key] = value
-        if item.expires_at is not None:
-            expiring[item.expires_at][key] = value
+    for sign, items in ((-1, gone), (1, new)):
+        for item in items:
+            subject, key, value = _place(item)
+            size += sign * stored_size(item)
+            for groups, name in ((subjects, subject if subject[0] else None), (expiring, item.expires_at)):
+                if name is not None and sign > 0:
+                    groups[name][key] = value
+                elif name is not None:
+                    del groups[name][key]
     size += sum(_reserved(group) - _reserved(former.subjects.get(name, {})) for name, group in subjects.items())
     lookup = Lookup(subjects.applied(), expiring.applied(), size)
     instants: Collection[int] = lookup.expiring  # a day has 86,400 at most, whatever the number of hosts

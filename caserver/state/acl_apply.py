@@ -98,9 +98,8 @@ def with_only_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
             del former[key]  # a proof changes nothing in the indexes
         else:
             new.append(host)
-    gone = list(former.values())
-    left = reindexed(replace(acl, hosts=hosts), new, gone)
-    ids = {each.id for each in gone if left.host(each.id) is None}
+    left = reindexed(replace(acl, hosts=hosts), new, gone=list(former.values()))
+    ids = {each.id for each in former.values() if left.host(each.id) is None}
     return with_tokens(left, gone=left.tokens_in([key for each in ids for key in left.group(HOST_METHOD, each)]))
 
 

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import ctypes
 import gc
-from functools import cache
-
-from immutables import Map
 
 from caserver.state.value import Value
 
-_NODES = frozenset({"map_bitmap_node", "map_array_node", "map_collision_node"})  # ``immutables`` exports no types
+_MAP_TYPES = {"Map", "map_bitmap_node", "map_array_node", "map_collision_node"}  # ``immutables`` exports only the first
 _AT_ONCE = 500  # parts; other threads run in between
 _untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 
@@ -23,11 +20,6 @@ def hide(state: Value) -> None:
     """Hide the maps in ``state``. The work is proportional to the parts that are new since the last call."""
     found: list[object] = [state] if gc.is_tracked(state) else []
     while found:
-        parts = [each for each in found[-_AT_ONCE:] if _is_part(type(each))]  # type: ignore[arg-type] # types are hashable
+        parts = [each for each in found[-_AT_ONCE:] if type(each).__name__ in _MAP_TYPES or isinstance(each, Value)]
         found[-_AT_ONCE:] = filter(gc.is_tracked, gc.get_referents(*parts))
         list(map(_untrack, parts))
-
-
-@cache
-def _is_part(kind: type) -> bool:
-    return kind.__name__ in _NODES or issubclass(kind, Map | Value)
