@@ -67,13 +67,12 @@ class Options(Struct, frozen=True):
             raise InvalidQuery(f'Unknown parameter "{unknown[0]}"; use {", ".join(names)}')
 
 
-def parse(query: str, headers: Mapping[str, str], *, reading: bool = True) -> Options:
+def parse(query: str, headers: Mapping[str, str], token: Secret | None, *, reading: bool = True) -> Options:
     """Parse the raw query string and the headers, whose names are in lower case; InvalidQuery with Consul's text.
 
-    A write (``reading`` is false) has only a datacenter and a token: like Consul, it ignores the options of reads, even
-    invalid ones.
+    ``token`` comes from ``token_of``. A write (``reading`` is false) has only a datacenter and a token: like Consul, it
+    ignores the options of reads, even invalid ones.
     """
-    token = token_of(query, headers)
     if not query and _OPTION_HEADERS.isdisjoint(headers):
         return Options(token=token)
     flags = _flags(query)

@@ -137,7 +137,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
         self._obstacle_due = clock.monotonic() + _OBSTACLE_AFTER
         self._has_vote: bool | None = None  # as logged
         self._answers = Answers(self._loop)
-        self._leadership = Leadership(node="", leader=None, term=0, is_leader=False)
+        self.leadership = Leadership(node="", leader=None, term=0, is_leader=False)  # as of the last turn
         self._leadership_key: Hashable = None
         self._refresh_due = 0.0
         self._published: State = machine.state
@@ -159,11 +159,6 @@ class ReplicatedLog(Generic[Command, State, Result]):
     def state(self) -> State:
         """The state after the last applied command."""
         return self._machine.state
-
-    @property
-    def leadership(self) -> Leadership:
-        """The leader, as of the last turn."""
-        return self._leadership
 
     async def changed(self, select: Callable[[State, Leadership], Selected], seen: Selected) -> Selected:
         """Wait until ``select(state, leadership) != seen``; ``select`` is pure and module-level."""
@@ -328,14 +323,14 @@ class ReplicatedLog(Generic[Command, State, Result]):
             self._machine.state,
             engine.leadership_key(),
             self._clock.monotonic(),
-            self._leadership,
+            self.leadership,
         )
         state_changed = state is not self._published
         if state_changed and not self._act(lambda _: self._before_change()):
             return
         if key != self._leadership_key or now >= self._refresh_due:
-            self._leadership, self._leadership_key, self._refresh_due = engine.leadership(), key, now + _REFRESH_EVERY
-        self._published, leadership = state, self._leadership
+            self.leadership, self._leadership_key, self._refresh_due = engine.leadership(), key, now + _REFRESH_EVERY
+        self._published, leadership = state, self.leadership
         if leadership != before:
             leader, leads = leadership.leader, leadership.is_leader
             if (leader, leads) != (before.leader, before.is_leader):
@@ -358,7 +353,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
             _log.info(event, reason="data_dir was imported or migrated" if imported else _STAGES[stage])
         if self._clock.monotonic() >= self._obstacle_due:
             self._obstacle_due = self._clock.monotonic() + _OBSTACLE_EVERY
-            obstacle = self._leadership.obstacle
+            obstacle = self.leadership.obstacle
             if obstacle is not None:
                 _log.warning("the new cluster has no leader yet", reason=obstacle)
 
@@ -407,8 +402,8 @@ class ReplicatedLog(Generic[Command, State, Result]):
         if self._network is not None:
             self._network.close()
         self._answers.give_up_all(reason)
-        node, term = self._leadership.node, self._leadership.term
-        self._leadership = Leadership(node=node, leader=None, term=term, is_leader=False)
+        node, term = self.leadership.node, self.leadership.term
+        self.leadership = Leadership(node=node, leader=None, term=term, is_leader=False)
         self._watchers.notify()
         self._on_change()
 

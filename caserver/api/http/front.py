@@ -28,6 +28,7 @@ SLOWEST = 256 << 10  # bytes per second that a large body needs
 # A refused body is skipped up to these limits, so that its sender can read the error (Go skips as many bytes).
 LINGER_BYTES = 256 << 10
 LINGER_SECONDS = 2.0
+HELD_MAX = 16  # answers that wait for each other
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -49,9 +50,26 @@ class Front:
         self.piece = memoryview(bytearray(PIECE))  # read buffer; its bytes are copied at once
         self.connections: set[Connection] = set()
         self.ended = asyncio.Event()  # a connection has ended
+        self._held: list[tuple[Connection, bytes]] = []
+
+    def answer_soon(self, connection: Connection, data: bytes) -> None:
+        """Send an answer with the others of this turn of the event loop. Reads are a fifth faster without a send in between."""
+        if not self._held:
+            asyncio.get_running_loop().call_soon(self.send_held)
+        self._held.append((connection, data))
+        if len(self._held) >= HELD_MAX:
+            self.send_held()
+
+    def send_held(self) -> None:
+        """Send the answers of ``answer_soon``."""
+        held, self._held = self._held, []
+        for connection, data in held:
+            if connection.request is not None:  # otherwise the client is gone
+                connection.answer(data, is_last=False)
 
     async def close(self, seconds: float) -> None:
         """End all connections; the answers that were sent have ``seconds`` to leave."""
+        self.send_held()
         for each in self.connections:
             each.transport.close()
         with suppress(TimeoutError):
@@ -88,7 +106,7 @@ class Connection(asyncio.BufferedProtocol):
         self.request: Request | None = None  # the current one
         self.task: asyncio.Task[None] | None = None  # that answers it; cancelled if the client disconnects
         self.has_eof = False  # the client sends nothing more; it may still read, or be gone
-        self._front = front
+        self.front = front
         self._loop = asyncio.get_running_loop()
         self._incoming = Incoming()
         self._is_blocked = False  # the current request waits for a change
@@ -103,7 +121,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the read buffer."""
-        return self._front.piece
+        return self.front.piece
 
     def buffer_updated(self, nbytes: int) -> None:
         """Take received bytes; start the request if they complete one and it is its turn."""
@@ -114,11 +132,12 @@ class Connection(asyncio.BufferedProtocol):
             if self._linger < 0:
                 self.transport.pause_reading()
             return
-        self._incoming.waiting += self._front.piece[:nbytes]
+        self._incoming.waiting += self.front.piece[:nbytes]
         self._advance()
 
     def eof_received(self) -> bool:
         """Answer the requests that have arrived, then close. Over TLS, asyncio always closes at once."""
+        self.front.send_held()
         self.has_eof = True
         self._advance()
         return self._linger is None and not self._is_blocked and bool(self.transport.can_write_eof())
@@ -143,12 +162,13 @@ class Connection(asyncio.BufferedProtocol):
             else:
                 if request is not None:
                     self.request, self._since = request, 0.0
-                    self._front.begin(self, request)
+                    self.front.begin(self, request)
                 elif self.has_eof:
                     self.transport.close()
         if self._arrival is not None and not self._arrival.done():
             self._arrival.set_result(None)
-        self._regulate()
+        if self._incoming.waiting or self._is_full:
+            self._regulate()
 
     def _regulate(self) -> None:
         """Pause reading while too many bytes wait."""
@@ -181,7 +201,7 @@ class Connection(asyncio.BufferedProtocol):
         if not self._collect(parts, limit):
             deadline = BODY_DEADLINE + limit // SLOWEST
             try:
-                await within(self._front.clock, deadline, self._collect_all(parts, limit))
+                await within(self.front.clock, deadline, self._collect_all(parts, limit))
             except TimeoutError:
                 raise SlowBody(f"the request body did not arrive within {deadline:.0f} s") from None
         return b"".join(parts)
@@ -259,7 +279,7 @@ class Connection(asyncio.BufferedProtocol):
         """Start."""
         made: Any = transport
         self.transport = made
-        self._front.connections.add(self)
+        self.front.connections.add(self)
         # An answer counts as sent when all of it has left. 0 would mean "always" over TLS.
         made.set_write_buffer_limits(high=1)
         if made.get_extra_info("sslcontext") is not None:
@@ -288,8 +308,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Cancel the current request."""
-        self._front.connections.discard(self)
-        self._front.ended.set()
+        self.front.connections.discard(self)
+        self.front.ended.set()
         self.entrance.listening.left(self)
         if self._timer is not None:
             self._timer.cancel()
@@ -299,7 +319,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _watch(self) -> None:
         """Close the connection if the client is late."""
-        idle = self._front.idle_seconds
+        idle = self.front.idle_seconds
         remaining = self._since + idle - self._loop.time() if self._since else idle
         if remaining > 0:
             self._timer = self._loop.call_later(remaining, self._watch)

@@ -20,7 +20,7 @@ LINES_MAX = 256  # of a head
 # Bytes around the chunks that a body may have, in addition to as many as its content: tiny chunks cost time.
 OVERHEAD_MAX = 16 << 10
 _ONCE = ("host", "content-length", "transfer-encoding")  # two of them could mean different things to a proxy
-_FRAMING = frozenset(("content-length", "transfer-encoding", "connection"))
+_FRAMING = frozenset(("content-length", "transfer-encoding", "connection", "proxy-connection", "upgrade"))
 _VERSIONS = ("1.1", "1.0")  # "0.9" is a request line without a version
 _END_OF_HEAD = b"\r\n\r\n"
 _BLANKS = " \t"
@@ -68,19 +68,28 @@ class Request:
 class _Head:
     """A head as the parser reports it."""
 
-    __slots__ = ("fields", "is_complete", "lines", "target")
+    __slots__ = ("headers", "is_ambiguous", "is_complete", "lines", "size", "target")
 
     def __init__(self) -> None:
+        self.clear()
+
+    def clear(self) -> None:
         self.target = b""
-        self.fields: list[tuple[bytes, bytes]] = []
-        self.lines = 0
-        self.is_complete = False
+        self.headers: dict[str, str] = {}
+        self.size = self.lines = 0
+        self.is_complete = self.is_ambiguous = False
 
     def on_url(self, part: bytes) -> None:
         self.target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self.fields.append((name, value))
+        key, text = name.decode().lower(), value.decode("utf-8", "surrogateescape").strip(_BLANKS)
+        if key not in self.headers:
+            self.headers[key] = text
+        elif key == "connection":  # a list
+            self.headers[key] += f", {text}"
+        elif key in _ONCE:
+            self.is_ambiguous = True
 
     def on_headers_complete(self) -> None:
         self.is_complete = True
@@ -98,13 +107,12 @@ class _Line(Enum):
 class Incoming:
     """The requests of one connection, one after the other."""
 
-    __slots__ = ("_expected", "_fed", "_head", "_is_chunked", "_overhead", "_parser", "_unread", "taken", "waiting")
+    __slots__ = ("_expected", "_head", "_is_chunked", "_overhead", "_parser", "_unread", "taken", "waiting")
 
     def __init__(self) -> None:
         self.waiting = bytearray()  # received bytes that are not parsed yet
-        self._parser: HttpRequestParser | None = None  # of an incomplete head
+        self._parser: HttpRequestParser | None = None
         self._head = _Head()
-        self._fed = 0  # bytes of the head so far
         self.taken = 0  # bytes of the current body that were returned
         self._unread = 0  # bytes still to come of the body or chunk
         self._is_chunked = False  # more lines follow
@@ -114,7 +122,7 @@ class Incoming:
     @property
     def is_between_requests(self) -> bool:
         """Whether the latest request has ended and no other one was begun."""
-        return self._parser is None and not self.is_in_body
+        return not self._head.size and not self.is_in_body
 
     @property
     def is_in_body(self) -> bool:
@@ -123,28 +131,30 @@ class Incoming:
 
     def head(self) -> Request | None:
         """Return the next request once its head is complete; InvalidHTTP if it is invalid or too large."""
-        while self.waiting:
-            end = -1
-            if self._parser is None:
-                self._head, self._fed = _Head(), 0
-                self._parser = HttpRequestParser(self._head)
-                end = self.waiting.find(_END_OF_HEAD)
+        waiting, head = self.waiting, self._head
+        while waiting:
             # A head ends with a line, so the parser never gets more than the head.
-            size = end + len(_END_OF_HEAD) if end >= 0 else self.waiting.find(b"\n") + 1 or len(self.waiting)
-            self._head.lines += self.waiting.count(b"\n", 0, size)
-            self._fed += size
-            if self._fed > HEAD_MAX or self._head.lines > LINES_MAX:
+            end = -1 if head.size else waiting.find(_END_OF_HEAD)
+            part = self._take(end + len(_END_OF_HEAD) if end >= 0 else waiting.find(b"\n") + 1 or len(waiting))
+            head.lines += part.count(b"\n")
+            head.size += len(part)
+            if head.size > HEAD_MAX or head.lines > LINES_MAX:
                 raise InvalidHTTP(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+            parser = self._parser = self._parser or HttpRequestParser(head)
             try:
-                self._parser.feed_data(self._take(size))
+                parser.feed_data(part)
             except HttpParserUpgrade:
                 pass
             except HttpParserError:
                 raise InvalidHTTP(HTTPStatus.BAD_REQUEST) from None
-            if self._head.is_complete:
-                request = _request(self._parser, self._head)
-                self._parser, self.taken, self._overhead = None, 0, 0
-                self._unread, self._is_chunked, self._expected = request.length or 0, request.length is None, _Line.SIZE
+            if head.is_complete:
+                request = _request(parser, head)
+                head.clear()
+                self.taken = 0
+                if request.method != "GET" or request.is_last or not _FRAMING.isdisjoint(request.headers):
+                    self._parser = None  # it may expect a body, or the end
+                    self._unread, self._is_chunked = request.length or 0, request.length is None
+                    self._expected, self._overhead = _Line.SIZE, 0
                 return request
         return None
 
@@ -198,23 +208,16 @@ class Incoming:
 
 
 def _request(parser: HttpRequestParser, head: _Head) -> Request:
-    headers: dict[str, str] = {}
-    for name, value in head.fields:
-        key, text = name.decode("ascii").lower(), value.decode("utf-8", "surrogateescape").strip(_BLANKS)
-        if key not in headers:
-            headers[key] = text
-        elif key == "connection":  # a list
-            headers[key] += f", {text}"
-        elif key in _ONCE:
-            raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
-    version = parser.get_http_version()
+    headers, version = head.headers, parser.get_http_version()
     target = head.target.decode("utf-8", "surrogateescape")
     # The health checks of some load balancers send no host.
-    lacks_host = version == "1.1" and "host" not in headers and not target.startswith("/v1/status/")
-    # For an upgrade, the parser takes any coding.
-    *codings, last = headers.get("transfer-encoding", "chunked").lower().split(",")
-    if version not in _VERSIONS or lacks_host or last.strip(_BLANKS) != "chunked":
+    lacks_host = "host" not in headers and version == "1.1" and not target.startswith("/v1/status/")
+    if head.is_ambiguous or version not in _VERSIONS or lacks_host:
         raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
-    if codings:
-        raise InvalidHTTP(HTTPStatus.NOT_IMPLEMENTED)
+    if "transfer-encoding" in headers:  # for an upgrade, the parser takes any coding
+        *codings, last = headers["transfer-encoding"].lower().split(",")
+        if last.strip(_BLANKS) != "chunked":
+            raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
+        if codings:
+            raise InvalidHTTP(HTTPStatus.NOT_IMPLEMENTED)
     return Request(parser.get_method().decode("ascii"), target, version, headers)

@@ -16,6 +16,7 @@ from caserver.api.route import Route
 from caserver.api.serving.responses import Kind, error_reply, method_reply
 from caserver.api.serving.routing import find
 from caserver.errors import CaserverError
+from caserver.fields import Secret
 
 _OTHER = "other"  # label of every path and method that is not in the table
 _NO_OPTIONS = Options()
@@ -43,7 +44,9 @@ class Plan(Struct, frozen=True):
         return Call(self.options, connection.remote, b"", self.tail, connection.on_block)
 
 
-def plan_of(connection: Connection, request: Request, hosts: Hosts, restrictions: Restrictions) -> Plan:
+def plan_of(
+    connection: Connection, request: Request, token: Secret | None, hosts: Hosts, restrictions: Restrictions
+) -> Plan:
     """Return the route of a request, or its refusal."""
     found = find(request)
     if isinstance(found, Reply):
@@ -59,7 +62,7 @@ def plan_of(connection: Connection, request: Request, hosts: Hosts, restrictions
         hosts.check(method, request.headers)
         if route.protected and connection.entrance.exposed and not connection.is_loopback:
             raise refuse_exposed(route.path)
-        options = parse(request.query, request.headers, reading=route.method == "GET")
+        options = parse(request.query, request.headers, token, reading=route.method == "GET")
     except CaserverError as exc:
         refusal = error_reply(exc)
         return (

@@ -31,6 +31,7 @@ from caserver.api.serving.plan import Plan, plan_of
 from caserver.api.serving.responses import Encoder, error_reply, text_reply
 from caserver.environment import within
 from caserver.errors import CaserverError, Unavailable
+from caserver.fields import Secret
 from caserver.net.open_connections import client_address
 
 PIECE_DEADLINE = 120.0  # seconds for a client to read one piece of a long answer
@@ -84,7 +85,7 @@ class Responder:
             self._start(connection, request, None)
             return
         try:
-            plan = plan or self._plan(connection, request)
+            plan = plan or self._plan(connection, request, token)
             reply = plan.refusal or self._ready(connection, plan)
         except Exception:  # noqa: BLE001 see ``_handle``
             plan = plan or _NO_PLAN
@@ -92,10 +93,10 @@ class Responder:
         if reply is None:
             self._start(connection, request, plan)
         else:
-            self._answer(connection, request, plan, reply)
+            self._answer(connection, request, plan, reply, at_once=True)
 
-    def _plan(self, connection: Connection, request: Request) -> Plan:
-        plan = plan_of(connection, request, self._hosts, self._restrictions)
+    def _plan(self, connection: Connection, request: Request, token: Secret | None) -> Plan:
+        plan = plan_of(connection, request, token, self._hosts, self._restrictions)
         excluded = self._node.log.leadership.excluded
         if excluded and plan.refusal is None and not plan.path.startswith(_SERVED_WHILE_EXCLUDED):
             return replace(plan, refusal=self._failed(Unavailable(excluded), plan.route))
@@ -123,7 +124,7 @@ class Responder:
             reply = None
             if plan is None:
                 await self._pace.turn(client_address(connection.address) or connection.remote)
-                plan = self._plan(connection, request)
+                plan = self._plan(connection, request, token_of(request.query, request.headers))
                 reply = plan.refusal or self._ready(connection, plan)
             reply = reply or await self._run(connection, plan)
         except asyncio.CancelledError:  # the client is gone, or the server closes
@@ -183,14 +184,20 @@ class Responder:
 
     # -- answers
 
-    def _answer(self, connection: Connection, request: Request, plan: Plan, reply: Reply) -> None:
+    def _answer(
+        self, connection: Connection, request: Request, plan: Plan, reply: Reply, *, at_once: bool = False
+    ) -> None:
         self._count_end()
         if reply.on_end is not None:
             reply.on_end(connection.request is request and not connection.has_eof)
         if connection.request is not request:  # the client of a write is gone
             return
         is_last = self._is_last(connection)
-        connection.answer(self._encode(request, plan, reply, is_last=is_last), is_last=is_last)
+        data = self._encode(request, plan, reply, is_last=is_last)
+        if at_once and not is_last:
+            connection.front.answer_soon(connection, data)
+        else:
+            connection.answer(data, is_last=is_last)
 
     def _is_last(self, connection: Connection) -> bool:
         """Whether the connection ends after the answer."""

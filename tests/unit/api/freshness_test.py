@@ -17,7 +17,7 @@ from tests.testkit.fakes import ManualClock, SeededEntropy, settle
 
 
 def options(query: str) -> Options:
-    return parse(query, {})
+    return parse(query, {}, None)
 
 
 @pytest.mark.parametrize(("wait", "seconds"), [("", 300.0), ("-1s", 300.0), ("2s", 2.0), ("10h", 600.0)])

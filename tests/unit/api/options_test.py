@@ -1,13 +1,14 @@
 import pytest
 from multidict import CIMultiDict
 
-from caserver.api.options import Options, parse
+from caserver.api.options import Options, parse, token_of
 from caserver.errors import InvalidQuery
 from caserver.fields import Secret
 
 
 def options(query: str = "", **headers: str) -> Options:
-    return parse(query, {name.replace("_", "-").lower(): value for name, value in headers.items()})
+    fields = {name.replace("_", "-").lower(): value for name, value in headers.items()}
+    return parse(query, fields, token_of(query, fields))
 
 
 def test_an_empty_query_has_default_options() -> None:
@@ -73,7 +74,7 @@ def test_max_stale_implies_stale(query: str, *, stale: bool) -> None:
 @pytest.mark.parametrize("query", ["index=abc", "wait=xyz", "stale&consistent", "max_stale=bad"])
 def test_a_write_ignores_the_options_of_reads(query: str) -> None:
     headers = CIMultiDict({"Cache-Control": "max-age=x"})
-    found = parse(f"{query}&dc=dc2&token=t&pretty&cas=5", headers, reading=False)
+    found = parse(f"{query}&dc=dc2&token=t&pretty&cas=5", headers, Secret("t"), reading=False)
 
     assert (found.index, found.wait, found.stale, found.consistent) == (0, 0.0, False, False)
     assert (found.datacenter, found.token, found.pretty, found.flags["cas"]) == ("dc2", Secret("t"), True, "5")

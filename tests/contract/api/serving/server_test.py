@@ -15,7 +15,7 @@ from caserver.acl.permissions import Caller
 from caserver.api import status
 from caserver.api.call import BlockedQueries, Call
 from caserver.api.documents.servers import Degradation, Readiness
-from caserver.api.options import parse
+from caserver.api.options import parse, token_of
 from caserver.api.routes.table import ROUTES
 from caserver.api.serving.responses import accepts_gzip
 from caserver.api.serving.server import ApiServer, Listener
@@ -595,6 +595,6 @@ def test_every_route_is_unique_and_has_a_summary() -> None:
 
 
 def test_no_repr_contains_a_token() -> None:
-    call = Call(options=parse("token=hush&pretty", {}), remote="x")
+    call = Call(options=parse("token=hush&pretty", {}, token_of("token=hush", {})), remote="x")
 
     assert "hush" not in repr(call)
