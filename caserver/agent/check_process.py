@@ -14,11 +14,11 @@ from contextlib import suppress
 import structlog
 
 from caserver.authority.leaves.checks import answer
-from caserver.environment import Clock, release, within
+from caserver.environment import Clock, first, release, within
 
 BUSY = 400  # checks within a second that start the child
 IDLE = 60.0  # seconds without a job that end it, and seconds between a failure and the next start
-ANSWER_DEADLINE = 1.0  # seconds; then it counts as hanging
+PAUSE = 0.5  # seconds between two looks at the jobs; a hanging child delays a leaf by at most two
 START_DEADLINE = 30.0  # seconds
 _CHILD = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import serve; serve()"
 _PASSED = ("LD_LIBRARY_PATH", "PYTHONHOME", "OPENSSL_CONF", "OPENSSL_MODULES")  # variables that the child may need
@@ -52,13 +52,10 @@ class CheckProcess:
             return None
         self._jobs += 1
         number = b"%d" % self._jobs
-        answered = self._asked[number] = asyncio.get_running_loop().create_future()
+        answered = self._asked[number] = asyncio.Future[bytes | None]()
         child.stdin.write(b"%b %b\n" % (number, job))
         try:
-            return await within(self._clock, ANSWER_DEADLINE, answered)
-        except TimeoutError:
-            _kill(child)
-            return None
+            return await answered
         finally:
             del self._asked[number]
 
@@ -87,30 +84,38 @@ class CheckProcess:
                 raise ValueError("another release is installed now; restart this server")
             _log.info("started the check process", pid=child.pid)
             self._child = child
-            with suppress(TimeoutError):
-                while True:
-                    number, _, result = (await within(self._clock, IDLE, _line(child))).partition(b" ")
-                    if (answered := self._asked.get(number)) is not None and not answered.done():
-                        answered.set_result(result)
+            await first(self._take_answers(child), self._until_idle())
         finally:
             self._child = None
             for answered in self._asked.values():
                 if not answered.done():
                     answered.set_result(None)
-            _kill(child)
+            with suppress(ProcessLookupError):
+                child.kill()
             await child.wait()
+
+    async def _take_answers(self, child: asyncio.subprocess.Process) -> None:
+        while True:
+            number, _, result = (await _line(child)).partition(b" ")
+            if (answered := self._asked.get(number)) is not None and not answered.done():
+                answered.set_result(result)
+
+    async def _until_idle(self) -> None:
+        """Return when no job has come for a long time; TimeoutError if one waits during a whole pause."""
+        idle = 0.0
+        while idle < IDLE:
+            waiting, jobs = set(self._asked), self._jobs
+            await self._clock.sleep(PAUSE)
+            if not waiting.isdisjoint(self._asked):
+                raise TimeoutError("it gave no answer in time")
+            idle = idle + PAUSE if jobs == self._jobs else 0.0
 
 
 async def _line(child: asyncio.subprocess.Process) -> bytes:
     line = b"" if child.stdout is None else await child.stdout.readline()
     if not line.endswith(b"\n"):
-        raise EOFError("it has ended, or gave no answer in time")
+        raise EOFError("it has ended")
     return line[:-1]
-
-
-def _kill(child: asyncio.subprocess.Process) -> None:
-    with suppress(ProcessLookupError):
-        child.kill()
 
 
 def serve() -> None:

@@ -35,6 +35,8 @@ from caserver.state.log import Log
 from caserver.state.model import CAState
 
 MESSAGES_MAX = 3  # under way; leaves that are wanted meanwhile share the next message
+# On the leader a message costs little. Small ones let it serve some leaves while its other core verifies the next.
+LOCAL_LEAVES, LOCAL_MESSAGES = 8, 16
 SHARED_MAX = 4096  # characters of a CSR in a shared message; a longer one gets its own, so that it affects nobody else
 _SLOW = 0.25  # seconds after which a message does not count any more, so that no leaf waits for the timeout of others
 
@@ -121,7 +123,8 @@ class LeafRequests:
         self._settle(waiting, [asyncio.CancelledError()] * len(waiting))
 
     def _schedule(self) -> None:
-        most = 1 if self._overload.lasts else MESSAGES_MAX  # in large messages, each leaf costs less
+        forwarded = 1 if self._overload.lasts else MESSAGES_MAX  # in large messages, each leaf costs less
+        most = LOCAL_MESSAGES if self._log.leadership.is_leader else forwarded
         if self._next_is_due or not self._waiting or len(self._under_way) >= most:
             return
         self._next_is_due = True
@@ -160,8 +163,9 @@ class LeafRequests:
     def _take(self, wanted: list[_Wanted]) -> None:
         """Add all waiting leaves to a message that begins now, as far as they fit."""
         self._next_is_due = False
-        wanted += self._waiting[:LEAVES_MAX]
-        self._waiting = self._waiting[LEAVES_MAX:]
+        most = LOCAL_LEAVES if self._log.leadership.is_leader else LEAVES_MAX
+        wanted += self._waiting[:most]
+        self._waiting = self._waiting[most:]
         self._schedule()
 
     async def _certify(self, wanted: list[_Wanted]) -> _Outcomes:

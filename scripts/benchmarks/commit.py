@@ -92,12 +92,17 @@ def written_pids(directory: str) -> list[int]:
     return [int(file.read_text()) for file in Path(directory).glob("*.pid")]
 
 
+def with_children(pids: Iterable[int]) -> list[int]:
+    """Return these process IDs and those of their children, such as the check process of a leader."""
+    return [int(each) for pid in pids for each in (pid, *Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+
+
 def processor_seconds(pids: Iterable[int]) -> float:
-    """Return the processor time that processes have used so far."""
+    """Return the processor time that processes and their children have used so far."""
     ticks = 0
-    for pid in pids:
+    for pid in with_children(pids):
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])
+        ticks += sum(map(int, fields[11:15]))  # with the children that have ended
     return ticks / os.sysconf("SC_CLK_TCK")
 
 

@@ -32,7 +32,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from caserver.net.descriptors import raise_limit
-from scripts.benchmarks.commit import processor_seconds
+from scripts.benchmarks.commit import processor_seconds, with_children
 from scripts.benchmarks.fleet_host import Address, Host, Shared
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
@@ -143,7 +143,8 @@ class Fleet:
             counts += report[1]
             failures += report[2]
         cpu, hosts_cpu = processor_seconds(self._servers) - cpu, processor_seconds(self._pids) - hosts_cpu
-        phase = Phase(time.monotonic() - began, cpu, hosts_cpu, max(map(peak, self._servers)), counts, failures)
+        megabytes = max(sum(map(peak, with_children([each]))) for each in self._servers)
+        phase = Phase(time.monotonic() - began, cpu, hosts_cpu, megabytes, counts, failures)
         active = {
             each["RootCert"] for each in self._leader.get(ROOTS, token=MANAGEMENT).json()["Roots"] if each["Active"]
         }

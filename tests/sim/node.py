@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.agent.check_process import ANSWER_DEADLINE
+from caserver.agent.check_process import PAUSE
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import Clock, Entropy
 from caserver.errors import CaserverError, Corrupt
@@ -486,5 +486,5 @@ def hash_of(*parts: object) -> int:
 async def _check_job(clock: Clock, entropy: Entropy) -> bool:
     """Let the check process take its time, and sometimes lose a job."""
     is_lost = entropy.uniform(0.0, 1.0) < 0.05
-    await clock.sleep(ANSWER_DEADLINE if is_lost else entropy.uniform(0.0, 0.02))
+    await clock.sleep(2 * PAUSE if is_lost else entropy.uniform(0.0, 0.02))
     return not is_lost

@@ -72,6 +72,11 @@ class CSRLimiter:
         self._drained_at = clock.monotonic()
         self._in_progress = Places()
 
+    @property
+    def in_progress(self) -> int:
+        """Number of admitted CSRs that are not done."""
+        return self._in_progress.taken
+
     def admit(self, caller: str, effective: Effective) -> None:
         """Count a CSR, or raise RateLimited. Call ``release`` after an admitted CSR is done."""
         if effective.csr_max_per_second > 0:

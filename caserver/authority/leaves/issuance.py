@@ -48,6 +48,9 @@ from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
 
 PIPELINE = 3  # batches in progress
+# A commit costs as much processor time as four leaves. So under load a batch waits for more of them, but only briefly.
+GATHER_FROM, GATHER_UP_TO = 4, 32  # leaves
+GATHER_SECONDS = 0.008
 _STALE = (Reason.STALE_EPOCH, Reason.ROOT_NOT_ACTIVE)
 
 _log = structlog.get_logger("caserver.authority.issuance")
@@ -118,6 +121,8 @@ class Issuance:
         self._waiting: deque[_Request] = deque()
         self._next_is_due = False
         self._batches = 0  # in progress
+        self._load = 0  # leaves in progress when the latest batch began
+        self._gathering: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def sign(
@@ -224,14 +229,24 @@ class Issuance:
     def _schedule(self) -> None:
         if self._next_is_due or not self._waiting or self._batches >= PIPELINE:
             return
+        expected = min(GATHER_UP_TO, max(self._load, self._limiter.in_progress))
+        if self._load >= GATHER_FROM and sum(len(each.wanted) for each in self._waiting) < expected:
+            self._gathering = self._gathering or asyncio.get_running_loop().call_later(GATHER_SECONDS, self._gathered)
+            return
         self._next_is_due = True
         self._batches += 1
         requests = list[_Request]()
         self._start(self._issue(requests), requests).add_done_callback(self._end_batch)
 
+    def _gathered(self) -> None:
+        self._gathering, self._load = None, 0
+        self._schedule()
+
     def _take(self, requests: list[_Request]) -> None:
         """Add all waiting requests to a batch that begins now, as far as they fit."""
-        self._next_is_due = False
+        if self._gathering is not None:
+            self._gathering.cancel()
+        self._next_is_due, self._gathering, self._load = False, None, self._limiter.in_progress
         size = 0
         while self._waiting and size + len(self._waiting[0].wanted) <= LEAVES_MAX:
             request = self._waiting.popleft()
@@ -269,13 +284,17 @@ class Issuance:
         if recorded is None:
             return
         orders = self._orders(requests, recorded)
-        if not recorded.issuer.signs_here:
-            start = 0
-            for request in requests:
-                self._start(self._sign_externally(request, start, orders, recorded), [request])
-                start += len(request.wanted)
-            return
-        signed = await self._verified(recorded.issuer, orders)
+        sign, start = self._sign_here if recorded.issuer.signs_here else self._sign_externally, 0
+        for request in requests:
+            self._start(sign(request, start, orders, recorded), [request])
+            start += len(request.wanted)
+
+    async def _sign_here(
+        self, request: _Request, start: int, orders: Sequence[SigningOrder], recorded: _Recorded
+    ) -> None:
+        """Sign the leaves of one request. While they are verified on another core, this one serves other requests."""
+        own = slice(start, start + len(request.wanted))
+        signed = await self._verified(recorded.issuer, orders[own])
         if self._clock.monotonic() > recorded.deadline:
             raise Unavailable(f"the signature took longer than {DROP_AFTER:g} s and was dropped; try again")
         self._require_no_restore(recorded)
@@ -283,12 +302,9 @@ class Issuance:
         outcomes = [  # a service may have been denied meanwhile
             denial(state, service)
             or (leaf if isinstance(leaf, CaserverError) else _issued(service, order, leaf, recorded))
-            for service, order, leaf in zip(recorded.batch.services, orders, signed, strict=True)
+            for service, order, leaf in zip(recorded.batch.services[own], orders[own], signed, strict=True)
         ]
-        start = 0
-        for request in requests:
-            request.settle(outcomes[start : start + len(request.wanted)])
-            start += len(request.wanted)
+        request.settle(outcomes)
 
     async def _verified(self, issuer: Issuer, orders: Sequence[SigningOrder]) -> list[SignedLeaf | CaserverError]:
         """Sign leaves in this process, and replace each one that differs from its order by an error."""

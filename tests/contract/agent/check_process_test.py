@@ -12,7 +12,7 @@ import pytest
 from cryptography import x509
 from structlog.testing import capture_logs
 
-from caserver.agent.check_process import ANSWER_DEADLINE, BUSY, IDLE, CheckProcess
+from caserver.agent.check_process import BUSY, IDLE, PAUSE, CheckProcess
 from caserver.authority.leaves.checks import Checks
 from caserver.pki.keys import public_key_der
 from tests.testkit.fakes import ManualClock, settle
@@ -108,7 +108,7 @@ async def test_the_jobs_of_a_lost_child_are_done_by_the_server(end):
         if end == "killed":
             os.kill(pid, signal.SIGKILL)
         else:
-            await rig.clock.advance(ANSWER_DEADLINE)
+            await rig.clock.advance(2 * PAUSE)
 
         assert await checking == [KEYS, KEYS[::-1]]
         await until(lambda: rig.events("failed"))
