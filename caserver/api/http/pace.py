@@ -2,6 +2,9 @@
 
 Requests above the limit wait; they are not refused. Each client address gets its turn. A connection has one request at a
 time, so the number of connections bounds the queue.
+
+A new host needs several requests in a row, and begins again if one of them times out. In a long queue no host would get
+through. So an address that has waited long goes first with its next few requests.
 """
 
 from __future__ import annotations
@@ -12,6 +15,8 @@ from collections import OrderedDict, deque
 from caserver.environment import Clock
 
 BURST = 20  # requests that start at once after a pause
+LONG_WAIT = 5.0  # seconds after which an address earns further requests, and for which they last
+FOLLOW_UPS = 5  # requests; enough to join and log in
 _WHOLE = 1.0 - 1e-6  # one request; tolerates rounding errors
 
 
@@ -25,6 +30,7 @@ class Pace:
         self._spare = float(BURST)  # requests that may start at once
         self._counted = clock.monotonic()
         self._waiting: OrderedDict[str, deque[asyncio.Future[None]]] = OrderedDict()  # by address, the next one first
+        self._earned = OrderedDict[str, tuple[int, float]]()  # by address: requests that go first, and until when
         self._runner: asyncio.Task[None] | None = None
 
     @property
@@ -46,9 +52,19 @@ class Pace:
             return
         mine: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(address, deque()).append(mine)
+        began = self._clock.monotonic()
+        left, until = self._earned.get(address, (0, 0.0))
+        if left and began < until:
+            self._earned[address] = left - 1, until
+            self._waiting.move_to_end(address, last=False)
         if self._runner is None or self._runner.done():
             self._runner = asyncio.get_running_loop().create_task(self._run())
         await mine
+        if (now := self._clock.monotonic()) - began >= LONG_WAIT and address not in self._waiting:
+            self._earned[address] = FOLLOW_UPS, now + LONG_WAIT
+            self._earned.move_to_end(address)
+            while next(iter(self._earned.values()))[1] <= now:
+                self._earned.popitem(last=False)
 
     def close(self) -> None:
         """Cancel all waiting requests."""

@@ -1,8 +1,10 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
-from caserver.api.http.pace import BURST, Pace
+from caserver.api.http.pace import BURST, FOLLOW_UPS, Pace
+from caserver.environment import within
 from tests.testkit.fakes import ManualClock, settle
 
 
@@ -83,3 +85,44 @@ async def test_a_changed_rate_applies_to_later_requests() -> None:
     assert order[-1] == "b"
     await clock.advance(1000.0)
     await asyncio.gather(*tasks)
+
+
+async def test_hosts_get_through_a_queue_that_is_longer_than_their_timeout() -> None:
+    clock, joined = ManualClock(), list[int]()
+    pace = Pace(clock, rate=2.0)
+
+    async def join(number: int) -> None:
+        await clock.sleep(number * 0.3)
+        while number not in joined:
+            with suppress(TimeoutError):
+                for _ in range(5):
+                    await within(clock, 30.0, pace.turn(f"host-{number}"))
+                joined.append(number)
+
+    tasks = [asyncio.ensure_future(join(number)) for number in range(100)]
+    await clock.advance(300.0)  # the rate allows 120 joins
+    for each in tasks:
+        each.cancel()
+    pace.close()
+
+    assert len(joined) >= 90
+
+
+async def test_an_address_earns_only_a_few_requests_by_a_long_wait() -> None:
+    clock, order = ManualClock(), list[str]()
+    pace = Pace(clock, rate=10.0)
+
+    async def flood() -> None:
+        while True:
+            await begun(pace, order, "flood")[0]
+
+    begun(pace, order, *map(str, range(BURST + 60)))
+    await settle()
+    flooding = asyncio.ensure_future(flood())
+    await settle()
+    begun(pace, order, *map(str, range(100, 200)))
+    await clock.advance(16.0)
+    flooding.cancel()
+    pace.close()
+
+    assert order.count("flood") == 1 + FOLLOW_UPS
