@@ -11,7 +11,7 @@ import resource
 import structlog
 from msgspec import Struct
 
-PUBLIC_MAX = 16384  # connections of all public listeners together; a waiting one needs about 40 KB over HTTPS
+PUBLIC_MAX = 16384  # connections of one public listener; a waiting one needs about 40 KB over HTTPS
 PEERS_MAX = 1024  # connections from all other servers together
 OTHERS_MAX = 4096  # descriptors that the peers, the log and its files can need
 LOW_LIMIT = 512  # below it, few clients can connect
@@ -30,9 +30,9 @@ class Shares(Struct, frozen=True):
     @classmethod
     def of(cls, limit: int, *, listeners: int) -> Shares:
         """Divide ``limit`` descriptors: at least half for clients, up to a quarter for requests between servers."""
-        clients = min(max(limit // 2, limit - OTHERS_MAX), PUBLIC_MAX)
+        clients = max(limit // 2, limit - OTHERS_MAX)
         return cls(
-            per_listener=max(1, clients // max(1, listeners)),
+            per_listener=max(1, min(clients // max(1, listeners), PUBLIC_MAX)),
             for_peers=max(_PEERS_MIN, min(limit // 8, PEERS_MAX)),
         )
 

@@ -26,3 +26,7 @@ def test_enough_remains_for_the_log_and_its_files(limit: int, listeners: int) ->
     assert listeners * shares.per_listener + 2 * shares.for_peers <= max(limit * 3 // 4, limit - 2000)
     assert shares.per_listener >= 64
     assert shares.for_peers >= 32
+
+
+def test_a_second_listener_takes_no_connections_from_the_first_if_there_are_enough_files() -> None:
+    assert Shares.of(65_536, listeners=2).per_listener == Shares.of(65_536, listeners=1).per_listener > 12_000
