@@ -11,6 +11,7 @@ from functools import partial
 from typing import assert_never
 
 import structlog
+from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.authority.exclusive_tasks import ExclusiveTasks
@@ -27,6 +28,7 @@ from caserver.operations.cluster import (
     StageRestore,
 )
 from caserver.raft.ports import Leadership
+from caserver.state.acl import ACLState
 from caserver.state.commands import Applied, Reason, Refused, RestoreAbort, RestoreChunk, RestoreCommit, Result
 from caserver.state.key_change import reports
 from caserver.state.lifecycle import is_idle
@@ -92,7 +94,9 @@ class Restoration:
         if state.restoring is not None and state.restoring.request_id == caller.request_id:
             require_keys(state.restoring.key_ids, self._log.leadership, self._keyring)
             # Again, because a root may have been distrusted while the pieces arrived.
-            checked_restore(state, state.restoring.state, self._log.leadership, epoch_seconds(self._clock))
+            # Without the ACLs, which do not matter here and may take a second.
+            ours, theirs = (replace(each, acl=ACLState()) for each in (state, state.restoring.state))
+            checked_restore(ours, theirs, self._log.leadership, epoch_seconds(self._clock))
         command = RestoreCommit(
             request_id=caller.request_id, at=epoch_seconds(self._clock), pieces=request.pieces, digest=request.digest
         )

@@ -50,10 +50,17 @@ class API:
     """The API of the agent that flags and environment name."""
 
     def __init__(
-        self, parsed: Parsed, environ: Mapping[str, str], *, with_token: bool = True, ca_pems: tuple[str, ...] = ()
+        self,
+        parsed: Parsed,
+        environ: Mapping[str, str],
+        *,
+        with_token: bool = True,
+        ca_pems: tuple[str, ...] = (),
+        read_timeout: float = 0,
     ) -> None:
         """UsageError if the token file cannot be read, ClientError for an invalid address or token."""
         settings = replace(client_settings(parsed, environ), ca_pems=ca_pems)
+        settings = replace(settings, read_timeout=read_timeout or settings.read_timeout)
         # As in Consul, a file beats the token itself, wherever each comes from.
         if not with_token:
             settings = replace(settings, token=None)

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from caserver.node.archive import Meta
     from caserver.state.model import CARoot
 
+_RESTORE_SECONDS = 600.0  # the largest state needs more than the usual minute
 _COLUMN = 11  # width of Consul's first column, without the gap
 
 
@@ -42,7 +43,9 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
     failure = "Error planning the restore" if dry_run else "Error restoring snapshot"
     try:
         with source.open("rb") as file:
-            answer = API(parsed, environ).call(failure, "PUT", path, query=query, body=file)
+            answer = API(parsed, environ, read_timeout=_RESTORE_SECONDS).call(
+                failure, "PUT", path, query=query, body=file
+            )
     except OSError as exc:
         raise _unopened(source, exc) from exc
     say("Nothing has changed yet. The plan:" if dry_run else "Restored snapshot")

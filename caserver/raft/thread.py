@@ -350,6 +350,7 @@ class RaftThread(Generic[Command, State, Result]):
             seals=self._seals,
             releases=partial(membership.releases, settings.node),
         )
+        del snapshot  # as large as the stored state
         membership.removals = engine.members
         self._check_blocks(engine.members.servers, is_learner=data.marker.rejoining)
         stored = StoredKeys(engine, journal, self._machine, keyring=self._keyring, seals=self._seals)
