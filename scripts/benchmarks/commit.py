@@ -94,7 +94,8 @@ def written_pids(directory: str) -> list[int]:
 
 def with_children(pids: Iterable[int]) -> list[int]:
     """Return these process IDs and those of their children, such as the check process of a leader."""
-    return [int(each) for pid in pids for each in (pid, *Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+    listed = (f"{pid} " + Path(f"/proc/{pid}/task/{pid}/children").read_text() for pid in pids)
+    return [int(each) for text in listed for each in text.split()]
 
 
 def processor_seconds(pids: Iterable[int]) -> float:
