@@ -56,7 +56,7 @@ end
 
 function look(status, headers, body)
   answered = answered + 1
-  if status ~= 200 then
+  if status ~= 200 or body:find('"Error":', 1, true) then -- a list has its refusals inside
     refused = refused + 1
     first_refusal = status .. " " .. body
   end

@@ -161,13 +161,13 @@ class Mesh:
             case "roots-same":
                 return Load(node.url + ROOTS, self._check_roots, self.headers)
             case "sign" if self._csrs is not None:
-                signing = self._csrs.arguments(file, "PUT", headers, lambda csr: {"CSR": csr})
+                signing = self._csrs.arguments(file, "PUT", headers, lambda csr: {"CSRs": [csr]})  # like an agent
                 return Load(f"{node.url}/v1/connect/ca/sign", self._check_signed, _JSON, signing)
         return None
 
     def _check_signed(self, answers: Sequence[str]) -> None:
         assert self._csrs is not None  # noqa: S101  for mypy
-        self._csrs.check([json.loads(answer)["CertPEM"] for answer in answers], self._roots)
+        self._csrs.check([json.loads(answer)[0]["CertPEM"] for answer in answers], self._roots)
 
     def _check_leaves(self, answers: Sequence[str]) -> None:
         leaves = [json.loads(answer) for answer in answers]

@@ -13,6 +13,7 @@ from typing import Any
 from cryptography.hazmat.primitives.hashes import SHA256
 from msgspec.structs import replace
 
+from caserver.acl.gate import UNKNOWN_TOKEN
 from caserver.acl.permissions import Caller
 from caserver.api import status
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
@@ -29,8 +30,9 @@ from caserver.api.freshness import (
     with_servers,
 )
 from caserver.environment import epoch_seconds
-from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized
+from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized, Unavailable
 from caserver.fields import Secret
+from caserver.node.overload import overloaded
 from caserver.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -291,14 +293,26 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     if body.csr:
         leaf = (await node.leaf_requests.sign(caller, body.csr)).leaf
         return _signed_reply(node, call, Leaf.of(leaf), [leaf], holder)
+    results = await _sign_list(node, caller, body.csrs)
+    leaves = [each for each in results if isinstance(each, IssuedLeaf)]
+    return _signed_reply(node, call, [_result(each) for each in results], leaves, holder)
+
+
+async def _sign_list(node: NodeView, caller: Caller, csrs: tuple[str, ...]) -> Sequence[IssuedLeaf | Failure]:
+    """Return a result for each CSR; raise the errors that concern the whole request."""
+    if len(csrs) == 1 and csrs[0]:  # the usual list of a workload agent shares a message with those of others
+        try:
+            return [(await node.leaf_requests.sign(caller, csrs[0])).leaf]
+        except CaserverError as exc:
+            if isinstance(exc, Unavailable | ConnectDisabled) or exc.detail in {UNKNOWN_TOKEN, overloaded().detail}:
+                raise
+            return [Failure.of(exc)]
     counted = node.overload.name_of(caller)
     node.overload.enter(counted)
     try:
-        answer = await node.leader.execute(caller, SignLeaves(body.csrs))
+        return (await node.leader.execute(caller, SignLeaves(csrs))).results
     finally:
         node.overload.leave(counted)
-    leaves = [each for each in answer.results if isinstance(each, IssuedLeaf)]
-    return _signed_reply(node, call, [_result(each) for each in answer.results], leaves, holder)
 
 
 def _signed_reply(node: NodeView, call: Call, document: object, leaves: Sequence[IssuedLeaf], holder: str) -> Reply:

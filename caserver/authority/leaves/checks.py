@@ -22,7 +22,6 @@ from caserver.pki.leaf_check import LeafCheck
 T = TypeVar("T")
 Leaf = tuple[str, LeafTemplate]  # PEM, and what it must be
 
-JOB_MIN = 2  # checks; a single one is done sooner here
 JOB_MAX = 16  # checks, after which the jobs of other requests get a turn
 AT_ONCE = 4  # checks in this process, after which other requests get a turn
 
@@ -75,7 +74,7 @@ class Checks:
         done_here = 0
         for start in range(0, len(items), JOB_MAX):
             part, answered = items[start : start + JOB_MAX], None
-            if self._checker is not None and len(part) >= JOB_MIN and self._checker.takes(len(part)):
+            if self._checker is not None and self._checker.takes(len(part)):
                 answered = await self._checker.ask(_encode(job(part)))
             confirmed = [None] * len(part) if answered is None else _decode_answer(answered)
             for item, result in zip(part, confirmed, strict=True):

@@ -116,3 +116,28 @@ async def test_one_token_does_not_use_up_the_rate_of_the_others() -> None:
 
     assert flood["leaf"] == 50  # the whole burst, because no other caller is active
     assert set(statuses) == {200}
+
+
+async def test_a_list_of_one_csr_reports_its_fault_inside() -> None:
+    async with guarded(config={"csr_max_per_second": 1}) as world:
+        token = await secret_of(world, rules("web"))
+        pems = ["", csr(world, "db"), csr(world, "web"), csr(world, "web")]
+
+        empty, denied, first, second = [(await signed(world, token, [each]))[0] for each in pems]
+
+    assert ("no PEM" in empty, "lacks permission" in denied, first, "Rate limit" in second) == (
+        True,
+        True,
+        "leaf",
+        True,
+    )
+
+
+@pytest.mark.parametrize("count", [1, 2])
+async def test_a_list_fails_as_a_whole_if_the_cluster_cannot_sign(count: int) -> None:
+    async with guarded() as world:
+        body = json.dumps({"CSRs": [csr(world, "web")] * count}).encode()
+        headers = {"X-Consul-Token": await secret_of(world, rules("web"))}
+        world.clock.set_wall(20 * 366 * 86400)  # after the end of the root
+
+        assert (await world.fetch("PUT", SIGN, headers, body, advance=10)).status == 503

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 import pytest
 from cryptography import x509
@@ -97,7 +98,8 @@ async def test_a_csr_above_the_limit_costs_no_check():
     async with leader(checker, csr_max_per_second=1) as node:
         results = await sign(node, *[csr_for("web")] * 10)
 
-    assert (sum(isinstance(each, IssuedLeaf) for each in results), checker.jobs) == (1, [])
+    assert sum(isinstance(each, IssuedLeaf) for each in results) == 1
+    assert [len(json.loads(each)[0]) for each in checker.jobs] == [1, 0]  # CSRs in each job
 
 
 async def test_a_leaf_that_differs_from_its_order_is_found(checker):
