@@ -39,7 +39,7 @@ _BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _LONG_FORM = 0x01, 0x30, 0x
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")
 _SHORT = 512  # bytes; longer extension requests are unusual and would fill the memory
-_CLEAN = re.compile(r"-----BEGIN CERTIFICATE REQUEST-----\n[A-Za-z0-9+/=\n]+\n-----END CERTIFICATE REQUEST-----\n")
+_CLEAN = re.compile(r"-----BEGIN CERTIFICATE REQUEST-----\n(?:[A-Za-z0-9+/=]+\n)+-----END CERTIFICATE REQUEST-----\n")
 _UNREADABLE = (
     "the extensions of the CSR cannot be read: "
     f"they are damaged, or there are more than {ELEMENTS_MAX} extensions or names"

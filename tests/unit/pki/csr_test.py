@@ -212,3 +212,10 @@ def test_arbitrary_text_is_refused(text: str):
     (result,) = check(text)
 
     assert isinstance(result, InvalidCSR)
+
+
+@pytest.mark.parametrize(("old", "new"), [("\n-----END", "\n\n-----END"), ("-----\nM", "-----\n\nM"), ("\n", "\n\n")])
+def test_empty_lines_in_a_csr_are_ignored(old: str, new: str) -> None:
+    clean = make_csr(private_key(LEAF_KEY), WEB.uri)
+
+    assert checked(clean.strip().replace(old, new) + "\n").pem == clean
