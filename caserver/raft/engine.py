@@ -67,7 +67,6 @@ SNAPSHOT_EVERY = 4096  # entries
 # An empty single server listens so many seconds before it forms a cluster. It may have lost its disk after servers were added.
 ALONE_SECONDS = 3.0  # longer than an attempt to dial and the pause after it
 _COMMIT_DELAY = 0.002  # seconds that followers wait for a new commit index, which then covers more entries
-_BUSY_COMMIT_DELAY = 0.02  # the same while commits follow each other faster: the next entry probably brings the index
 
 
 class Proposal(Struct, eq=False):
@@ -121,7 +120,6 @@ class Engine:
         self._transfer: _Transfer | None = None
         self._transferred_term = 0  # term in which a peer was asked to take over; it may still do so late
         self._commit_due = float("inf")  # monotonic time at which followers get a new commit index
-        self._committed_at = float("-inf")  # monotonic
         self._started = clock.monotonic()
         self._report_due = self._started + REPORT_SECONDS
         self.vitals = Vitals()
@@ -273,8 +271,7 @@ class Engine:
     def _lead(self, committed_before: int) -> None:
         now = self._clock.monotonic()
         if self._core.commit_index() > committed_before:
-            delay = _BUSY_COMMIT_DELAY if now - self._committed_at < _BUSY_COMMIT_DELAY else _COMMIT_DELAY
-            self._commit_due, self._committed_at = min(self._commit_due, now + delay), now
+            self._commit_due = min(self._commit_due, now + _COMMIT_DELAY)
         if now >= self._commit_due:
             self._core.send_now()
         self._replication.send_to_behind()

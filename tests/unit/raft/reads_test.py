@@ -99,19 +99,3 @@ def test_a_renewed_lease_is_published_at_once() -> None:
 
     assert lab["A"].engine.leadership().fresh_until > lab.clock.elapsed
     assert lab["A"].engine.leadership_key() != before
-
-
-def test_followers_learn_a_commit_soon_but_under_load_with_the_next_entry() -> None:
-    lab = Lab("ABC")
-    lab.elect("A")
-    lab.run(0.3)
-
-    def learns_within(command: str, seconds: float) -> bool:
-        lab["A"].propose(command)
-        lab.settle()
-        lab.run(seconds, step=seconds)
-        return command in lab["B"].machine.state
-
-    assert learns_within("alone", 0.003)
-    assert not learns_within("busy", 0.003)
-    assert learns_within("last", 0.021)
