@@ -15,8 +15,9 @@ from collections import OrderedDict, deque
 from caserver.environment import Clock
 
 BURST = 20  # requests that start at once after a pause
-LONG_WAIT = 5.0  # seconds after which an address earns further requests, and for which they last
-FOLLOW_UPS = 5  # requests; enough to join and log in
+LONG_WAIT = 20.0  # seconds, close to the timeout of a client; if it were shorter, a flood could earn requests
+FOLLOW_UPS, FOLLOW_UP_SECONDS = 5, 5.0  # enough to join and log in
+_Waiter = tuple[asyncio.Future[None], float]  # and since when
 _WHOLE = 1.0 - 1e-6  # one request; tolerates rounding errors
 
 
@@ -29,7 +30,7 @@ class Pace:
         self._rate = rate
         self._spare = float(BURST)  # requests that may start at once
         self._counted = clock.monotonic()
-        self._waiting: OrderedDict[str, deque[asyncio.Future[None]]] = OrderedDict()  # by address, the next one first
+        self._waiting: OrderedDict[str, deque[_Waiter]] = OrderedDict()  # by address, the next one first
         self._earned = OrderedDict[str, tuple[int, float]]()  # by address: requests that go first, and until when
         self._runner: asyncio.Task[None] | None = None
 
@@ -51,26 +52,21 @@ class Pace:
         if self.starts_now():
             return
         mine: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(address, deque()).append(mine)
-        began = self._clock.monotonic()
+        now = self._clock.monotonic()
+        self._waiting.setdefault(address, deque()).append((mine, now))
         left, until = self._earned.get(address, (0, 0.0))
-        if left and began < until:
+        if left and now < until:
             self._earned[address] = left - 1, until
             self._waiting.move_to_end(address, last=False)
         if self._runner is None or self._runner.done():
             self._runner = asyncio.get_running_loop().create_task(self._run())
         await mine
-        if (now := self._clock.monotonic()) - began >= LONG_WAIT and address not in self._waiting:
-            self._earned[address] = FOLLOW_UPS, now + LONG_WAIT
-            self._earned.move_to_end(address)
-            while next(iter(self._earned.values()))[1] <= now:
-                self._earned.popitem(last=False)
 
     def close(self) -> None:
         """Cancel all waiting requests."""
         if self._runner is not None:
             self._runner.cancel()
-        for each in (future for line in self._waiting.values() for future in line):
+        for each in (future for line in self._waiting.values() for future, _ in line):
             each.cancel()
         self._waiting.clear()
 
@@ -93,11 +89,20 @@ class Pace:
         """Start the next request whose client is still connected."""
         while self._waiting:
             address, line = self._waiting.popitem(last=False)
+            since = line[0][1]  # an address keeps its place if its client gives up and asks again
             while line:
-                first = line.popleft()
+                first, _ = line.popleft()
                 if first.done():
                     continue
                 first.set_result(None)
                 if line:
                     self._waiting[address] = line  # behind the other addresses
+                elif (now := self._clock.monotonic()) - since >= LONG_WAIT:
+                    self._reward(address, now)
                 return
+
+    def _reward(self, address: str, now: float) -> None:
+        self._earned[address] = FOLLOW_UPS, now + FOLLOW_UP_SECONDS
+        self._earned.move_to_end(address)
+        while next(iter(self._earned.values()))[1] <= now:
+            self._earned.popitem(last=False)

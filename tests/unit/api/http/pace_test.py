@@ -116,13 +116,33 @@ async def test_an_address_earns_only_a_few_requests_by_a_long_wait() -> None:
         while True:
             await begun(pace, order, "flood")[0]
 
-    begun(pace, order, *map(str, range(BURST + 60)))
+    begun(pace, order, *map(str, range(BURST + 210)))
     await settle()
     flooding = asyncio.ensure_future(flood())
     await settle()
-    begun(pace, order, *map(str, range(100, 200)))
-    await clock.advance(16.0)
+    begun(pace, order, *map(str, range(1000, 1100)))
+    await clock.advance(31.0)
     flooding.cancel()
     pace.close()
 
     assert order.count("flood") == 1 + FOLLOW_UPS
+
+
+async def test_a_flood_from_many_addresses_earns_nothing_while_everybody_gets_a_turn_in_time() -> None:
+    clock = ManualClock()
+    pace = Pace(clock, rate=10.0)
+
+    async def flood(address: str) -> None:
+        while True:
+            await pace.turn(address)
+
+    tasks = [asyncio.ensure_future(flood(str(number))) for number in range(150)]
+    await clock.advance(40.0)
+    new = asyncio.ensure_future(pace.turn("new"))
+    await clock.advance(15.5)
+    is_done = new.done()
+    for each in tasks:
+        each.cancel()
+    pace.close()
+
+    assert is_done
