@@ -14,7 +14,7 @@ from functools import cache, partial, wraps
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.api.call import Call, NodeView, Reply
+from caserver.api.call import Call, Key, NodeView, Reply
 from caserver.api.options import Options
 from caserver.api.route import Handler
 from caserver.environment import within
@@ -142,7 +142,7 @@ def wait_time(options: Options) -> float:
 
 def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str]:
     """Return the X-Consul headers; with a leader, an answer that is not ``stale`` shows no time since the last contact."""
-    is_known = node.log.leadership.leader is not None and not frozen_for(node)
+    is_known = node.log.leadership.leader is not None and not _frozen_for(node)
     contact = min(_last_contact(node), CONTACT_MAX) if stale or not is_known else 0.0
     return {
         "X-Consul-Index": str(max(1, index)),
@@ -151,11 +151,16 @@ def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str
     }
 
 
+def shared(node: NodeView, state: CAState, key: Key, build: Callable[[NodeView, CAState, Key], Reply]) -> Reply:
+    """Return a shared reply that has ``metadata``. While the log hangs, that depends on the time, so it is not shared."""
+    return build(node, state, key) if _frozen_for(node) else node.replies.get(node, state, key, build)
+
+
 def _last_contact(node: NodeView) -> float:
-    return node.log.leadership.last_contact + frozen_for(node)
+    return node.log.leadership.last_contact + _frozen_for(node)
 
 
-def frozen_for(node: NodeView) -> float:
+def _frozen_for(node: NodeView) -> float:
     """Return the age of the leadership in seconds if the disk hangs or the process was paused, otherwise 0."""
     age = node.clock.monotonic() - node.log.leadership.seen_at
     return age if age > FROZEN_AFTER else 0.0

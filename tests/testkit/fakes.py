@@ -237,6 +237,8 @@ class _Shared:
 class FakeLog:
     """The view of one server on a replicated log in this process (port ``Log``)."""
 
+    _leadership: Leadership | None = None
+
     def __init__(
         self,
         node: str = "n1",
@@ -281,7 +283,7 @@ class FakeLog:
     def leadership(self) -> Leadership:
         shared = self._shared
         peers = {view.node: True for view in shared.views if view.node != self.node} | self.links
-        return Leadership(
+        now = Leadership(
             node=self.node,
             leader=shared.leader,
             term=shared.term,
@@ -291,11 +293,15 @@ class FakeLog:
             peers={name: linked for name, linked in peers.items() if name not in shared.unlisted},
             is_listed=self.node not in shared.unlisted,
             is_removed=self.is_removed,
-            addresses=self.addresses,
+            addresses=dict(self.addresses),
             list_index=shared.list_index,
             releases=dict.fromkeys((self.node, *peers), Release(release(), HIGHEST_LEVEL)) | self.releases,
-            keys=self.keys,
+            keys=dict(self.keys),
         )
+        # Like the real log, it returns the same object until something changes; ``==`` leaves out some members.
+        if repr(now) != repr(self._leadership):
+            self._leadership = now
+        return self._leadership
 
     async def propose(self, command: Command, *, deadline: float = 5.0) -> Outcome[Result]:
         name = type(command).__name__

@@ -12,7 +12,7 @@ from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest
 from caserver.api.documents.debug_config import debug_config
-from caserver.api.freshness import CONTACT_MAX, frozen_for, initialized, metadata, refresh, wait_time
+from caserver.api.freshness import CONTACT_MAX, initialized, metadata, refresh, shared, wait_time
 from caserver.api.handlers.connect_ca import (
     check_ca,
     check_enabled,
@@ -48,11 +48,11 @@ def ready_roots(node: NodeView, call: Call) -> Reply | None:
 def _shared_roots(node: NodeView, call: Call, state: CAState) -> Reply:
     pretty = call.is_pretty(node)
     hit = not call.options.index and roots_key(state, pretty=pretty) in node.bodies
-    return node.replies.get(node, state, (pretty, hit, frozen_for(node)), _roots_reply)
+    return shared(node, state, (pretty, hit), _roots_reply)
 
 
-def _roots_reply(node: NodeView, state: CAState, key: tuple[bool, bool, float]) -> Reply:
-    pretty, hit, _frozen = key
+def _roots_reply(node: NodeView, state: CAState, key: tuple[bool, bool]) -> Reply:
+    pretty, hit = key
     headers = metadata(node, state.roots_index) | _cache_headers(hit=hit, age=node.log.leadership.last_contact)
     return Reply(roots_body(node, state, pretty=pretty), headers)
 

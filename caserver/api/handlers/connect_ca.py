@@ -22,11 +22,11 @@ from caserver.api.documents.ca import CSR, Cleanups, Configuration, Forecast, Le
 from caserver.api.freshness import (
     block,
     fresh_state,
-    frozen_for,
     initialized,
     is_fresh,
     metadata,
     refresh,
+    shared,
     with_servers,
 )
 from caserver.environment import epoch_seconds
@@ -95,8 +95,8 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
 
 def ready_roots(node: NodeView, call: Call) -> Reply | None:
     """Return the reply of ``get_roots`` if it would not wait."""
-    state = roots_now(node, call)
-    return _shared_roots(node, call, state) if state is not None and is_fresh(node, call.options) else None
+    state = roots_now(node, call) if is_fresh(node, call.options) else None  # in this order: Raft has its own thread
+    return None if state is None else _shared_roots(node, call, state)
 
 
 def roots_now(node: NodeView, call: Call) -> CAState | None:
@@ -123,12 +123,12 @@ async def newer_roots(node: NodeView, call: Call) -> CAState:
 def _shared_roots(node: NodeView, call: Call, state: CAState) -> Reply:
     options = call.options
     as_pem = "pem" in options.flags and options.flag("pem")
-    key = (as_pem, options.pretty, "servers" in options.flags, options.stale, frozen_for(node))
-    return node.replies.get(node, state, key, _roots_reply)
+    key = (as_pem, options.pretty, "servers" in options.flags, options.stale)
+    return shared(node, state, key, _roots_reply)
 
 
-def _roots_reply(node: NodeView, state: CAState, key: tuple[bool, bool, bool, bool, float]) -> Reply:
-    as_pem, pretty, with_list, stale, _frozen = key
+def _roots_reply(node: NodeView, state: CAState, key: tuple[bool, bool, bool, bool]) -> Reply:
+    as_pem, pretty, with_list, stale = key
     headers = metadata(node, state.roots_index, stale=stale) | _signing_facts(node, state)
     if with_list:
         headers["X-Caserver-Servers"] = ",".join(https_servers(node))

@@ -36,7 +36,7 @@ async def behind(world):
 
 
 async def get_from(world, address):
-    """Read the leaf twice with equal requests that keep the connection, so that the answer can be repeated."""
+    """Read the leaf twice on one connection; the second read comes from the cache."""
     reader, writer = await asyncio.open_connection(*world.server.addresses[0], local_addr=(address, 0))
     for _ in range(2):
         writer.write(f"GET {LEAF} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
