@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 from math import nan
 from typing import get_args
@@ -12,10 +13,12 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.state.codec import decode_command, decode_state, encode_command, encode_state
+from caserver.state.acl import ACLState
+from caserver.state.codec import decode_command, decode_state, encode_command, encode_state, with_lines
 from caserver.state.commands import Command, ExpireLeaves, IssueLeaves, RestoreChunk, SetConfiguration, SetToken
 from caserver.state.model import HOUR, CAState, Effective, Index, LeafBatch, RootID
 from tests.testkit import acl_states, states
+from tests.testkit.fleets import with_fleet
 from tests.testkit.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
 
 GOLDEN_BATCH = (
@@ -174,3 +177,22 @@ def test_secrets_are_not_in_reprs():
     token = acl_states.token(secret_hash=b"canary")
 
     assert "canary" not in repr((SetToken("r", NOW, token, 0), RestoreChunk("r", NOW, 0, "canary", ())))
+
+
+def test_items_that_are_not_kept_are_still_checked():
+    encoded = b"".join(encode_state(CAState(acl=with_fleet(ACLState(), 3, NOW))))
+    acl = decode_state(encoded, keep=lambda _: False).acl
+
+    assert len(acl.hosts) == len(acl.tokens) == 0
+    with pytest.raises(Corrupt, match="proved_in"):
+        decode_state(encoded.replace(b"proved_at", b"proved_in"), keep=lambda _: False)
+    assert gc.isenabled()
+
+
+def test_a_partly_restored_state_has_no_next_expiry_as_in_earlier_releases():
+    acl = with_fleet(ACLState(), 3, NOW)
+    *lines, rest = encode_state(CAState(acl=acl))
+    partly = with_lines(CAState(), filter(None, lines))
+
+    assert (partly.acl.tokens, partly.acl.next_expiry) == (acl.tokens, None)
+    assert with_lines(partly, [rest]).acl == acl
