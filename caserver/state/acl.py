@@ -114,7 +114,7 @@ Group = Mapping[str | bytes, int]  # accessor ID of a token -> 0; credential of 
 
 
 class Lookup(Value, frozen=True):
-    """Finds tokens and hosts without a scan. It is neither stored nor hashed; only ``reindexed`` changes it."""
+    """Finds tokens and hosts without a scan. It is neither stored nor hashed; ``reindexed`` keeps it up to date."""
 
     subjects: Map[tuple[str, str], Group] = Map()  # by auth method in lower case and subject; a host is with its tokens
     expiring: Map[int, Group] = Map()  # by instant

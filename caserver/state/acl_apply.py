@@ -18,6 +18,7 @@ from caserver.state.acl import (
     Policy,
     Token,
     reindexed,
+    stored_size,
     with_hosts,
     with_tokens,
 )
@@ -329,9 +330,10 @@ def _with_policy(acl: ACLState, policy: Policy, index: Index) -> ACLState:
 
 
 def _without_policy(acl: ACLState, policy_id: str, index: Index) -> ACLState:
-    linked = [each for each in acl.tokens.values() if policy_id in each.policies]
-    unlinked = [
-        replace(token, policies=tuple(each for each in token.policies if each != policy_id), modify_index=index)
-        for token in linked
-    ]
-    return replace(with_tokens(acl, unlinked, linked), policies=without(acl.policies, [policy_id]))
+    tokens, size = acl.tokens.mutate(), acl.lookup.size  # no index changes, so ``with_tokens`` would only be slower
+    for token in [each for each in acl.tokens.values() if policy_id in each.policies]:
+        kept = tuple(each for each in token.policies if each != policy_id)
+        tokens[token.accessor_id] = unlinked = replace(token, policies=kept, modify_index=index)
+        size += stored_size(unlinked) - stored_size(token)
+    derived = acl.derived and replace(acl.lookup, size=size)
+    return replace(acl, tokens=tokens.finish(), derived=derived, policies=without(acl.policies, [policy_id]))

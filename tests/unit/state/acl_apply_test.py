@@ -192,6 +192,8 @@ def test_a_deleted_policy_is_unlinked_from_every_token():
     assert after.tokens["a1"].policies == ("p2",)
     assert after.tokens["a1"].modify_index == after.index
     assert after.tokens["a2"] == state.acl.tokens["a2"]
+    assert after.by_hash is state.acl.by_hash  # to build the indexes again takes three times as long
+    check_derived(after)
 
 
 def test_expired_tokens_are_removed_when_due():
