@@ -86,7 +86,7 @@ class Backups:
         """Return a snapshot of ``state`` in pieces. Other requests are served meanwhile."""
         async with self._making:  # only one at a time, to limit memory
             saved = structs.replace(state, restoring=None, requests=Map())  # no limit bounds them, no restore uses them
-            making = Making(encode_state(saved), index=state.index)
+            making = Making(encode_state(saved, short_lines=True), index=state.index)
             while making.advance():
                 await self._clock.sleep(0)
             nonce = self._entropy.bytes(NONCE_BYTES)

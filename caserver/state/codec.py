@@ -20,7 +20,7 @@ from typing import Any, TypeVar, get_args
 from immutables import Map
 from msgspec import UNSET, DecodeError, Raw, convert
 from msgspec.json import Decoder, Encoder
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from caserver.errors import Corrupt
 from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
@@ -38,6 +38,7 @@ Keep = Callable[[Token | Host], bool] | None  # selects the tokens and hosts of 
 _COMMAND_BASE, _STATE_BASE = 5, 6  # a version is its base plus the level
 _VERSION_DIGITS = 4  # at most
 _ITEMS_PER_LINE = 1000  # about a millisecond of work
+_SHORT_LINE = 1 << 20  # bytes
 _OTHER_VERSION = "run the caserver version that wrote it"
 
 
@@ -132,11 +133,14 @@ def decode_command(data: bytes) -> Command:
     return _decode(_COMMANDS, body)
 
 
-def encode_state(state: CAState) -> Iterator[bytes]:
-    """Yield the bytes of ``state``, one line or nothing at a time; each step takes a few milliseconds."""
+def encode_state(state: CAState, *, short_lines: bool = False) -> Iterator[bytes]:
+    """Yield the bytes of ``state``, one line or nothing at a time; each step takes a few milliseconds.
+
+    ``short_lines`` is for backups: each piece of a restore copies the unfinished line. Servers never compare those bytes.
+    """
     yield _encode(Format(_STATE_BASE + state.level)) + b"\n"
     for line in _lines(state):
-        yield b"" if line is None else _encode(line) + b"\n"
+        yield from [b""] if line is None else _encoded(line, is_short=short_lines)
 
 
 def decode_state(data: bytes, keep: Keep = None) -> CAState:
@@ -167,6 +171,17 @@ def _require_readable(what: str, level: int, highest: int) -> None:
         raise Corrupt(f"{what} has a format that no cluster level has; {_OTHER_VERSION}")
     if level > highest:
         raise Corrupt(f"{what} has cluster level {level}, but the highest level here is {highest}; {_OTHER_VERSION}")
+
+
+def _encoded(line: Line, *, is_short: bool) -> Iterator[bytes]:
+    data = _encode(line)
+    items = astuple(line)[0] if is_short and isinstance(line, Policies | Tokens | Hosts) else ()
+    if len(data) <= _SHORT_LINE or len(items) <= 1:
+        yield data + b"\n"
+        return
+    count = max(1, len(items) * _SHORT_LINE // (2 * len(data)))
+    for start in range(0, len(items), count):
+        yield from _encoded(type(line)(*[items[start : start + count]]), is_short=is_short)
 
 
 def _lines(state: CAState) -> Iterator[Line | None]:

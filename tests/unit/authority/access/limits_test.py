@@ -1,6 +1,7 @@
 """The limits of hosts, tokens and policies on the leader, and the work that one host causes."""
 
 import asyncio
+import io
 import sys
 from uuid import uuid4
 
@@ -15,7 +16,7 @@ from caserver.authority.access import limits
 from caserver.environment import epoch_seconds
 from caserver.errors import Conflict, InvalidRequest, RateLimited
 from caserver.fields import Secret
-from caserver.node.archive import STATE_MAX
+from caserver.node import archive
 from caserver.operations.acl import (
     BootstrapACL,
     CreatePolicy,
@@ -27,12 +28,13 @@ from caserver.operations.acl import (
 )
 from caserver.operations.login import CreateBindingRule, CreateJoinToken, Join, LogIn, PutAuthMethod, RemoveHost
 from caserver.pki.host_proof import make_proof
-from caserver.state.acl import ACLState, ServiceIdentity, host_token_size, stored_size, with_tokens
-from caserver.state.commands import ExpireLeaves
+from caserver.state.acl import ACLState, ServiceIdentity, host_token_size, stored_size, with_hosts, with_tokens
+from caserver.state.codec import decode_state, encode_state
+from caserver.state.commands import ExpireLeaves, SetToken
 from caserver.state.lifecycle import EXPIRED_AT_ONCE, expiry_step
 from tests.sim.service_logins import CONFIG
 from tests.testkit import jwts
-from tests.testkit.acl_states import auth_method, binding_rule, check_derived, policy, token
+from tests.testkit.acl_states import auth_method, binding_rule, check_derived, host, policy, token
 from tests.testkit.fleets import leader_with, with_fleet
 from tests.testkit.keys import private_key
 from tests.testkit.nodes import KEYRING
@@ -79,9 +81,9 @@ def tokens_of(leader, created):
     return {each for each in leader.log.state.acl.tokens.values() if each.subject == created.host_id}
 
 
-def test_everything_that_the_limits_allow_fits_into_a_backup():
+def test_the_limits_leave_room_in_a_backup_for_a_full_ledger_with_names_of_400_bytes():
     ledger, rest = 100_000 * (400 + 80), 2 << 20
-    assert limits.RENEWALS_MAX + limits.RULES_MAX + ledger + rest < STATE_MAX
+    assert limits.RENEWALS_MAX + limits.RULES_MAX + ledger + rest < archive.STATE_MAX
 
 
 def test_100_000_usual_hosts_cause_no_warning():
@@ -94,8 +96,8 @@ async def test_a_host_and_its_token_are_never_larger_than_they_are_counted(servi
     waiting = (await leader.ask(created)).host
     issued, old = await prove(leader, created), {"create_index": 10**12, "modify_index": 10**12}
 
-    for host in (waiting, leader.log.state.acl.host(created.host_id)):
-        assert len(encode(replace(host, **old))) < stored_size(waiting)
+    for each in (waiting, leader.log.state.acl.host(created.host_id)):
+        assert len(encode(replace(each, **old))) < stored_size(waiting)
     assert stored_size(replace(issued, **old)) <= host_token_size(waiting)
 
 
@@ -155,6 +157,39 @@ async def test_one_subject_gets_a_limited_number_of_tokens():
     with pytest.raises(RateLimited, match="busy has 2000 valid tokens"):
         await leader.ask(login("busy"))
     await leader.ask(login("other"))
+
+
+def test_a_subject_with_large_tokens_gets_fewer():
+    new, *held = (replace(token(str(each), description=LONG), auth_method="M1", subject="busy") for each in range(141))
+
+    with pytest.raises(RateLimited, match="busy has 140 valid tokens"):
+        limits.admitted(with_tokens(ACLState(), held), SetToken("r1", 0, new, 0), 0)
+
+
+async def test_the_logins_of_a_known_subject_have_a_limit_too():
+    held = replace(token(), auth_method="M1", subject="busy")
+    leader = await leader_with(lambda acl, now: filled(limits.RENEWALS_MAX)(with_tokens(acl, [held]), now))
+    await with_method(leader)
+
+    with pytest.raises(Conflict, match=FULL):
+        await leader.ask(login("busy"))
+
+
+async def test_a_backup_has_short_lines_however_large_its_items_are():
+    def fill(acl, _now):
+        acl = replace(acl, policies=Map({name: policy(name, rules=LONG) for name in names}))
+        acl = with_hosts(acl, [replace(host(name, credential=name.encode()), services=(LONG,)) for name in names])
+        return with_tokens(acl, [token(name, description=LONG) for name in names])
+
+    names = [str(number) for number in range(40)]
+    leader = await leader_with(fill)
+    state = leader.log.state
+
+    _, encoded = archive.read(io.BytesIO(b"".join(await leader.server.node.backups.save(state))))
+
+    assert max(map(len, encoded.splitlines())) <= 1 << 20  # each piece of a restore copies the unfinished line
+    assert decode_state(encoded).acl == state.acl
+    assert max(map(len, encode_state(state))) > 2 << 20  # servers compare these bytes with earlier releases
 
 
 async def test_a_huge_token_and_too_many_policies_are_refused():
