@@ -16,3 +16,11 @@ def test_very_many_ids_are_searched_rarely():
         assert searches <= 2
 
     assert searches
+
+
+def test_the_first_level_forgets_ids_at_the_same_command_as_earlier_releases():
+    count = 20 * REQUEST_IDS_MIN
+    known = Map({f"old {number}": RequestRecord(0, Index(number), "configured") for number in range(count)})
+    record = RequestRecord(REQUEST_IDS_KEPT + 1, Index(count), "configured")
+
+    assert len(with_request(CAState(requests=known), "new", record)) == REQUEST_IDS_MIN + 1

@@ -3,16 +3,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from caserver.authority.clock_guard import STEADY
 from caserver.authority.upkeep.forecast import fails_at
 from caserver.authority.upkeep.maintenance import CHECK_AGAIN, agenda
+from caserver.environment import epoch_seconds
 from caserver.errors import ProviderUnavailable
 from caserver.raft.ports import Leadership
-from caserver.state.commands import AbortChange, ActivateRoot, EndCleanup, PruneRoots
+from caserver.state.commands import AbortChange, ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
+from caserver.state.lifecycle import EXPIRED_AT_ONCE
 from caserver.state.model import CAState
 from tests.testkit.fakes import FakeLog, settle
+from tests.testkit.fleets import with_fleet
 from tests.testkit.nodes import (
     DAY,
     Node,
@@ -63,6 +67,17 @@ async def test_a_cleanup_is_retried_also_by_a_later_leader() -> None:
             second.log.become_leader()
             await node.clock.advance(STEADY + CHECK_AGAIN)
             assert pending(second) == 0
+
+
+async def test_many_expired_tokens_take_several_commands() -> None:
+    async with leading_node() as node:
+        acl = with_fleet(node.state.acl, EXPIRED_AT_ONCE, epoch_seconds(node.clock) - DAY)  # two tokens each
+        node.log._shared.machine.state = replace(node.state, acl=acl)
+        await node.sign("web")
+        await node.clock.advance(STEADY + CHECK_AGAIN)
+
+        assert not node.state.acl.tokens
+        assert len(node.log.applied(ExpireLeaves)) == 2
 
 
 class DefectiveLog(FakeLog):
