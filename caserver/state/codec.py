@@ -25,6 +25,7 @@ from msgspec.structs import astuple, replace
 from caserver.errors import Corrupt
 from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.acl import Policy, Token, with_hosts, with_tokens
+from caserver.state.collector import hide
 from caserver.state.commands import Command, RaiseLevel
 from caserver.state.ledger import with_batches
 from caserver.state.login import Host
@@ -150,10 +151,11 @@ def decode_state(data: bytes, keep: Keep = None) -> CAState:
     if not data.endswith(b"\n") or not data[data.rfind(b"\n", 0, -1) + 1 :].startswith(b'["Rest"'):
         raise Corrupt("the snapshot is cut short")
     state = CAState()
-    gc.disable()  # collections would add two thirds to the time, and a state has no cycles
+    gc.disable()  # until the state is hidden; to hide it after each line would take four times as long
     try:
         for line in BytesIO(data):  # one at a time, because all of them would need as much memory again
             state = _with_line(state, _decode(_LINES, line), HIGHEST_LEVEL, keep)
+        hide(state)
     finally:
         gc.enable()
     return state
@@ -163,6 +165,7 @@ def with_lines(state: CAState, lines: Iterable[bytes], *, level: int = HIGHEST_L
     """Return a partly read state with some more lines of its encoding; Corrupt if they cannot be read at ``level``."""
     for data in lines:
         state = _with_line(state, _decode(_LINES, data), level, None)
+        hide(state)
     return state
 
 

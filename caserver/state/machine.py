@@ -6,8 +6,11 @@ from collections.abc import Iterator
 
 from caserver.state.apply import apply
 from caserver.state.codec import decode_command, decode_state, encode_command, encode_state
+from caserver.state.collector import hide
 from caserver.state.commands import Command, Result
 from caserver.state.model import CAState
+
+_HIDE_EVERY = 256  # commands; most parts that one of them makes are replaced before that
 
 
 class CAStateMachine:
@@ -23,6 +26,8 @@ class CAStateMachine:
     def apply(self, command: bytes) -> Result:
         """Apply one committed command; Corrupt if it cannot be read."""
         self.state, result = apply(self.state, decode_command(command))
+        if self.state.index % _HIDE_EVERY == 0:
+            hide(self.state)
         return result
 
     def dump(self) -> Iterator[bytes]:
