@@ -17,10 +17,9 @@ from caserver.authority.leaves.checks import answer
 from caserver.environment import Clock, first, release, within
 
 BUSY = 400  # checks within a second that start the child
-IDLE = 60.0  # seconds without a job that end it, and seconds between a failure and the next start
+IDLE = 60.0  # seconds below BUSY that end it, and seconds between a failure and the next start
 PAUSE = 0.5  # seconds between two looks at the jobs; a hanging child delays a leaf by at most two
 START_DEADLINE = 30.0  # seconds
-_CHILD = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import serve; serve()"
 _PASSED = ("LD_LIBRARY_PATH", "PYTHONHOME", "OPENSSL_CONF", "OPENSSL_MODULES")  # variables that the child may need
 
 _log = structlog.get_logger("caserver.agent")
@@ -74,7 +73,8 @@ class CheckProcess:
 
     async def _run_child(self) -> None:
         pipe, environment = asyncio.subprocess.PIPE, {name: os.environ[name] for name in _PASSED if name in os.environ}
-        command = (sys.executable, "-S", "-P", "-c", _CHILD, *sys.path)
+        environment["PYTHONPATH"] = os.pathsep.join(sys.path)
+        command = (sys.executable, "-P", "-m", __name__)
         # In its own session, it does not get the signals of the server's terminal.
         child = await asyncio.create_subprocess_exec(
             *command, stdin=pipe, stdout=pipe, env=environment, start_new_session=True
@@ -101,20 +101,21 @@ class CheckProcess:
                 answered.set_result(result)
 
     async def _until_idle(self) -> None:
-        """Return when no job has come for a long time; TimeoutError if one waits during a whole pause."""
+        """Return when the load has been low for a long time; TimeoutError if a job waits during a whole pause."""
         idle = 0.0
         while idle < IDLE:
-            waiting, jobs = set(self._asked), self._jobs
+            waiting = set(self._asked)
+            self._is_busy.clear()
             await self._clock.sleep(PAUSE)
             if not waiting.isdisjoint(self._asked):
                 raise TimeoutError("it gave no answer in time")
-            idle = idle + PAUSE if jobs == self._jobs else 0.0
+            idle = 0.0 if self._is_busy.is_set() else idle + PAUSE
 
 
 async def _line(child: asyncio.subprocess.Process) -> bytes:
     line = b"" if child.stdout is None else await child.stdout.readline()
     if not line.endswith(b"\n"):
-        raise EOFError("it has ended")
+        raise EOFError(f"it has ended with status {await child.wait()}")
     return line[:-1]
 
 
@@ -129,3 +130,7 @@ def serve() -> None:
             output.write(b"%b %b\n" % (number, answer(job)))
             output.flush()
     os._exit(0)  # without a further flush, which fails if the server is gone
+
+
+if __name__ == "__main__":
+    serve()

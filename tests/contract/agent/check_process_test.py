@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from structlog.testing import capture_logs
 from caserver.agent.check_process import BUSY, IDLE, PAUSE, CheckProcess
 from caserver.authority.leaves.checks import Checks
 from caserver.pki.keys import public_key_der
+from tests.testkit.cluster import ROOT
 from tests.testkit.fakes import ManualClock, settle
 from tests.testkit.keys import private_key
 from tests.testkit.nodes import csr_for
@@ -80,7 +82,9 @@ async def test_it_runs_only_under_load():
         assert not rig.logs
         pid = await rig.start()
 
-        await rig.clock.advance(IDLE)
+        for _ in range(int(IDLE) + 1):
+            assert await rig.checks.keys(CSRS) == KEYS
+            await rig.clock.advance(1)
         await until(lambda: not exists(pid))
 
         assert not rig.process.takes(1)
@@ -112,6 +116,9 @@ async def test_the_jobs_of_a_lost_child_are_done_by_the_server(end):
 
         assert await checking == [KEYS, KEYS[::-1]]
         await until(lambda: rig.events("failed"))
+        assert rig.events("failed")[0]["error"] == {"killed": "it has ended with status -9"}.get(
+            end, "it gave no answer in time"
+        )
         assert (exists(pid), rig.process.takes(BUSY)) == (False, False)
         await rig.clock.advance(IDLE)
         assert await rig.start() != pid
@@ -143,3 +150,13 @@ async def test_a_child_of_another_release_is_not_used(tmp_path, monkeypatch):
 
         assert "another release" in rig.events("failed")[0]["error"]
         assert await rig.checks.keys(CSRS) == KEYS
+
+
+async def test_it_starts_if_only_the_installation_knows_where_the_package_is(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [each for each in sys.path if Path(each or ROOT) != ROOT])
+    async with running() as rig:
+        rig.process.takes(BUSY)
+        await until(lambda: rig.logs)
+
+        assert not rig.events("failed")
