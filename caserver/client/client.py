@@ -143,9 +143,10 @@ class Client:
     ``Client(ClientSettings(token=...)).leaf("web").json()`` returns a leaf and its key.
     """
 
-    def __init__(self, settings: ClientSettings, kept: Kept | None = None) -> None:
-        """ClientError if the address or the token is invalid. With ``kept``, calls reuse connections and may be sent twice."""
-        self._settings, self._kept = settings, kept
+    def __init__(self, settings: ClientSettings) -> None:
+        """ClientError if the address or the token is invalid."""
+        self._settings = settings
+        self._kept: Kept | None = None  # set by ``Servers``; then calls reuse connections, and may be sent twice
         if settings.token is not None and not _TOKEN.fullmatch(settings.token.reveal()):
             raise ClientError(
                 "the token has characters that are not allowed in a header",

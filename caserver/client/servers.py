@@ -284,7 +284,7 @@ class Servers:
             return self._call_one(client, None, method, path, query=query, body=None)
 
         def show(pems: tuple[str, ...]) -> _Shown:
-            clients.append(client := Client(replace(settings, ca_pems=pems), self._kept))
+            clients.append(client := self._keeping(replace(settings, ca_pems=pems)))
             return self._roots_of(client, None, None), pems
 
         result: _Shown | ClientError = ClientError("unexpected error")
@@ -339,7 +339,12 @@ class Servers:
 
     def _client(self, address: str, token: Secret | None, timeout: float) -> Client:
         settings = replace(self._settings, address=address, token=token, read_timeout=timeout)
-        return Client(replace(settings, ca_pems=self.authorities.pems), self._kept)
+        return self._keeping(replace(settings, ca_pems=self.authorities.pems))
+
+    def _keeping(self, settings: ClientSettings) -> Client:
+        client = Client(settings)
+        client._kept = self._kept  # noqa: SLF001 - not offered to programs
+        return client
 
 
 def is_outage(error: ClientError) -> bool:
