@@ -14,12 +14,13 @@ from caserver.fields import Secret
 from caserver.internode.keyring import Sealed
 from caserver.node.channel import FRAME_MAX
 from caserver.node.frames import encode_request
-from caserver.node.leaf_requests import MESSAGES_MAX, SHARED_MAX, LeafRequests, NewLeaf
+from caserver.node.leaf_requests import LOCAL_LEAVES, LOCAL_MESSAGES, MESSAGES_MAX, SHARED_MAX, LeafRequests, NewLeaf
 from caserver.node.overload import FULL, Overload
 from caserver.operations.ca import LEAVES_MAX, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
 from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.csr import make_csr, read_csr
 from caserver.pki.spiffe import ServiceID
+from caserver.raft.ports import Leadership
 from tests.testkit.fakes import ManualClock, SeededEntropy, settle
 from tests.testkit.keys import private_key
 from tests.testkit.leaf_rig import CALLER, CLUSTER, StateLog, overload
@@ -73,8 +74,9 @@ def csr_for(service: str) -> str:
 
 
 class Rig:
-    def __init__(self) -> None:
+    def __init__(self, leader: str = "n2") -> None:
         self.log, self.leader = StateLog(), Leader()
+        self.log.leadership = Leadership(node="n1", leader=leader, term=1, is_leader=leader == "n1")
         self.outcomes: dict[str, NewLeaf | BaseException] = {}
         self.clock = ManualClock()
         self.overload = Overload(self.clock, accessor=lambda caller: caller.source, has_leader=lambda: True)
@@ -195,6 +197,13 @@ async def test_a_message_has_a_maximum_size() -> None:
     await rig.want(*(f"s{number}" for number in range(LEAVES_MAX + 1)))
 
     assert list(map(len, rig.leader.services)) == [LEAVES_MAX, 1]
+
+
+async def test_the_leader_splits_its_own_leaves_into_small_messages() -> None:
+    rig = Rig(leader="n1")
+    await rig.want(*(f"s{number}" for number in range(LOCAL_LEAVES * LOCAL_MESSAGES + 1)))
+
+    assert list(map(len, rig.leader.services)) == [LOCAL_LEAVES] * LOCAL_MESSAGES
 
 
 async def test_an_error_of_the_leader_reaches_all_leaves() -> None:
