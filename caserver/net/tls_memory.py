@@ -36,6 +36,11 @@ class NarrowTLS(sslproto.SSLProtocol):
         """Whether the client has a valid certificate."""
         return bool(self._get_extra_info("peercert"))
 
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """End the cycle that asyncio leaves. It would keep the memory of OpenSSL until a full garbage collection."""
+        super().connection_lost(exc)
+        self._app_protocol_get_buffer = self._app_protocol_buffer_updated = None
+
     def _do_write(self) -> None:
         """Encrypt one small record at a time, because the buffer for encrypted bytes never shrinks. Send them together."""
         if self.is_one_of_many and RECORD_BYTES < self._write_buffer_size <= SPLIT_MAX and not self._ssl_writing_paused:

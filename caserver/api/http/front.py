@@ -313,9 +313,9 @@ class Connection(asyncio.BufferedProtocol):
         self.entrance.listening.left(self)
         if self._timer is not None:
             self._timer.cancel()
-        self.request = None
-        if self.task is not None:
-            self.task.cancel()
+        task, self.task, self.request = self.task, None, None  # the traceback of the task will refer to this connection
+        if task is not None:
+            task.cancel()
 
     def _watch(self) -> None:
         """Close the connection if the client is late."""

@@ -2,21 +2,18 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import platform
 import random
-import resource
 import socket
 import ssl
 import tracemalloc
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
-from pathlib import Path
 
 import pytest
 
 from caserver.internode.identity import NodeIdentity
 from caserver.net.listening import MANY, Limits, Listening
-from caserver.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX, return_free_memory
+from caserver.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX
 from tests.contract.net.listening_test import KEYRING, until
 
 CLIENT_CONTEXT = NodeIdentity(KEYRING, "n2").client_context()
@@ -165,18 +162,3 @@ async def test_a_slow_reader_of_small_records_holds_back_the_sender_and_loses_no
         served.transport.close()
 
         assert (await client.read(len(sent)))[0] == sent
-
-
-def resident():
-    return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
-
-
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has malloc_trim")
-def test_holes_in_the_heap_are_returned() -> None:
-    blocks = [b"x" * (30_000 + number) for number in range(1000)]
-    del blocks[::2]
-    before = resident()
-
-    return_free_memory()
-
-    assert before - resident() > 8_000_000

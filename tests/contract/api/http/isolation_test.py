@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import ssl
+import weakref
 from pathlib import Path
 
 import pytest
 
 from caserver.api.serving.server import ApiServer, Listener
+from tests.contract.api.http.connection_test import over_tls
+from tests.contract.net.listening_test import until
 from tests.contract.world import World, closed, running
+from tests.testkit.fakes import settle
 from tests.testkit.web_certs import WebCA, client_context
 
 ROOTS = b"GET /v1/connect/ca/roots HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -75,6 +80,26 @@ async def test_a_tls_client_that_leaves_while_reading_is_paused_leaves_nothing_b
         await world.clock.advance(2.0)
         await asyncio.sleep(1.0)
         assert not world.server._front.connections
+
+
+@pytest.mark.parametrize("query", [b"", b"?index=1000000"], ids=["read", "blocking query"])
+async def test_a_closed_tls_connection_does_not_wait_for_the_garbage_collector(tmp_path: Path, query: bytes) -> None:
+    async with running(dev=False) as world:
+        reader, writer = await over_tls(world, tmp_path)
+        writer.write(ROOTS + ROOTS.replace(b"roots", b"roots" + query))
+        await reader.readuntil(b"\r\n\r\n")
+        await until(lambda: world.node.blocked.count == bool(query))
+        (connection,) = map(weakref.ref, world.server._front.connections)
+        tls = weakref.ref(connection().transport.get_extra_info("ssl_object"))
+        gc.disable()
+        try:
+            await closed(writer)
+            await until(lambda: not (world.server._front.connections or world.node.blocked.count))
+            await settle()
+
+            assert (connection(), tls()) == (None, None)
+        finally:
+            gc.enable()
 
 
 @pytest.mark.parametrize("query", ["", "?index=1000000"], ids=["read", "blocking query"])
