@@ -205,7 +205,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
         machine.file(f"{_UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
     machine.file(_WORKLOAD, text)
-    joined = join_file is not None and not machine.dry_run and join(join_file, state, settings)
+    joined = join_file is not None and not machine.dry_run and join(join_file, state, settings) is not None
     if join_file and machine.dry_run:
         say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
     elif joined:

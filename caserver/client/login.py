@@ -9,6 +9,7 @@ import errno
 import json
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
@@ -160,6 +161,11 @@ class Login:
         """Log in again at the next call. The present token stays valid until then."""
         self._is_stale = True
 
+    def take(self, answer: Answer) -> None:
+        """Start with the token of a login that was just sent in another way."""
+        with suppress(ClientError):  # then the first call logs in
+            self._take(answer, self._clock.monotonic())
+
     def _renew(self) -> None:
         now = self._clock.monotonic()
         if self._is_stale:
@@ -169,17 +175,20 @@ class Login:
         self._retry_at = now + self._backoff.next(at_most=_OUTAGE_RETRY if is_outage(self._problem) else _RETRY[1])
         try:
             body = json.dumps(self._request.members()).encode()
-            token = self._call("POST", self._request.path, body=body).json()
-            ends, begins = (datetime.fromisoformat(token[name]) for name in ("ExpirationTime", "CreateTime"))
-            secret, life = Secret(str(token["SecretID"])), (ends - begins).total_seconds()
+            self._take(self._call("POST", self._request.path, body=body), now)
         except ClientError as exc:
             self._problem = exc
             if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.UNAUTHORIZED:  # ACLs are off
                 self._secret, self._renew_at = None, now + _WITHOUT_ACLS
                 self._ends_at = self._renew_at
+
+    def _take(self, answer: Answer, now: float) -> None:
+        try:
+            token = answer.json()
+            ends, begins = (datetime.fromisoformat(token[name]) for name in ("ExpirationTime", "CreateTime"))
+            secret, life = Secret(str(token["SecretID"])), (ends - begins).total_seconds()
         except (TypeError, KeyError, ValueError):
-            self._problem = ClientError("the answer to the login is not a token that expires; is this a caserver?")
-        else:
-            self._backoff.reset()
-            self._secret = secret
-            self._renew_at, self._ends_at = now + life / 2, now + life
+            raise ClientError("the answer to the login is not a token that expires; is this a caserver?") from None
+        self._backoff.reset()
+        self._secret = secret
+        self._renew_at, self._ends_at = now + life / 2, now + life

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from msgspec import Struct
@@ -31,11 +31,13 @@ class HostKey(Struct, frozen=True):
     key_file: Path
 
 
-class JoinedHost(Struct, frozen=True):
+@dataclass(frozen=True)
+class JoinedHost:
     """Log in with the key in the state directory, which also names the servers; see ``joining``."""
 
     state_dir: Path
     join_file: Path | None
+    joined: Answer | None = field(default=None, compare=False, repr=False)  # just now; it has the first token
 
 
 class Access(Struct, frozen=True):
@@ -87,7 +89,10 @@ def credentials_of(access: Access, call: Callable[..., Answer]) -> Credentials:
     from caserver.client.login import AuthMethodLogin, HostLogin, Login  # noqa: PLC0415
 
     if isinstance(given, JoinedHost):
-        return Login(call, HostLogin(None, given.state_dir / KEY_FILE))
+        login = Login(call, HostLogin(None, given.state_dir / KEY_FILE))
+        if given.joined is not None:
+            login.take(given.joined)
+        return login
     if isinstance(given, HostKey):
         return Login(call, HostLogin(given.join_token_file, given.key_file))
     return Login(call, AuthMethodLogin(given.auth_method, given.bearer_token_file))

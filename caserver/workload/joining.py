@@ -52,16 +52,16 @@ def has_joined(state_dir: Path) -> bool:
     return _read(state_dir) is not None
 
 
-def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
-    """Join with the string in a file; return False if it was applied before. ClientError if it fails; it can be repeated.
+def join(join_file: Path, state_dir: Path, wanted: Settings) -> Answer | None:
+    """Join with the string in a file; return the answer with the first token, or None if the string was applied before.
 
     The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
-    stays with its trust domain, unless ``wanted`` names the new one.
+    stays with its trust domain, unless ``wanted`` names the new one. ClientError if the join fails; it can be repeated.
     """
     access = wanted.access
     given, before = read_join(join_file), _read(state_dir, repair=True)
     if before is not None and given.host in before.hosts:
-        return False
+        return None
     services = [each.service for each in wanted.workloads]
     if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
         remedy = (
@@ -83,7 +83,7 @@ def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
                 remedy = f'check the file; to move this host, set trust_domain = "{found}"'
                 raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
             _check_time(roots, given, join_file)
-            _send(ca, given, join_file, state_dir)
+            answer = _send(ca, given, join_file, state_dir)
         pems = ca.authorities.pems if given.fingerprints else ()
         with _locked(state_dir):
             _write(
@@ -91,7 +91,7 @@ def join(join_file: Path, state_dir: Path, wanted: Settings) -> bool:
             )
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
-    return True
+    return answer
 
 
 def joined_access(access: Access, state_dir: Path) -> Access:
@@ -163,11 +163,11 @@ def _check_time(roots: Answer, given: JoinString, join_file: Path) -> None:
         raise ClientError(f"the join string in {join_file} expired at {format_time(given.expires_at)}", NEW_ONE)
 
 
-def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path) -> None:
+def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path) -> Answer:
     """Send the secret with a proof of the key. The key is stored first, and stays unless the servers have refused it."""
     new = [each for each in (state_dir / KEY_FILE, state_dir) if not each.exists()]
     key = host_key(state_dir / KEY_FILE, SystemEntropy())
-    # The first login needs a later proof. So does the second attempt: after a lost answer, the next server sees a replay.
+    # The next login needs a later proof. So does the second attempt: after a lost answer, the next server sees a replay.
     for age in (1, 0):
         proof = make_proof(key, epoch_seconds(SystemClock()) - age)
         body = msgspec.json.encode({"Proof": proof, "JoinToken": given.secret.reveal()})
@@ -178,7 +178,7 @@ def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path) -> N
                 raise
         else:
             if answer.headers.get("X-Caserver-Host", given.host).startswith(given.host):
-                return
+                return answer
             break  # the host has logged in as before
     for each in new:
         each.rmdir() if each.is_dir() else each.unlink()

@@ -97,7 +97,8 @@ def _joined(settings: Settings) -> Settings:
 
     if host.join_file is not None and (os.path.exists(host.join_file) or not has_joined(host.state_dir)):  # noqa: PTH110 - never raises
         try:
-            if join(host.join_file, host.state_dir, settings):
+            if answer := join(host.join_file, host.state_dir, settings):
+                access = replace(access, credentials=JoinedHost(host.state_dir, host.join_file, answer))
                 _log.info("joined", state_dir=host.state_dir)
         except ClientError as exc:
             if not has_joined(host.state_dir):
@@ -289,10 +290,11 @@ class _Agent:
             access = replace(access, servers=self._ca.addresses)  # the file may be older, or read-only
         if self._access is None or replace(self._access[0], servers=access.servers) != access:
             self._access = access, credentials_of(access, self._send_login)
+        else:
+            self._access[1].renew()  # there may be a new join token
         if settings.access.authorities != self._saved_authorities:  # otherwise the learned ones outlast a reload
             self._saved_authorities = settings.access.authorities
             self._authorities = Authorities(settings.access.authorities)
-        self._access[1].renew()  # there may be a new join token
         loop, services = asyncio.get_running_loop(), [each.service for each in settings.workloads]
         on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
         self._settings, self._ca = settings, servers_of(access, self._access[1], self._authorities, on_list)

@@ -244,8 +244,7 @@ class Host:
         uri = ServiceID(shared.trust_domain, "dc1", self.service).uri
         self._orders = [(make_csr(key, uri), public_key_der(key.public_key())) for key in keys]
         self._ca = Servers(shared, self._source, hash(self.service), follows=True)
-        self._renewals, self._logins = Renewals([self.service], _entropy), Backoff(*login._RETRY, _entropy)
-        self._proved_at, self._login_at = 0, 0.0
+        self._renewals = Renewals([self.service], _entropy)
 
     async def run(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
         """Put each of the two leaves into ``received``, with its public key. Failed if the host cannot join."""
@@ -276,16 +275,17 @@ class Host:
         ca = Servers(self._shared, self._source, hash(self._join_token), follows=False)
         await ca.roots()
         try:
-            await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()) - 1, self._join_token))
+            token = await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()) - 1))
         except Refused as exc:
             if exc.status != HTTPStatus.FORBIDDEN:
                 raise
-            await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()), self._join_token))
+            token = await ca.call("POST", login.HostLogin.path, self._proof(int(time.time())))
         finally:
             ca.keep()
+        self._ca.token = token["SecretID"]  # no run lasts until the agent would replace it
 
-    def _proof(self, at: int, join_token: str = "") -> dict[str, str]:
-        return {"Proof": make_proof(self._key, at), "JoinToken": join_token}  # type: ignore[arg-type]
+    def _proof(self, at: int) -> dict[str, str]:
+        return {"Proof": make_proof(self._key, at), "JoinToken": self._join_token}  # type: ignore[arg-type]
 
     async def _follow_roots(self, windows: asyncio.Queue[float]) -> None:
         index, root, backoff = "", "", Backoff(*feed._RETRY, _entropy)
@@ -306,7 +306,6 @@ class Host:
     async def _order(self, csr: str) -> str:
         while True:
             try:
-                await self._log_in()
                 (result,) = await self._ca.call("PUT", SIGN, {"CSRs": [csr]}, self._ca.token)
             except Refused as exc:
                 self._renewals.failed(self.service, 0.0, exc.retry_after, is_outage=exc.is_outage)
@@ -316,11 +315,3 @@ class Host:
                 self._shared.failures[f"{result['Status']} {result['Error'][:70]}"] += 1
                 self._renewals.failed(self.service, 0.0, is_outage=result["Status"] >= HTTPStatus.INTERNAL_SERVER_ERROR)
             await asyncio.sleep(self._renewals.next_due())
-
-    async def _log_in(self) -> None:
-        if not self._ca.token:
-            await asyncio.sleep(self._login_at - time.monotonic())
-            self._login_at = time.monotonic() + self._logins.next(at_most=login._OUTAGE_RETRY)
-            self._proved_at = max(int(time.time()), self._proved_at + 1)
-            token = await self._ca.call("POST", login.HostLogin.path, self._proof(self._proved_at))
-            self._ca.token = token["SecretID"]

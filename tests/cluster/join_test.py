@@ -177,6 +177,20 @@ def test_one_line_joins_a_host_which_restarts_without_the_file(single, tmp_path,
     assert sorted(files(state)) == ["host.key", "joined.json", "state"]
 
 
+def test_a_new_agent_uses_the_token_of_its_join_and_logs_in_for_a_reload(single, tmp_path):
+    def tokens():
+        return {each["AccessorID"] for each in single.nodes[0].get("/v1/acl/tokens", token=MANAGEMENT).json()}
+
+    invited(single, tmp_path / "host.join")
+    before = tokens()
+    with host(tmp_path / "host") as agent:
+        assert (tmp_path / "host/web/cert.pem").exists()
+        assert len(tokens() - before) == 1
+
+        agent.reload()
+        wait_for("the next token", lambda: len(tokens() - before) == 2 or None)
+
+
 @contextmanager
 def unchanged(state):
     before = files(state) if state.exists() else None

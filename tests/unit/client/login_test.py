@@ -81,6 +81,22 @@ async def test_a_token_is_replaced_at_half_of_its_life_with_the_present_jwt(rig:
     assert rig.cluster.asked[0][:2] == ("POST", "/v1/acl/login")
 
 
+async def test_the_token_of_an_earlier_login_is_used_for_half_of_its_life(rig: Rig) -> None:
+    rig.login.take(rig.cluster.call("POST", HostLogin.path, body=b"{}"))
+    await rig.clock.advance(LIFE / 2 - 1)
+    assert rig.token == "t1"
+
+    await rig.clock.advance(1)
+    assert rig.token == "t2"
+
+
+@pytest.mark.parametrize("body", [b"", b"[]", b"{}"])
+def test_an_earlier_answer_without_a_token_leads_to_a_login(rig: Rig, body: bytes) -> None:
+    rig.login.take(Answer(Message(), body))
+
+    assert rig.token == "t1"
+
+
 async def test_the_present_token_is_used_while_renewals_fail(rig: Rig) -> None:
     assert rig.token == "t1"
     rig.cluster.fails = True
