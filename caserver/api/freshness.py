@@ -27,6 +27,8 @@ from caserver.state.model import CAState
 
 WAIT_DEFAULT = 300.0  # seconds that a blocking query waits by default (Consul: DefaultQueryTime)
 WAIT_MAX = 600.0  # seconds (Consul: MaxQueryTime)
+WAIT_STEP = 0.25  # seconds; long waits end at its multiples
+_LONG_WAIT = 16 * WAIT_STEP  # Consul also waits up to a sixteenth longer
 APPLY_DEADLINE = 5.0  # seconds for the local state to reach an index that the leader named
 FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 CONTACT_MAX = 31536000.0  # seconds; the headers show this if the leader was never heard
@@ -97,7 +99,7 @@ async def block(node: NodeView, call: Call, index_of: IndexOf) -> bool:
     with node.blocked.slot():
         call.on_block()
         with suppress(TimeoutError):
-            async with node.clock.timeout(wait_time(options)), _watched(node, options):
+            async with node.clock.timeout(wait_in_step(node, options)), _watched(node, options):
                 await passed(node.log, index_of, options.index)
         await refresh(node, options)
     return True
@@ -138,6 +140,12 @@ def _watched(node: NodeView, options: Options) -> AbstractAsyncContextManager[No
 def wait_time(options: Options) -> float:
     """Return how many seconds a blocking query waits."""
     return min(options.wait, WAIT_MAX) if options.wait > 0 else WAIT_DEFAULT
+
+
+def wait_in_step(node: NodeView, options: Options) -> float:
+    """Return ``wait_time``, extended so that many queries end together and share their confirmation."""
+    wait = wait_time(options)
+    return wait + -(node.clock.monotonic() + wait) % WAIT_STEP if wait >= _LONG_WAIT else wait
 
 
 def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str]:

@@ -182,6 +182,25 @@ async def test_a_blocking_query_ends_after_its_wait() -> None:
     assert (early, task.result()) == (False, True)
 
 
+@pytest.mark.parametrize(
+    ("wait", "ends"), [("4s", [4.25, 4.25, 4.25, 4.5]), ("3s", [3.0625, 3.125, 3.25, 3.3125])], ids=["long", "short"]
+)
+async def test_long_waits_end_together(wait: str, ends: list[float]) -> None:
+    node, ended = view(SetLog()), []
+
+    async def ask(after: float) -> None:
+        await node.clock.sleep(after / 16)
+        await block(node, call(f"index=5&wait={wait}"), roots_index)
+        ended.append(node.clock.monotonic())
+
+    asking = asyncio.gather(*map(ask, (1, 2, 4, 5)))
+    await settle()
+    while not asking.done():
+        await node.clock.advance(1 / 16)  # type: ignore[attr-defined]
+
+    assert ended == ends
+
+
 @pytest.mark.parametrize("query", ["", "index=0", "index=4&wait=60s"])
 async def test_a_query_with_an_old_index_does_not_block(query: str) -> None:
     assert await block(view(SetLog()), call(query), roots_index) is False
