@@ -1,4 +1,4 @@
-"""Measure servers on loopback. Run it as scripts/bench compare|fleet|waiters|start|overload|commit|vault|flood|growth|peers.
+"""Measure servers on loopback. Run it as scripts/bench BENCHMARK.
 
 The load generator shares the machine with the servers, so real servers are faster.
 """

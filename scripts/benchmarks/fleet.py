@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import json
 import math
 import multiprocessing
@@ -44,7 +45,7 @@ LARGE = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cac
 LARGE |= {"http_unauthenticated_per_second": 500}
 PER_PROCESS = 5000  # hosts; each may have three connections
 SAMPLE = 50  # leaves of each process and phase
-PHASE_MAX = 300.0  # seconds
+PHASE_MAX = 900.0  # seconds
 Common = tuple[list[Address], str, float, int]  # servers, trust domain, --window and --at-once
 
 
@@ -92,6 +93,7 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
                 shared.counts.clear()
                 shared.failures.clear()
 
+    gc.disable()  # real hosts do not share a heap, whose collections take longer with each of them
     pipe.send(None)
     pipe.recv()  # the start
     try:
