@@ -85,7 +85,10 @@ class Gate:
     @property
     def mode(self) -> ACLMode:
         """ACL mode in force."""
-        return mode_in_force(self._log.state.acl, self._settings())
+        return self._mode(self._log.state.acl)
+
+    def _mode(self, acl: ACLState) -> ACLMode:
+        return acl.mode or mode_in_force(acl, self._settings())  # most requests need not read the settings
 
     def origin(self, state: CAState) -> str:
         """Return ``TokenHasher.origin``, or an empty text if this server cannot open the key."""
@@ -97,7 +100,7 @@ class Gate:
     def is_valid(self, secret: Secret | None) -> bool | None:
         """Whether a token exists and has not expired; None while ACLs are off."""
         state = self._log.state
-        if not (state.acl.mode or mode_in_force(state.acl, self._settings())).enabled:
+        if not self._mode(state.acl).enabled:
             return None
         try:
             return secret is not None and self._valid(state, secret) is not None
@@ -108,7 +111,7 @@ class Gate:
         """Return why the caller lacks the permission; None if it has it. A service permission without a name means any service."""
         state = self._log.state  # read once: the thread of Raft may replace it at any moment
         acl = state.acl
-        mode = acl.mode or mode_in_force(acl, self._settings())
+        mode = self._mode(acl)
         if permission is None or not (mode.enabled or permission.always):
             return None
         token = self._valid(state, caller.token)

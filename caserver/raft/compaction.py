@@ -151,9 +151,7 @@ class Compaction:
     def restore(self, snapshot: snapshot_file.Snapshot) -> None:
         """Load the state at the start of the server."""
         self._machine.load(snapshot.state)
-        keys = self._seals.of_state(self._machine.state)
-        self._stored(snapshot.last[1], snapshot.state_hash, keys, len(snapshot.state))
-        self._core.restored(snapshot.last[1])
+        self._loaded(snapshot)
 
     def install(self, content: bytes) -> bool:
         """Replace state and log by the leader's snapshot; False if this server has applied as much already."""
@@ -164,10 +162,13 @@ class Compaction:
         self._machine.load(snapshot.state)
         self._file.write(content)
         self._shorten(snapshot.previous, snapshot.last)
+        self._loaded(snapshot)
+        return True
+
+    def _loaded(self, snapshot: snapshot_file.Snapshot) -> None:
         keys = self._seals.of_state(self._machine.state)
         self._stored(snapshot.last[1], snapshot.state_hash, keys, len(snapshot.state))
         self._core.restored(snapshot.last[1])
-        return True
 
     def differs(self, index: int, state_hash: str) -> bool:
         """Whether a peer had another state after the same entry."""

@@ -17,7 +17,7 @@ from msgspec import Meta
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document, instant
 from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_time
-from caserver.api.handlers.connect_ca import check_ca, same_roots
+from caserver.api.handlers.connect_ca import check_ca
 from caserver.environment import epoch_seconds, first, release, within
 from caserver.errors import InvalidQuery
 from caserver.fields import go_duration
@@ -212,7 +212,7 @@ async def _survey(node: NodeView, *, always: bool = False) -> tuple[CAState, dic
         before = node.log.state
         census = await node.receipts.census(before, always=always)
         state, services = await node.inventory.read()
-        if same_roots(state, before):
+        if (state.roots_index, state.restored_index) == (before.roots_index, before.restored_index):
             break
     unlisted = (census.behind.keys() | census.unknown.keys()) - services.by_name.keys()  # as after a restore
     others = {name: ServiceLeaves(len(old := census.old_leaves(name)), old[0]) for name in unlisted}

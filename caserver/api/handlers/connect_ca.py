@@ -108,11 +108,6 @@ def roots_now(node: NodeView, call: Call) -> CAState | None:
     return None if state.active_root is None else state
 
 
-def same_roots(state: CAState, other: CAState) -> bool:
-    """Whether two states of this server have the same trust bundle."""
-    return state.roots_index == other.roots_index and state.restored_index == other.restored_index
-
-
 async def newer_roots(node: NodeView, call: Call) -> CAState:
     """Return this server's state after the wait of a blocking query, and once it has roots."""
     await block(node, call, with_servers(node, call.options, roots_index))
