@@ -95,19 +95,21 @@ class LeafRequests:
         self._tasks: set[asyncio.Task[_Outcomes]] = set()
 
     def sign(self, caller: Caller, csr: str) -> asyncio.Future[NewLeaf]:
-        """Request the leaf for the CSR (PEM) of ``caller``."""
+        """Request the leaf for the CSR (PEM) of ``caller``. During an overload, this call itself may raise RateLimited."""
         answer: asyncio.Future[NewLeaf] = asyncio.get_running_loop().create_future()
-        self.add(caller, "", functools.partial(_resolve, answer), csr=csr)
+        self._add(caller, "", csr, functools.partial(_resolve, answer))
         return answer
 
-    def add(self, caller: Caller, service: str, done: Done, *, csr: str = "") -> None:
+    def add(self, caller: Caller, service: str, done: Done) -> None:
         """Request a leaf on behalf of ``caller``; ``done`` gets the leaf or the error."""
-        who = self._overload.name_of(caller)
         try:
-            self._overload.enter(who)
+            self._add(caller, service, "", done)
         except RateLimited as exc:
             asyncio.get_running_loop().call_soon(done, exc)
-            return
+
+    def _add(self, caller: Caller, service: str, csr: str, done: Done) -> None:
+        who = self._overload.name_of(caller)
+        self._overload.enter(who)
         wanted = _Wanted(caller, service, csr, done, who)
         if len(csr) > SHARED_MAX:
             self._start([wanted], self._certify_by_csr(wanted))

@@ -32,7 +32,6 @@ from caserver.api.freshness import (
 from caserver.environment import epoch_seconds
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized, Unavailable
 from caserver.fields import Secret
-from caserver.node.overload import overloaded
 from caserver.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -296,10 +295,11 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
 async def _sign_list(node: NodeView, caller: Caller, csrs: tuple[str, ...]) -> Sequence[IssuedLeaf | Failure]:
     """Return a result for each CSR; raise the errors that concern the whole request."""
     if len(csrs) == 1 and csrs[0]:  # the usual list of a workload agent shares a message with those of others
+        signing = node.leaf_requests.sign(caller, csrs[0])
         try:
-            return [(await node.leaf_requests.sign(caller, csrs[0])).leaf]
+            return [(await signing).leaf]
         except CaserverError as exc:
-            if isinstance(exc, Unavailable | ConnectDisabled) or exc.detail in {UNKNOWN_TOKEN, overloaded().detail}:
+            if isinstance(exc, Unavailable | ConnectDisabled) or exc.detail == UNKNOWN_TOKEN:
                 raise
             return [Failure.of(exc)]
     counted = node.overload.name_of(caller)
