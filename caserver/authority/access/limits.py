@@ -5,6 +5,7 @@ Only the leader checks them, before the log entry. So a state above a limit stil
 
 from __future__ import annotations
 
+from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.errors import Conflict, InvalidRequest, RateLimited
@@ -80,8 +81,8 @@ def _token(acl: ACLState, token: Token, pending: int) -> int:
 
 
 def _rule(acl: ACLState, added: int, pending: int) -> int:
-    size = sum(map(stored_size, (*acl.policies.values(), *acl.auth_methods.values(), *acl.binding_rules.values())))
-    if added > 0 and size + pending + added > RULES_MAX:
+    stored = (*acl.policies.values(), *acl.auth_methods.values(), *acl.binding_rules.values())
+    if added > 0 and len(encode(stored)) + pending + added > RULES_MAX:
         raise Conflict(
             f"policies, auth methods and binding rules would exceed {RULES_MAX >> 20} MiB; delete unused ones"
         )
