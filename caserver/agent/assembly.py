@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any
 
 from msgspec import Struct
 
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.acl.gate import Gate, TokenHasher
+from caserver.acl.permissions import Caller
 from caserver.acl.refusals import Refusal, Refusals, log_refusal
 from caserver.agent.acl_upkeep import ACLUpkeep
 from caserver.agent.backup_schedule import BackupSchedule
@@ -46,7 +49,8 @@ from caserver.node.overload import Overload
 from caserver.node.receipts import Receipts
 from caserver.node.snapshots import PIECE, Backups
 from caserver.node.to_leader import Hop, LeaderClient
-from caserver.operations.ca import Expiry
+from caserver.operations.ca import Expiry, LeavesSigned
+from caserver.operations.request import Answer, Request
 from caserver.providers.ports import Providers
 from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import status_facts
@@ -300,4 +304,14 @@ def assemble(
         "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
         "audit watch": lambda: audit.watch(log, clock, raft.transfer_leadership),
     }
-    return Server(node, gate, tokens, authority, dispatcher, execute, background, schedule)
+    return Server(
+        node, gate, tokens, authority, dispatcher, partial(_for_peer, execute, log, raft), background, schedule
+    )
+
+
+async def _for_peer(execute: Execute, log: Log, raft: Raft, caller: Caller, request: Request[Any]) -> Answer:
+    """Execute the request of another server, which may then wait for the index in the answer."""
+    answer = await execute(caller, request)
+    if not isinstance(answer, LeavesSigned):
+        raft.announce(log.state.index)
+    return answer

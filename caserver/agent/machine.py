@@ -24,7 +24,7 @@ from caserver.providers.registry import all_providers
 from caserver.raft.ports import Seals
 from caserver.raft.thread import RaftSettings, RaftThread
 from caserver.state.commands import Command, Result
-from caserver.state.machine import CAStateMachine
+from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
 
@@ -83,6 +83,7 @@ async def start_log(
         cluster_id=lambda state: state.first_cluster_id,
         level=lambda state: state.level,
         seals=Seals(keys_in_command, keys_in_state, erases),
+        can_wait=can_wait,
     )
 
     async def stop() -> None:

@@ -108,18 +108,21 @@ class Engine:
         snapshot_every: int = SNAPSHOT_EVERY,
         seals: Seals[Any] | None = None,
         releases: Callable[[], Mapping[str, Release]] = dict,
+        can_wait: Callable[[object], bool] = lambda _: False,
     ) -> None:
         """``journal`` agrees with ``snapshot``; ``rejoin`` makes a server without a log a learner.
 
         ``origin`` is the last index that the log began with: higher than the first one if the log began with an import.
+        ``can_wait`` returns for the result of an entry whether its commit may reach the followers with the next message.
         """
         bind_monotonic(clock.monotonic)
         self._node, self._machine, self._journal, self._clock, self.timing = node, machine, journal, clock, timing
-        self._releases = releases
+        self._releases, self._can_wait = releases, can_wait
         self._queue: deque[Proposal] = deque()
         self._transfer: _Transfer | None = None
         self._transferred_term = 0  # term in which a peer was asked to take over; it may still do so late
-        self._commit_due = float("inf")  # monotonic time at which followers get a new commit index
+        self._committed_at = float("inf")  # monotonic time of the first commit that the followers have not heard of
+        self._is_awaited = False  # they need to hear of it soon
         self._started = clock.monotonic()
         self._report_due = self._started + REPORT_SECONDS
         self.vitals = Vitals()
@@ -245,7 +248,7 @@ class Engine:
         if core.is_leader():
             self._lead(committed)
         else:
-            self._transfer, self._commit_due = None, float("inf")
+            self._transfer, self._committed_at = None, float("inf")
         self._changes.run(transferring=self._transfer is not None)
         self._reads.run()
 
@@ -261,6 +264,11 @@ class Engine:
         due = min(self._core.heartbeat_due(), self._commit_due) if leads else self._timer.deadline
         return min(due, self._report_due, self._form_at)
 
+    @property
+    def _commit_due(self) -> float:
+        """Monotonic time at which the followers get a message only for the commit index."""
+        return self._committed_at + _COMMIT_DELAY if self._is_awaited else float("inf")
+
     def _flush(self) -> None:
         if self._journal.dirty:
             started = self._clock.monotonic()
@@ -271,7 +279,7 @@ class Engine:
     def _lead(self, committed_before: int) -> None:
         now = self._clock.monotonic()
         if self._core.commit_index() > committed_before:
-            self._commit_due = min(self._commit_due, now + _COMMIT_DELAY)
+            self._committed_at = min(self._committed_at, now)
         if now >= self._commit_due:
             self._core.send_now()
         self._replication.send_to_behind()
@@ -326,6 +334,12 @@ class Engine:
         """Call ``done(None)`` when the state holds everything committed before now, or ``done(reason)`` if that is unknown."""
         self._reads.barrier(done)
 
+    def announce(self) -> bool:
+        """Send the commit index soon, also if all commits could wait; return whether a tick is due because of it."""
+        is_held = not self._is_awaited and self._committed_at < float("inf")
+        self._is_awaited |= is_held
+        return is_held
+
     def change_servers(self, change: ServerChange, done: Callable[[ChangeOutcome], None]) -> None:
         """Make one attempt to add or remove a server. The caller checks the cluster level."""
         self._changes.begin(change, done)
@@ -340,7 +354,7 @@ class Engine:
 
     def send_entries(self) -> None:
         """Send entries or a heartbeat to every connected peer."""
-        self._commit_due = float("inf")
+        self._committed_at, self._is_awaited = float("inf"), False
         self._replication.send_to_all()
 
     def rearm_election(self) -> None:
@@ -362,6 +376,7 @@ class Engine:
             raise Corrupt(f"entry {index} is of kind {kind!r}, which no version of caserver writes")
         elif content:
             self.members.apply(index, command)
+        self._is_awaited |= not self._can_wait(result)
         self.compaction.applied(index, before, self._machine.state)
         return result
 

@@ -202,6 +202,11 @@ class ReplicatedLog(Generic[Command, State, Result]):
             self._engine.barrier(done)
             self._request_turn()
 
+    def announce(self) -> None:
+        """Tell the followers soon of all commits so far."""
+        if self._engine is not None and self._engine.announce():
+            self._request_turn()
+
     async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
         """Hand leadership to ``to`` or to the peer with the longest log; whether another server leads in time."""
         engine = self._engine

@@ -102,11 +102,17 @@ class RaftThread(Generic[Command, State, Result]):
         cluster_id: Callable[[State], str | None] = lambda _: None,
         level: Callable[[State], int] = lambda _: FIRST_LEVEL,
         seals: Seals[State] | None = None,
+        can_wait: Callable[[object], bool] = lambda _: False,
     ) -> None:
-        """``cluster_id`` and ``level`` read those of the cluster from a state; the ID is None until the CA is initialized."""
+        """``cluster_id`` and ``level`` read those of the cluster from a state; the ID is None until the CA is initialized.
+
+        ``can_wait`` is for the ``Engine``.
+        """
         self._settings, self._machine, self._keyring = settings, machine, keyring
         self._clock, self._entropy, self._cluster_id, self._level = clock, entropy, cluster_id, level
         self._seals: Seals[State] = seals or Seals()
+        self._can_wait = can_wait
+        self._announced = 0
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._log: ReplicatedLog[Command, State, Result] | None = None
@@ -212,6 +218,12 @@ class RaftThread(Generic[Command, State, Result]):
             answers.forget(future)
         if reason is not None:
             raise NotLeader(reason)
+
+    def announce(self, index: int) -> None:
+        """Tell the followers soon of all commits so far; ``index`` is that of the state, and saves repeated calls."""
+        if self._log is not None and self._calls is not None and index != self._announced:
+            self._announced = index
+            self._calls.put(self._log.announce)
 
     async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
         """Hand leadership to ``to`` or to the peer with the longest log; whether another server leads now."""
@@ -349,6 +361,7 @@ class RaftThread(Generic[Command, State, Result]):
             snapshot_every=settings.snapshot_every,
             seals=self._seals,
             releases=partial(membership.releases, settings.node),
+            can_wait=self._can_wait,
         )
         del snapshot  # as large as the stored state
         membership.removals = engine.members

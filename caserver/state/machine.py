@@ -7,10 +7,15 @@ from collections.abc import Iterator
 from caserver.state.apply import apply
 from caserver.state.codec import decode_command, decode_state, encode_command, encode_state
 from caserver.state.collector import hide
-from caserver.state.commands import Command, Result
+from caserver.state.commands import Applied, Command, Result
 from caserver.state.model import CAState
 
 _HIDE_EVERY = 256  # commands; most parts that one of them makes are replaced before that
+
+
+def can_wait(result: object) -> bool:
+    """Whether a command only recorded leaves. Followers need those only for reads, before which they ask the leader."""
+    return isinstance(result, Applied) and result.batch is not None
 
 
 class CAStateMachine:

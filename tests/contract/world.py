@@ -25,7 +25,7 @@ from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.node.frames import decode_request, encode_answer
 from tests.testkit.assembled import OFF, assembled
-from tests.testkit.changing_raft import ChangingRaft
+from tests.testkit.fake_raft import ChangingRaft
 from tests.testkit.fakes import FakeLog, FakeReset, ManualClock, SeededEntropy, settle
 from tests.testkit.formats import parse_initial
 from tests.testkit.nodes import WithoutHandshakes

@@ -43,7 +43,7 @@ from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.raft.thread import bind_cluster, bind_level
 from caserver.state.commands import Command, IssueLeaves, Result
 from caserver.state.log import Log, is_removed
-from caserver.state.machine import CAStateMachine
+from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
 from tests.sim.defects import named, traced
@@ -158,6 +158,9 @@ class SimRaft:
 
     def __init__(self, log: SimLog) -> None:
         self._log = log
+
+    def announce(self, index: int) -> None:
+        self._log.announce()
 
     async def status(self) -> RaftStatus:
         return self._log.status()
@@ -324,6 +327,7 @@ class Life:
             snapshot_every=setting.snapshot_every,
             seals=seals,
             releases=lambda: membership.releases(self.name),
+            can_wait=can_wait,
         )
         membership.removals = self.engine.members
         setting.parts.change_engine(self.engine)

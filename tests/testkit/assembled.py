@@ -20,7 +20,8 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Providers
 from caserver.state.configuration import CAConfiguration
 from caserver.state.log import Log, Raft
-from tests.testkit.fakes import FakeRaft, FakeReset
+from tests.testkit.fake_raft import FakeRaft
+from tests.testkit.fakes import FakeReset
 
 OFF = ACLSettings()
 

@@ -1,4 +1,4 @@
-"""A ``FakeRaft`` whose list of servers changes."""
+"""Raft servers for a ``FakeLog``."""
 
 from __future__ import annotations
 
@@ -6,9 +6,56 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from caserver.errors import Unavailable
 from caserver.raft.ports import AddServer, ChangeAnswer, ChangeOutcome, NotCommitted, ServerChange, Verdict
-from caserver.raft.status import RaftStatus
-from tests.testkit.fakes import FakeLog, FakeRaft
+from caserver.raft.status import PeerStatus, RaftStatus
+from tests.testkit.fakes import FakeLog
+
+
+class FakeRaft:
+    """The Raft server below a ``FakeLog``. Everything is healthy unless the test changes it."""
+
+    def __init__(self, log: FakeLog, peers: Sequence[str] = ()) -> None:
+        self._log = log
+        self.peers = [name for name in peers if name != log.node]
+        self.unhealthy: dict[str, PeerStatus] = {}
+        self.transfers: list[str | None] = []
+        self.stuck = False  # no server takes over
+        self.usurper: str | None = None  # this server takes over instead of the chosen one
+        self.asked = 0
+        self.silent_for = 0.0  # seconds
+        self.announced = 0  # index
+
+    def announce(self, index: int) -> None:
+        self.announced = index
+
+    async def status(self) -> RaftStatus:
+        self.asked += 1
+        if self.silent_for:
+            raise Unavailable("the Raft thread did not answer in time")
+        index = len(self._log.entries)
+        leadership = self._log.leadership
+        well = PeerStatus(
+            connected=True, voter=True, last_contact=0.02, steady_for=60.0, last_index=index, last_term=leadership.term
+        )
+        return RaftStatus(
+            leadership=leadership,
+            last_index=index,
+            last_term=leadership.term,
+            commit_index=index,
+            applied_index=index,
+            running_for=60.0,
+            contact_max=0.3,
+            peers={name: self.unhealthy.get(name, well) for name in self.peers},
+        )
+
+    async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
+        self.transfers.append(to)
+        views = {view.node: view for view in self._log.views if view is not self._log}
+        if self.stuck or not views:
+            return False
+        views[self.usurper or to or min(views)].become_leader()
+        return True
 
 
 class ChangingRaft(FakeRaft):

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.environment import CURVES, Clock, PrivateKey, release
-from caserver.errors import CaserverError, NotLeader, Unavailable
+from caserver.errors import CaserverError, NotLeader
 from caserver.fields import Secret
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.releases import HIGHEST_LEVEL, Release
@@ -36,7 +36,6 @@ from caserver.providers.ports import (
     SigningOrder,
 )
 from caserver.raft.ports import Committed, KeyReport, Leadership, NotCommitted, Outcome, OutcomeUnknown
-from caserver.raft.status import PeerStatus, RaftStatus
 from caserver.state.commands import Applied, Command, Result
 from caserver.state.configuration import CAConfiguration
 from caserver.state.machine import CAStateMachine
@@ -440,48 +439,6 @@ class FakeLog:
         self._shared.entries.append((command, result))
         self._shared.notify()
         return result
-
-
-class FakeRaft:
-    """The Raft server below a ``FakeLog``. Everything is healthy unless the test changes it."""
-
-    def __init__(self, log: FakeLog, peers: Sequence[str] = ()) -> None:
-        self._log = log
-        self.peers = [name for name in peers if name != log.node]
-        self.unhealthy: dict[str, PeerStatus] = {}
-        self.transfers: list[str | None] = []
-        self.stuck = False  # no server takes over
-        self.usurper: str | None = None  # this server takes over instead of the chosen one
-        self.asked = 0
-        self.silent_for = 0.0  # seconds
-
-    async def status(self) -> RaftStatus:
-        self.asked += 1
-        if self.silent_for:
-            raise Unavailable("the Raft thread did not answer in time")
-        index = len(self._log.entries)
-        leadership = self._log.leadership
-        well = PeerStatus(
-            connected=True, voter=True, last_contact=0.02, steady_for=60.0, last_index=index, last_term=leadership.term
-        )
-        return RaftStatus(
-            leadership=leadership,
-            last_index=index,
-            last_term=leadership.term,
-            commit_index=index,
-            applied_index=index,
-            running_for=60.0,
-            contact_max=0.3,
-            peers={name: self.unhealthy.get(name, well) for name in self.peers},
-        )
-
-    async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
-        self.transfers.append(to)
-        views = {view.node: view for view in self._log.views if view is not self._log}
-        if self.stuck or not views:
-            return False
-        views[self.usurper or to or min(views)].become_leader()
-        return True
 
 
 @dataclass

@@ -33,7 +33,7 @@ from caserver.providers.ports import ProviderFactory
 from caserver.raft.ports import Leadership
 from caserver.raft.thread import RaftSettings, RaftThread
 from caserver.state.commands import Command, Result
-from caserver.state.machine import CAStateMachine
+from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
 from tests.testkit.assembled import OFF, agent_settings, assembled
 from tests.testkit.cluster import HELD_FOR, LOOPBACK, free_ports, give_back
@@ -221,7 +221,13 @@ async def _start(
     raft_settings = RaftSettings(node=name, peers=blocks, bind=servers[name], multiplier=MULTIPLIER, data_dir=None)
     own, log_clock = SkewedClock(clock), SkewedClock(SystemClock())
     raft: RaftThread[Command, CAState, Result] = RaftThread(
-        raft_settings, CAStateMachine(), keyring=keyring, clock=log_clock, entropy=entropy, cluster_id=_cluster_id
+        raft_settings,
+        CAStateMachine(),
+        keyring=keyring,
+        clock=log_clock,
+        entropy=entropy,
+        cluster_id=_cluster_id,
+        can_wait=can_wait,
     )
     await raft.start()
     channel = Channel(NodeIdentity(keyring, name), address_of=forwards.get, bind=forwards[name])

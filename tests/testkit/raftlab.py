@@ -163,6 +163,7 @@ class Node:
             snapshot_every=lab.snapshot_every,
             seals=Seals(erased=lab.erased),
             releases=lambda: lab.releases,
+            can_wait=lambda result: result in lab.waiting_results,
         )
 
     @property
@@ -224,6 +225,7 @@ class Lab:
         self.origin, self.erased, self.lists, self.generation = origin, erased, lists or {}, generation
         self.names, self.snapshot_every, self.make_machine = names, snapshot_every, machine
         self.clock, self.wire, self.lives = ManualClock(elapsed=1000.0), Wire(), 0
+        self.waiting_results: set[int] = set()  # followers hear late of the commit of these commands
         self.releases: dict[str, Release] = {}
         self.clocks = {name: SkewedClock(self.clock) for name in names}
         self.nodes = {name: Node(self, name) for name in names}

@@ -13,7 +13,8 @@ from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.operations.ca import Expiry
 from caserver.state.commands import Initialize
-from tests.testkit.fakes import FakeLog, FakeRaft, ManualClock, settle
+from tests.testkit.fake_raft import FakeRaft
+from tests.testkit.fakes import FakeLog, ManualClock, settle
 from tests.testkit.states import CLUSTER_ID, NOW, stored
 
 DAY, HOUR = 86400, 3600

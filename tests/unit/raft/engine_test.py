@@ -408,3 +408,51 @@ def test_a_follower_that_fell_behind_gets_more_entries_after_each_reply():
     lab.repair()
     lab.run(TIMING.heartbeat * 3)
     assert lab[behind].machine.state == ("x0", "x1", "x2")
+
+
+# -- commits that can wait
+
+
+def committed_quietly() -> Lab:
+    """Return a cluster whose leader A has just committed a command that can wait, after a heartbeat."""
+    lab = Lab("ABC")
+    lab.elect("A")
+    lab.run(0.2)
+    lab.waiting_results = {1}
+    lab["A"].propose("x")
+    lab.run(TIMING.heartbeat / 3)
+    assert states(lab) == ["x", "", ""]
+    return lab
+
+
+def states(lab: Lab) -> list[str]:
+    return ["".join(node.machine.state) for node in lab.nodes.values()]
+
+
+def test_followers_hear_with_the_next_heartbeat_of_a_commit_that_can_wait():
+    lab = committed_quietly()
+    lab.run(TIMING.heartbeat)
+    assert states(lab) == ["x"] * 3
+
+
+def test_an_announced_commit_does_not_wait():
+    lab = committed_quietly()
+    assert lab["A"].engine.announce()
+    lab.settle()
+    assert states(lab) == ["x"] * 3
+    assert not lab["A"].engine.announce()
+
+
+def test_another_commit_does_not_wait():
+    lab = committed_quietly()
+    lab["A"].propose("y")
+    lab.run(TIMING.heartbeat / 3)
+    assert states(lab) == ["xy"] * 3
+
+
+def test_a_commit_that_no_follower_has_heard_of_outlasts_the_leader():
+    lab = committed_quietly()
+    lab.crash("A")
+    lab.await_leader()
+    lab.run(0.2)
+    assert states(lab) == ["x"] * 2

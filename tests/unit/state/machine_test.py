@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from caserver.errors import Corrupt
 from caserver.state.apply import apply
 from caserver.state.codec import decode_command, encode_command
-from caserver.state.commands import Applied, Command, RaiseLevel
-from caserver.state.machine import CAStateMachine
+from caserver.state.commands import Applied, Command, IssueLeaves, RaiseLevel
+from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
 from tests.testkit import states
 from tests.testkit.states import (
@@ -32,6 +32,7 @@ def test_apply_never_raises(command: Command):
 
         keeps_index = isinstance(command, RaiseLevel) and not state.index
         assert after.index == state.index + (isinstance(result, Applied) and not keeps_index)
+        assert can_wait(result) == (isinstance(command, IssueLeaves) and isinstance(result, Applied))
 
 
 def test_a_dump_has_the_state_at_its_start():

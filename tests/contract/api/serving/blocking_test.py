@@ -104,3 +104,12 @@ async def test_queries_share_their_questions_to_the_leader() -> None:
         assert {each.status for each in await asked} == {200}
         await world.clock.advance(20)
         assert world.hop.sent - before <= 6
+
+
+async def test_the_leader_announces_new_leaves_when_a_follower_reads() -> None:
+    async with follower() as world:
+        await query(world, LEAF, "")
+        assert world.rafts["n2"].announced < world.log.state.index
+
+        await query(world, ROOTS, "")
+        assert world.rafts["n2"].announced == world.log.state.index
