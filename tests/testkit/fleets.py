@@ -18,6 +18,7 @@ from caserver.environment import epoch_seconds
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.request import Request
 from caserver.state.acl import ACLState, ServiceIdentity, Token, new_id, with_hosts, with_tokens
+from caserver.state.collector import hide
 from caserver.state.commands import Initialize, RaiseLevel
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.machine import CAStateMachine
@@ -63,4 +64,5 @@ async def leader_with(fill: Callable[[ACLState, int], ACLState]) -> Leader:
     server = assembled(log, keyring=KEYRING, clock=clock, entropy=SeededEntropy(), config=config)
     await server.tokens.initialize()
     log._shared.machine = CAStateMachine(replace(log.state, acl=fill(log.state.acl, epoch_seconds(clock))))
+    hide(log.state)  # like a state that was loaded
     return Leader(log, clock, server)
