@@ -146,7 +146,7 @@ def _revalidates(raw: str) -> bool:
 
 def _consistency(flags: Mapping[str, str]) -> tuple[bool, bool, float]:
     given = flags.get("max_stale", "")
-    max_stale = _duration(given, f"Invalid max_stale value {json.dumps(given, ensure_ascii=False)}")
+    max_stale = _duration(given, f"Invalid max_stale value {json.dumps(given, ensure_ascii=False)}") if given else 0.0
     stale, consistent = "stale" in flags or max_stale > 0, "consistent" in flags
     if stale and consistent:
         raise InvalidQuery("Cannot specify ?stale with ?consistent, conflicting semantics.")

@@ -12,7 +12,7 @@ from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest
 from caserver.api.documents.debug_config import debug_config
-from caserver.api.freshness import CONTACT_MAX, initialized, metadata, refresh, shared, wait_in_step
+from caserver.api.freshness import CONTACT_MAX, initialized, metadata, shared, wait_in_step
 from caserver.api.handlers.connect_ca import (
     check_ca,
     check_enabled,
@@ -35,7 +35,6 @@ _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 async def get_roots(node: NodeView, call: Call) -> Reply:
     """Return the trust bundle from this server's state; ``Age`` is the time since the last contact with the leader."""
     check_ca(node, call)
-    await refresh(node, call.options)
     return _shared_roots(node, call, await newer_roots(node, call))
 
 

@@ -88,7 +88,6 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
     """Return the trust bundle, as JSON or with ``?pem=true`` as one PEM file."""
     check_ca(node, call)
     call.options.flag("pem")
-    await refresh(node, call.options)
     return _shared_roots(node, call, await newer_roots(node, call))
 
 
@@ -108,8 +107,9 @@ def roots_now(node: NodeView, call: Call) -> CAState | None:
 
 
 async def newer_roots(node: NodeView, call: Call) -> CAState:
-    """Return this server's state after the wait of a blocking query, and once it has roots."""
-    await block(node, call, with_servers(node, call.options, roots_index))
+    """Return this server's fresh state after the wait of a blocking query, and once it has roots."""
+    if not await block(node, call, with_servers(node, call.options, roots_index)):
+        await refresh(node, call.options)
     state = node.log.state
     return await initialized(node, call) if state.active_root is None else state
 

@@ -13,7 +13,7 @@ import pytest
 from caserver.api.serving.server import ApiServer, Listener
 from tests.contract.api.http.connection_test import over_tls
 from tests.contract.net.listening_test import until
-from tests.contract.world import World, closed, running
+from tests.contract.world import World, closed, running, waiting
 from tests.testkit.fakes import settle
 from tests.testkit.web_certs import WebCA, client_context
 
@@ -69,11 +69,11 @@ async def test_a_tls_client_that_leaves_while_reading_is_paused_leaves_nothing_b
         await world.server.close()
         world.server = ApiServer(world.node, [Listener("127.0.0.1", 0, context)], idle_deadline=0.2)
         await world.server.start()
-        waiting = b"GET /v1/connect/ca/roots?index=%d&wait=1s HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+        blocking = b"GET /v1/connect/ca/roots?index=%d&wait=1s HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
         _, writer = await asyncio.open_connection(
             *world.server.addresses[0], ssl=client_context(ca.file), server_hostname="localhost"
         )
-        writer.write(waiting % world.log.state.roots_index + b"x" * 40000)
+        writer.write(blocking % world.log.state.roots_index + b"x" * 40000)
         await asyncio.sleep(0.1)
         writer.transport.abort()
         await asyncio.sleep(0.1)
@@ -109,7 +109,10 @@ async def test_a_bug_while_the_leader_is_asked_is_answered(query: str) -> None:
 
     async with running(dev=False, node="n1", leader="n2") as world:
         world.hop.before = fail
-        answered = await world.fetch("GET", f"/v1/connect/ca/roots{query}")
+        if query:
+            asked = await waiting(world, f"/v1/connect/ca/roots{query}")
+            await world.clock.advance(1)
+        answered = await (asked if query else world.fetch("GET", "/v1/connect/ca/roots"))
         assert world.server._responder._running == 0
 
     assert answered.status == 500

@@ -106,6 +106,18 @@ async def test_queries_share_their_questions_to_the_leader() -> None:
         assert world.hop.sent - before <= 6
 
 
+@pytest.mark.parametrize("path", [ROOTS, CACHED_ROOTS])
+async def test_a_query_for_roots_is_not_confirmed_before_its_wait(path: str) -> None:
+    async with follower() as world:
+        path = await query(world, path, "wait=500ms")
+        before = world.hop.sent
+        asked = await waiting(world, path)
+        assert world.hop.sent == before
+
+        await world.clock.advance(0.5)
+        assert ((await asked).status, world.hop.sent) == (200, before + 1)
+
+
 async def test_the_leader_announces_new_leaves_when_a_follower_reads() -> None:
     async with follower() as world:
         await query(world, LEAF, "")
