@@ -99,7 +99,7 @@ async def block(node: NodeView, call: Call, index_of: IndexOf) -> bool:
     with node.blocked.slot():
         call.on_block()
         with suppress(TimeoutError):
-            async with node.clock.timeout(wait_in_step(node, options)), _watched(node, options):
+            async with node.clock.timeout(wait_time(options, node.clock.monotonic())), _watched(node, options):
                 await passed(node.log, index_of, options.index)
         await refresh(node, options)
     return True
@@ -137,15 +137,13 @@ def _watched(node: NodeView, options: Options) -> AbstractAsyncContextManager[No
     return nullcontext() if options.stale else node.leader_watch.guard(node.clock, partial(confirm, node))
 
 
-def wait_time(options: Options) -> float:
-    """Return how many seconds a blocking query waits."""
-    return min(options.wait, WAIT_MAX) if options.wait > 0 else WAIT_DEFAULT
+def wait_time(options: Options, now: float) -> float:
+    """Return how many seconds a blocking query waits from ``now`` (monotonic).
 
-
-def wait_in_step(node: NodeView, options: Options) -> float:
-    """Return ``wait_time``, extended so that many queries end together and share their confirmation."""
-    wait = wait_time(options)
-    return wait + -(node.clock.monotonic() + wait) % WAIT_STEP if wait >= _LONG_WAIT else wait
+    A long wait is extended, so that many queries end together and share their confirmation.
+    """
+    wait = min(options.wait, WAIT_MAX) if options.wait > 0 else WAIT_DEFAULT
+    return wait + -(now + wait) % WAIT_STEP if wait >= _LONG_WAIT else wait
 
 
 def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str]:

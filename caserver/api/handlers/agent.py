@@ -12,7 +12,7 @@ from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest
 from caserver.api.documents.debug_config import debug_config
-from caserver.api.freshness import CONTACT_MAX, initialized, metadata, shared, wait_in_step
+from caserver.api.freshness import CONTACT_MAX, initialized, metadata, shared, wait_time
 from caserver.api.handlers.connect_ca import (
     check_ca,
     check_enabled,
@@ -127,7 +127,7 @@ async def get_leaf(node: NodeView, call: Call) -> Reply:
             call.caller(node),
             call.tail,
             after=options.index,
-            wait=wait_in_step(node, options),
+            wait=wait_time(options, node.clock.monotonic()),
             current=options.revalidate,
             on_block=call.on_block,
         )

@@ -240,7 +240,7 @@ async def _news(node: NodeView, call: Call) -> None:
     seen = urgent_facts(log.state, log.leadership)
     receipts = node.receipts.changed(node.receipts.facts(log.state, log.leadership))
     await first(block(node, call, node.status_index), receipts)
-    left = began + min(PAUSE, wait_time(options)) - node.clock.monotonic()
+    left = began + min(PAUSE, wait_time(options, began)) - node.clock.monotonic()
     with node.blocked.slot(), suppress(TimeoutError):
         await within(node.clock, max(0.0, left), log.changed(urgent_facts, seen))
     await refresh(node, options)

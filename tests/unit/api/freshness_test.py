@@ -22,7 +22,7 @@ def options(query: str) -> Options:
 
 @pytest.mark.parametrize(("wait", "seconds"), [("", 300.0), ("-1s", 300.0), ("2s", 2.0), ("10h", 600.0)])
 def test_the_wait_has_a_default_and_a_maximum(wait: str, seconds: float) -> None:
-    assert wait_time(options(f"wait={wait}")) == seconds
+    assert wait_time(options(f"wait={wait}"), 0.0) == seconds
 
 
 def test_a_body_is_compressed_once() -> None:
