@@ -20,6 +20,7 @@ from caserver.api.documents.servers import Cluster, Readiness
 from caserver.api.leader_watch import LeaderWatch
 from caserver.api.metrics import Telemetry
 from caserver.api.options import Options
+from caserver.api.shared_waits import SharedWaits
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy
 from caserver.errors import InvalidQuery, InvalidRequest, Unavailable
@@ -178,6 +179,7 @@ class NodeView(Struct, frozen=True):
     telemetry: Telemetry
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
+    waits: SharedWaits = field(default_factory=SharedWaits)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, _members))
     bodies: BodyCache = field(default_factory=BodyCache)
     replies: SharedReplies = field(default_factory=SharedReplies)

@@ -96,13 +96,19 @@ async def block(node: NodeView, call: Call, index_of: IndexOf) -> bool:
     options = call.options
     if not options.index or index_of(node.log.state, node.log.leadership) > options.index:
         return False
+    now = node.clock.monotonic()
+    end = now + wait_time(options, now)
+    key = (index_of, options.index, round(end, 6), options.stale, options.consistent, options.max_stale)
     with node.blocked.slot():
         call.on_block()
-        with suppress(TimeoutError):
-            async with node.clock.timeout(wait_time(options, node.clock.monotonic())), _watched(node, options):
-                await passed(node.log, index_of, options.index)
-        await refresh(node, options)
+        await node.waits.join(key, partial(_wait, node, options, index_of, end), partial(refresh, node, options))
     return True
+
+
+async def _wait(node: NodeView, options: Options, index_of: IndexOf, end: float) -> None:
+    with suppress(TimeoutError):
+        async with node.clock.timeout(end - node.clock.monotonic()), _watched(node, options):
+            await passed(node.log, index_of, options.index)
 
 
 def with_servers(node: NodeView, options: Options, index_of: IndexOf) -> IndexOf:
@@ -140,7 +146,7 @@ def _watched(node: NodeView, options: Options) -> AbstractAsyncContextManager[No
 def wait_time(options: Options, now: float) -> float:
     """Return how many seconds a blocking query waits from ``now`` (monotonic).
 
-    A long wait is extended, so that many queries end together and share their confirmation.
+    A long wait is extended, so that many queries end together and share one timer and one confirmation.
     """
     wait = min(options.wait, WAIT_MAX) if options.wait > 0 else WAIT_DEFAULT
     return wait + -(now + wait) % WAIT_STEP if wait >= _LONG_WAIT else wait

@@ -201,6 +201,70 @@ async def test_long_waits_end_together(wait: str, ends: list[float]) -> None:
     assert ended == ends
 
 
+async def blocked(node: NodeView, *queries: str) -> list[asyncio.Future[bool]]:
+    tasks = [asyncio.ensure_future(block(node, call(each), roots_index)) for each in queries]
+    await settle()
+    return tasks
+
+
+async def test_equal_queries_share_their_confirmation() -> None:
+    node = view(SetLog())
+    tasks = await blocked(node, *["index=5&wait=500ms"] * 20, "index=5&wait=500ms&consistent")
+    await node.clock.advance(0.5)
+
+    assert all(each.result() for each in tasks)
+    assert node.leader.requests == [ReadIndex(), ReadIndex(consistent=True)]
+
+
+async def test_a_query_ends_by_its_own_index_and_freshness() -> None:
+    log = SetLog()
+    low, stale, high = await blocked(view(log, index=7), "index=5", "index=5&stale", "index=6")
+    log.set(6)
+    await settle()
+
+    assert [each.done() for each in (low, stale, high)] == [False, True, False]
+    log.set(7)
+    assert await asyncio.gather(low, high) == [True, True]
+
+
+async def test_a_query_gets_no_confirmation_that_began_before_it() -> None:
+    log = SetLog()
+    node = view(log, index=7)
+    (early,) = await blocked(node, "index=5")
+    log.set(6)
+    await settle()
+    log.set(5)
+    (late,) = await blocked(node, "index=5")
+    log.set(7)
+    await asyncio.gather(early, late)
+
+    assert len(node.leader.requests) == 2
+
+
+async def test_equal_queries_are_cancelled_one_by_one() -> None:
+    log, before = SetLog(), asyncio.all_tasks()
+    node = view(log)
+    first, second, alone = await blocked(node, "index=5", "index=5", "index=6")
+    first.cancel()
+    alone.cancel()
+    (again,) = await blocked(node, "index=6")
+    log.set(7)
+
+    assert await asyncio.gather(second, again) == [True, True]
+    (last,) = await blocked(node, "index=7")
+    last.cancel()
+    await settle()
+    assert asyncio.all_tasks() == before
+
+
+async def test_equal_queries_all_get_the_error() -> None:
+    node = view(SetLog(), index=7)
+    tasks = await blocked(node, *["index=5&wait=500ms"] * 3)
+    await node.clock.advance(6.0)
+
+    assert [type(each.exception()) for each in tasks] == [Unavailable] * 3
+
+
 @pytest.mark.parametrize("query", ["", "index=0", "index=4&wait=60s"])
 async def test_a_query_with_an_old_index_does_not_block(query: str) -> None:
     assert await block(view(SetLog()), call(query), roots_index) is False
