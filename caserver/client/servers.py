@@ -40,6 +40,7 @@ _ROOTS = "/v1/connect/ca/roots"
 _WAIT, _WAIT_MIN = 25, 3  # of a blocking query
 _LATE = 10.0  # by which its answer may be late
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
+_HANDOVER = 2.0  # that a blocking query waits for the connection of a call in progress
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
 
@@ -131,6 +132,7 @@ class Servers:
         self._wait = _WAIT
         self._timeout = _FIRST_ANSWER_TIME if len(self.addresses) > 1 else _ANSWER_TIME
         self._calling: dict[Client, str | None] = {}  # with the server whose failure ends the call
+        self._call_ended = threading.Condition()
         self._kept, self._closed = Kept(), False
         for each in self.addresses:
             self._client(each, None, 0)
@@ -177,6 +179,8 @@ class Servers:
 
     def newer_roots(self, index: int) -> Answer:
         """Return the roots after a change or a while. If the server fails, return those of any other."""
+        with self._call_ended:  # a second connection costs a handshake, just when the servers are slow
+            self._call_ended.wait_for(lambda: not self._calling, _HANDOVER)
         at = self._checked
         if at is not None:
             try:
@@ -333,9 +337,11 @@ class Servers:
                 raise ClientError("the client is closed")
             return client.call(method, path, query=query, body=body)
         finally:
-            self._calling.pop(client, None)
-            if self._calling or self._closed:  # a waiting host holds only one connection
-                self._kept.close()
+            with self._call_ended:
+                self._calling.pop(client, None)
+                if self._calling or self._closed:  # a waiting host holds only one connection
+                    self._kept.close()
+                self._call_ended.notify_all()
 
     def _client(self, address: str, token: Secret | None, timeout: float) -> Client:
         settings = replace(self._settings, address=address, token=token, read_timeout=timeout)

@@ -1,6 +1,7 @@
 """Calls to the servers share a connection, so that a waiting fleet needs few TLS handshakes."""
 
 import ssl
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
@@ -49,6 +50,18 @@ def test_forty_calls_share_a_connection(ca, servers):
 
     servers.newer_roots(1)
     assert ca.opened == 2
+
+
+def test_a_blocking_query_waits_for_the_connection_of_a_slow_call(ca, servers):
+    servers.roots()
+    with ThreadPoolExecutor() as pool:
+        calling = pool.submit(servers.call, "GET", f"{ROOTS}?index={ca.index}")
+        ca.await_request("index=")
+        threading.Timer(0.05, ca.wake).start()  # no event shows that the query waits
+        servers.newer_roots(1)
+        calling.result()
+
+    assert ca.opened == 1
 
 
 def test_a_connection_that_the_server_has_closed_is_replaced_without_an_error(ca, servers):
