@@ -34,7 +34,8 @@ from pathlib import Path
 
 from caserver.net.descriptors import raise_limit
 from scripts.benchmarks.commit import processor_seconds, with_children
-from scripts.benchmarks.fleet_host import Address, Host, Shared
+from scripts.benchmarks.fleet_connection import Address
+from scripts.benchmarks.fleet_host import Host, Shared
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
@@ -85,6 +86,7 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
         if parent := multiprocessing.parent_process():
             asyncio.get_running_loop().add_reader(parent.sentinel, os._exit, 1)  # the benchmark was killed
         async with asyncio.TaskGroup() as group:
+            group.create_task(shared.sockets.run())
             for host in hosts:
                 group.create_task(host.run(received))
             while True:

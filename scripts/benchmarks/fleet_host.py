@@ -9,15 +9,13 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import socket
 import ssl
 import time
 from collections import Counter, deque
-from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 
 from caserver.backoff import Backoff
 from caserver.client import authorities, feed, login, servers
@@ -29,6 +27,7 @@ from caserver.pki.host_proof import make_proof
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
 from caserver.workload import process
+from scripts.benchmarks.fleet_connection import Address, Answer, Connection, Refused, Sockets
 from scripts.benchmarks.flood import SIGN, request_bytes
 from scripts.benchmarks.targets import ROOTS
 from scripts.benchmarks.wrk import Failed
@@ -36,19 +35,7 @@ from scripts.benchmarks.wrk import Failed
 # ruff: noqa: SLF001 - the timeouts are those of the real agent
 
 RESTART = 1.0  # seconds until systemd starts an agent again
-Address = tuple[str, int]
-Answer = tuple[dict[str, str], bytes]  # headers in lower case, and body
-T = TypeVar("T")
 _entropy = SystemEntropy()
-
-
-class Refused(Exception):
-    """A request failed; the status is 0 without an answer."""
-
-    def __init__(self, text: str, status: int = 0, retry_after: float | None = None) -> None:
-        super().__init__(text)
-        self.status, self.retry_after = status, retry_after
-        self.is_outage = not status or status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 @dataclass(slots=True)
@@ -61,61 +48,12 @@ class Shared:
     starting: asyncio.Semaphore  # held by a host until it has its first leaf
     counts: Counter[str] = field(default_factory=Counter)
     failures: Counter[str] = field(default_factory=Counter)
+    sockets: Sockets = field(default_factory=Sockets)
     tls: ssl.SSLContext = field(default_factory=ssl._create_unverified_context)
 
     def __post_init__(self) -> None:
         # As cheap as X25519, the default of OpenSSL. If openssl.cnf prefers P-384, a handshake costs several times as much.
         self.tls.set_ecdh_curve("prime256v1")
-
-
-class Connection:
-    """A TLS connection without the large buffers of asyncio."""
-
-    def __init__(self, at: Address) -> None:
-        self.at, self.socket = at, socket.socket()
-
-    async def open(self, tls: ssl.SSLContext, source: str) -> None:
-        """Connect from the address ``source``, and shake hands."""
-        self.socket.setblocking(False)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket.bind((source, 0))
-        await asyncio.get_running_loop().sock_connect(self.socket, self.at)
-        self.socket = tls.wrap_socket(self.socket, do_handshake_on_connect=False)
-        await self._when_ready(self.socket.do_handshake)
-
-    async def ask(self, request: bytes) -> Answer:
-        """Send a request and return its answer."""
-        await self._when_ready(partial(self.socket.send, request))
-        head, _, body = (await self._read()).partition(b"\r\n\r\n")
-        first, *lines = head.decode().split("\r\n")
-        headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
-        while len(body) < int(headers["content-length"]):
-            body += await self._read()
-        if (status := int(first[9:12])) != HTTPStatus.OK:
-            retry_after = float(headers.get("retry-after", 0)) or None
-            raise Refused(f"{status} {body.decode().strip()[:70]}", status, retry_after)
-        return headers, body
-
-    async def _read(self) -> bytes:
-        if data := await self._when_ready(partial(self.socket.recv, 1 << 14)):
-            return data
-        raise ConnectionResetError
-
-    async def _when_ready(self, step: Callable[[], T]) -> T:
-        loop, number = asyncio.get_running_loop(), self.socket.fileno()
-        while True:
-            try:
-                return step()
-            except ssl.SSLWantReadError:
-                add, remove = loop.add_reader, loop.remove_reader
-            except ssl.SSLWantWriteError:
-                add, remove = loop.add_writer, loop.remove_writer
-            ready = asyncio.Event()
-            add(number, ready.set)
-            try:
-                await ready.wait()
-            finally:
-                remove(number)
 
 
 class Servers:
@@ -127,7 +65,7 @@ class Servers:
         self._turn.rotate(start % len(self._turn))
         self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
         self._kept: Connection | None = None
-        self._calling, self.token = 0, ""
+        self._calling, self._is_idle, self.token = 0, asyncio.Event(), ""
 
     def keep(self, connection: Connection | None = None) -> None:
         """Keep this connection for the next call, and close the former one."""
@@ -146,18 +84,17 @@ class Servers:
         if shares and self._kept is not None and self._kept.at == at:
             connection, self._kept = self._kept, None
         else:
-            connection = Connection(at)
+            connection = Connection(at, self._shared.sockets)
         self._calling += 1
+        self._is_idle.clear()
         try:
             if not isinstance(connection.socket, ssl.SSLSocket):
-                async with asyncio.timeout(CONNECT_TIMEOUT):
-                    await connection.open(self._shared.tls, self._source)
+                await connection.open(self._shared.tls, self._source, CONNECT_TIMEOUT)
                 counts["handshakes"] += 1
             counts["requests"] += 1
             counts["unauthenticated"] += not token and "wait=" in path  # others count only if they got their turn
             step = "answer"
-            async with asyncio.timeout(seconds):
-                answer = await connection.ask(request_bytes(method, path, headers, body))
+            answer = await connection.ask(request_bytes(method, path, headers, body), seconds)
             is_done = True
         except (OSError, Refused) as exc:
             problem = f"no {step}: {'timeout' if isinstance(exc, TimeoutError) else 'closed'}"
@@ -166,6 +103,8 @@ class Servers:
             raise refused from None
         finally:
             self._calling -= 1
+            if not self._calling:
+                self._is_idle.set()
             self.keep(connection) if is_done and shares and not self._calling else connection.socket.close()
         counts["unauthenticated"] += not token and "wait=" not in path
         return answer
@@ -201,6 +140,10 @@ class Servers:
 
     async def newer_roots(self, index: str) -> Answer:
         """Send a blocking query. If the server fails, return the roots of any other."""
+        if self._calling:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(servers._HANDOVER):
+                    await self._is_idle.wait()
         if self._is_checked:
             at, path = self._turn[0], f"{ROOTS}?index={index}&servers={self._list_index}&wait={servers._WAIT}s"
             try:
@@ -296,10 +239,11 @@ class Host:
                 index = ""
                 await asyncio.sleep(backoff.next())
                 continue
-            if (active := json.loads(body)["ActiveRootID"]) != root:
+            is_new = index != headers["x-consul-index"]
+            if (active := json.loads(body)["ActiveRootID"] if is_new else root) != root:
                 window = float(headers["x-caserver-reissue-window"]) if root else 0.0
                 windows.put_nowait(min(window, self._shared.window_max))
-            await asyncio.sleep(feed._RETRY[0] if index == headers["x-consul-index"] else feed._PAUSE)
+            await asyncio.sleep(feed._PAUSE if is_new else feed._RETRY[0])
             index, root = headers["x-consul-index"], active
             backoff.reset()
 

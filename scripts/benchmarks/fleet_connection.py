@@ -1,0 +1,119 @@
+"""TLS connections for thousands of simulated hosts in a process.
+
+The buffers, readers and timers of asyncio would cost as much memory and time as the servers that are measured.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+import ssl
+import time
+from collections.abc import Callable
+from functools import partial
+from http import HTTPStatus
+from typing import TypeVar
+
+from caserver.raft.mailbox import settle
+
+Address = tuple[str, int]
+Answer = tuple[dict[str, str], bytes]  # headers in lower case, and body
+T = TypeVar("T")
+_SWEEP = 0.5  # seconds between two searches for timeouts
+
+
+class Refused(Exception):
+    """A request failed; the status is 0 without an answer."""
+
+    def __init__(self, text: str, status: int = 0, retry_after: float | None = None) -> None:
+        super().__init__(text)
+        self.status, self.retry_after = status, retry_after
+        self.is_outage = not status or status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+
+class Sockets:
+    """Wakes the tasks that wait for their sockets."""
+
+    def __init__(self) -> None:
+        self._epoll = select.epoll()
+        self._waiting: dict[int, asyncio.Future[None]] = {}  # by descriptor
+        self._deadlines: dict[int, float] = {}
+
+    def add(self, connection: socket.socket) -> None:
+        """Watch a socket until it is closed."""
+        self._epoll.register(connection, select.EPOLLIN | select.EPOLLOUT | select.EPOLLET)
+
+    def event(self, connection: socket.socket, deadline: float) -> asyncio.Future[None]:
+        """Return a future for the next event of a socket; it fails with TimeoutError soon after the monotonic deadline."""
+        number, future = connection.fileno(), asyncio.get_running_loop().create_future()
+        self._waiting[number], self._deadlines[number] = future, deadline
+        return future
+
+    async def run(self) -> None:
+        """Report events and timeouts."""
+        asyncio.get_running_loop().add_reader(self._epoll, self._wake)
+        while True:
+            await asyncio.sleep(_SWEEP)
+            now = time.monotonic()
+            for number in [number for number, at in self._deadlines.items() if at < now]:
+                del self._deadlines[number]
+                if (future := self._waiting.pop(number, None)) and not future.done():
+                    future.set_exception(TimeoutError())
+
+    def _wake(self) -> None:
+        for number, _ in self._epoll.poll(0):
+            if future := self._waiting.pop(number, None):
+                settle(future, None)
+
+
+class Connection:
+    """A connection for one request after another. Its methods raise OSError, which includes a timeout."""
+
+    def __init__(self, at: Address, sockets: Sockets) -> None:
+        self.at, self.socket = at, socket.socket()
+        self._sockets, self._deadline = sockets, 0.0
+
+    async def open(self, tls: ssl.SSLContext, source: str, seconds: float) -> None:
+        """Connect from the address ``source``, and shake hands."""
+        self._deadline = time.monotonic() + seconds
+        self.socket.setblocking(False)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket.bind((source, 0))
+        self.socket.connect_ex(self.at)
+        self._sockets.add(self.socket)
+        await self._event()
+        self.socket.getpeername()  # raises if it is not connected
+        self.socket = tls.wrap_socket(self.socket, do_handshake_on_connect=False)
+        await self._when_ready(self.socket.do_handshake)
+
+    async def ask(self, request: bytes, seconds: float) -> Answer:
+        """Send a request and return its answer; Refused unless its status is 200."""
+        self._deadline = time.monotonic() + seconds
+        await self._when_ready(partial(self.socket.send, request))
+        await self._event()
+        head, _, body = (await self._read()).partition(b"\r\n\r\n")
+        first, *lines = head.decode().lower().split("\r\n")
+        headers = dict(line.split(": ", 1) for line in lines)
+        while len(body) < int(headers["content-length"]):
+            body += await self._read()
+        if (status := int(first[9:12])) != HTTPStatus.OK:
+            retry_after = float(headers.get("retry-after", 0)) or None
+            raise Refused(f"{status} {body.decode().strip()[:70]}", status, retry_after)
+        return headers, body
+
+    async def _read(self) -> bytes:
+        if data := await self._when_ready(partial(self.socket.recv, 1 << 14)):
+            return data
+        raise ConnectionResetError
+
+    async def _when_ready(self, step: Callable[[], T]) -> T:
+        while True:
+            try:
+                return step()
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                pass  # the exception must not live while the task waits
+            await self._event()
+
+    def _event(self) -> asyncio.Future[None]:
+        return self._sockets.event(self.socket, self._deadline)
