@@ -1,6 +1,7 @@
 """A fleet of hosts over HTTPS: they join and get their first leaf, wait, and go through a rotation.
 
-Three durable servers with ACLs and audit trails, and the settings that sizing.md gives for the size. Each simulated host has
+Three durable servers with ACLs and audit trails, and the settings that sizing.md gives for 10,000 services. All sizes get
+the same settings and the same number of processes for their hosts, so that they can be compared. Each simulated host has
 its own address, join token, token and service. The run fails if a host gets no leaf; a sample of the leaves is verified.
 The key exchange of TLS uses P-256, whatever this machine prefers.
 
@@ -30,7 +31,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from itertools import pairwise
 from multiprocessing.connection import Connection
+from operator import attrgetter
 from pathlib import Path
+from statistics import fmean
 
 from caserver.net.descriptors import raise_limit
 from scripts.benchmarks.commit import processor_seconds, with_children
@@ -40,13 +43,12 @@ from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
 
-SMALL = 1000  # hosts for which the defaults are enough
-DEFAULTS = {"csr_max_per_second": 50, "http_unauthenticated_per_second": 100}
-LARGE = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
-LARGE |= {"http_unauthenticated_per_second": 500}
-PER_PROCESS = 5000  # hosts; each may have three connections
+SETTINGS = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
+SETTINGS |= {"http_unauthenticated_per_second": 500}
+PER_PROCESS = 5000  # hosts of the largest size; each may have three connections
 SAMPLE = 50  # leaves of each process and phase
 PHASE_MAX = 900.0  # seconds
+_TICK = 0.01  # seconds; the least processor time that can be measured
 Common = tuple[list[Address], str, float, int]  # servers, trust domain, --window and --at-once
 
 
@@ -109,14 +111,16 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
 class Fleet:
     """The processes of the simulated hosts."""
 
-    def __init__(self, cluster: Cluster, common: Common, join_tokens: Sequence[str], stack: ExitStack) -> None:
+    def __init__(
+        self, cluster: Cluster, common: Common, join_tokens: Sequence[str], processes: int, stack: ExitStack
+    ) -> None:
         self._leader = cluster.leader()
         self._servers = [node.process.pid for node in cluster if node.process is not None]
         self._pipes, self._pids = list[Connection](), list[int]()
         context, numbered = multiprocessing.get_context("spawn"), list(enumerate(join_tokens))
-        for first in range(0, len(numbered), PER_PROCESS):
+        for first in range(min(processes, len(numbered))):
             ours, theirs = context.Pipe()
-            part = dict(numbered[first : first + PER_PROCESS])
+            part = dict(numbered[first::processes])
             process = context.Process(
                 target=simulate, args=(theirs, common, part, len(part) / len(numbered)), daemon=True
             )
@@ -191,9 +195,8 @@ def join_tokens(leader: Node, hosts: int) -> list[str]:
 
 def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
     """Measure a fleet of one size, and print each phase."""
-    changed, ports = (LARGE if hosts > SMALL else {}) | dict(options.set), free_ports(3)
-    settings, phases = DEFAULTS | changed, dict[str, Phase]()
-    print(f"\n{hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in changed.items()) or 'default settings'}")
+    settings, ports, phases = SETTINGS | dict(options.set), free_ports(3), dict[str, Phase]()
+    print(f"\n{hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in settings.items())}")
     print(
         f"{'':<12}{'seconds':>9}{'cpu s':>8}{'cores':>7}{'hosts cpu s':>13}{'MB':>6}{'requests':>10}{'handshakes':>12}"
     )
@@ -217,12 +220,14 @@ def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
         for failure, count in phase.failures.most_common():
             print(f"    {count:,} x {failure}")
 
-    with servers(changed, ports) as cluster, ExitStack() as stack:
+    with servers(settings, ports) as cluster, ExitStack() as stack:
         leader = cluster.leader()
         addresses, trust_domain = [(LOOPBACK, port) for port in ports], leader.get(ROOTS).json()["TrustDomain"]
         common = addresses, trust_domain, options.window, options.at_once
-        fleet = Fleet(cluster, common, join_tokens(leader, hosts), stack)
+        fleet = Fleet(cluster, common, join_tokens(leader, hosts), math.ceil(max(options.hosts) / PER_PROCESS), stack)
         show("cold start", fleet.measure(fleet.start, new_leaves=True))
+        if options.cold_only:
+            return phases
         show("at rest", fleet.measure(lambda: time.sleep(options.seconds), new_leaves=False))
         window = min(float(leader.get(ROOTS).headers["x-caserver-reissue-window"]), options.window)
         rotated = fleet.measure(lambda: leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json(), new_leaves=True)
@@ -239,6 +244,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
     parser.add_argument("--hosts", type=int, nargs="+", default=[1000, 10_000], metavar="N", help="default 1000 10000")
     parser.add_argument("--at-once", type=int, default=100, metavar="N", help="hosts that start together (default 100)")
+    parser.add_argument("--rounds", type=int, default=1, metavar="N", help="measure the sizes in turn N times")
+    parser.add_argument("--cold-only", action="store_true", help="leave out the rest and the rotation")
     usage = "renew within this many seconds after the rotation; by default the servers decide"
     parser.add_argument("--window", type=float, default=float("inf"), help=usage)
     usage = "change csr_max_per_second or a key of limits; repeatable"
@@ -246,14 +253,18 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> None:
-    """Measure each size, and print how the cost grows."""
+    """Measure each size, and print how the mean cost grows."""
     try:
-        sizes = {hosts: measure(hosts, options) for hosts in options.hosts}
+        rounds = [{hosts: measure(hosts, options) for hosts in options.hosts} for _ in range(max(1, options.rounds))]
     except Failed as exc:
         raise SystemExit(f"bench: {exc}") from None
-    for (few, small), (many, large) in pairwise(sizes.items()):
-        print(f"\n{many / few:g} times the hosts cost\n{'':<12}{'time':>9}{'cpu':>8}{'memory':>8}")
-        for name, a in small.items():
-            b = large[name]
-            cpu = b.cpu / max(a.cpu, 0.01)  # one tick of the clock
-            print(f"{name:<12}{b.seconds / a.seconds:>9.1f}{cpu:>8.1f}{b.megabytes / a.megabytes:>8.1f}")
+
+    def means(hosts: int, name: str) -> list[float]:
+        phases = [each[hosts][name] for each in rounds]
+        return [fmean(map(attrgetter(cost), phases)) for cost in ("seconds", "cpu", "megabytes")]
+
+    for few, many in pairwise(rounds[0]):
+        print(f"\nMeans of {few:,} and {many:,} hosts, and their ratio\n{'':<12}{'seconds':>22}{'cpu s':>22}{'MB':>22}")
+        for name in rounds[0][few]:
+            pairs = zip(means(few, name), means(many, name), strict=True)
+            print(f"{name:<12}" + "".join(f"{a:>9.1f}{b:>7.1f}{b / max(a, _TICK):>5.1f}x" for a, b in pairs))

@@ -46,6 +46,14 @@ def test_every_host_of_a_fleet_gets_a_leaf_before_and_after_a_rotation() -> None
     ]
 
 
+def test_fleets_of_two_sizes_are_compared_with_the_same_settings() -> None:
+    printed = bench("fleet", "--hosts", "2", "4", "--cold-only", "--set=csr_max_per_second=77")
+
+    assert printed.count("hosts; csr_max_per_second = 77") == 2
+    assert printed.splitlines()[-1].startswith("cold start")
+    assert printed.splitlines()[-1].count("x") == 3
+
+
 def test_growth_is_printed_and_drawn(tmp_path: Path) -> None:
     figures, plots = tmp_path / "growth.json", tmp_path / "growth.svg"
 
