@@ -40,7 +40,7 @@ _ROOTS = "/v1/connect/ca/roots"
 _WAIT, _WAIT_MIN = 25, 3  # of a blocking query
 _LATE = 10.0  # by which its answer may be late
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
-_HANDOVER = 2.0  # that a blocking query waits for the connection of a call in progress
+_CONNECTION_WAIT = 2.0  # of a blocking query, while a call to the same server is in progress
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
 
@@ -180,7 +180,7 @@ class Servers:
     def newer_roots(self, index: int) -> Answer:
         """Return the roots after a change or a while. If the server fails, return those of any other."""
         with self._call_ended:  # a second connection costs a handshake, just when the servers are slow
-            self._call_ended.wait_for(lambda: not self._calling, _HANDOVER)
+            self._call_ended.wait_for(self._is_idle, _CONNECTION_WAIT)
         at = self._checked
         if at is not None:
             try:
@@ -241,6 +241,10 @@ class Servers:
         self._kept.close()
         for client in tuple(self._calling):
             client.interrupt()
+
+    def _is_idle(self) -> bool:
+        """Whether no call is in progress whose connection a blocking query could use next."""
+        return self._checked is None or self._checked not in tuple(self._calling.values())
 
     def _usable(self) -> str:
         """Return the server for the next call."""

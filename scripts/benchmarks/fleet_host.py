@@ -140,9 +140,9 @@ class Servers:
 
     async def newer_roots(self, index: str) -> Answer:
         """Send a blocking query. If the server fails, return the roots of any other."""
-        if self._calling:
+        if self._calling and self._is_checked:
             with suppress(TimeoutError):
-                async with asyncio.timeout(servers._HANDOVER):
+                async with asyncio.timeout(servers._CONNECTION_WAIT):
                     await self._is_idle.wait()
         if self._is_checked:
             at, path = self._turn[0], f"{ROOTS}?index={index}&servers={self._list_index}&wait={servers._WAIT}s"
