@@ -25,7 +25,7 @@ class SharedWaits:
         self._open: dict[Hashable, _Group] = {}
 
     async def join(self, key: Hashable, wait: Step, then: Step) -> None:
-        """Await ``wait`` and ``then`` of the first caller with this key, and raise their error.
+        """Run ``wait`` and after it ``then``, once for all callers with this key; each caller gets their error.
 
         A caller joins only during ``wait``, so ``then`` always begins after its call.
         """
@@ -39,7 +39,8 @@ class SharedWaits:
             if (error := await ended) is not None:
                 raise error.with_traceback(None)  # all callers share it
         finally:
-            del group.callers[ended]
+            del group.callers[ended], ended
+            error = None  # its traceback refers to this frame
             if not group.callers:
                 self._close(key, group)
                 group.task.cancel()

@@ -209,22 +209,28 @@ async def blocked(node: NodeView, *queries: str) -> list[asyncio.Future[bool]]:
 
 async def test_equal_queries_share_their_confirmation() -> None:
     node = view(SetLog())
-    tasks = await blocked(node, *["index=5&wait=500ms"] * 20, "index=5&wait=500ms&consistent")
-    await node.clock.advance(0.5)
+    tasks = await blocked(node, "index=5&wait=4250ms&consistent")
+    for _ in range(20):
+        await node.clock.advance(0.011)
+        tasks += await blocked(node, "index=5&wait=4s")
+    await node.clock.advance(4.0)
+    node.leader.requests.clear()
+    await node.clock.advance(0.1)
 
     assert all(each.result() for each in tasks)
-    assert node.leader.requests == [ReadIndex(), ReadIndex(consistent=True)]
+    assert sorted(each.consistent for each in node.leader.requests) == [False, True]
 
 
 async def test_a_query_ends_by_its_own_index_and_freshness() -> None:
     log = SetLog()
-    low, stale, high = await blocked(view(log, index=7), "index=5", "index=5&stale", "index=6")
+    queries = "index=5", "index=5&stale", "index=5&max_stale=1ms", "index=6"
+    low, stale, too_stale, high = await blocked(view(log, index=7), *queries)
     log.set(6)
     await settle()
 
-    assert [each.done() for each in (low, stale, high)] == [False, True, False]
+    assert [each.done() for each in (low, stale, too_stale, high)] == [False, True, False, False]
     log.set(7)
-    assert await asyncio.gather(low, high) == [True, True]
+    assert await asyncio.gather(low, too_stale, high) == [True, True, True]
 
 
 async def test_a_query_gets_no_confirmation_that_began_before_it() -> None:
