@@ -9,7 +9,8 @@ A host starts when an earlier one has its leaf, as in a rollout. If thousands st
 need a faster machine: on a slow one, their own handshakes time out.
 
 "cpu" is the processor time of all servers, "hosts cpu" that of the simulated hosts on the same machine, and "MB" the peak
-memory of the largest server. Each limit under "at least" is the time that this limit alone would need.
+memory of the largest server. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds
+shows the growth of the cost only if the processor limits both sizes.
 """
 
 from __future__ import annotations
@@ -245,7 +246,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--hosts", type=int, nargs="+", default=[1000, 10_000], metavar="N", help="default 1000 10000")
     parser.add_argument("--at-once", type=int, default=100, metavar="N", help="hosts that start together (default 100)")
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="measure the sizes in turn N times")
-    parser.add_argument("--cold-only", action="store_true", help="leave out the rest and the rotation")
+    parser.add_argument("--cold-only", action="store_true", help="measure only the cold start")
     usage = "renew within this many seconds after the rotation; by default the servers decide"
     parser.add_argument("--window", type=float, default=float("inf"), help=usage)
     usage = "change csr_max_per_second or a key of limits; repeatable"
