@@ -8,7 +8,9 @@ from collections.abc import Callable
 from typing import Any
 
 EXHAUSTED_SECONDS = 0.1  # pause after accept() failed, usually without free file descriptors
-_AT_ONCE = 16  # connections accepted before other tasks run
+# Connections accepted before other tasks run. Each may need a handshake, and a leaf needs many turns of the event loop.
+# With more, a crowd of new connections makes the requests time out, and their clients join the crowd.
+_AT_ONCE = 4
 
 
 class Acceptor:

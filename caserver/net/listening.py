@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import select
 import socket
 from collections.abc import Callable
 from functools import partial
@@ -183,6 +184,9 @@ class Listening:
         )
 
     def _admit(self, connection: socket.socket, address: Any) -> None:
+        if self._tls is not None and _has_left(connection):
+            connection.close()  # under load, handshakes with clients that gave up would make all others give up, too
+            return
         client = client_of(connection, address)
         if not self._make_room(client):
             self._warn("refused a connection: the limit is reached", open=len(self._open), client=client)
@@ -281,6 +285,13 @@ def client_of(connection: socket.socket, address: Any) -> str:
     if connection.family == socket.AF_UNIX:
         return f"user {unix_socket.user_of(connection)}"
     return client_address(address[0])
+
+
+def _has_left(connection: socket.socket) -> bool:
+    """Whether the client has closed its side, also behind unread bytes."""
+    events = select.poll()
+    events.register(connection, select.POLLRDHUP)
+    return bool(events.poll(0))
 
 
 def _reason(exc: OSError) -> str:

@@ -2,8 +2,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -123,6 +124,42 @@ async def test_connections_above_the_limit_are_closed_before_the_handshake() -> 
         await until(lambda: server.count == 1)
 
         assert await first_bytes(server) == b""
+
+
+async def test_a_crowd_of_handshakes_waits_for_the_work_in_progress() -> None:
+    async with listening(Limits(connections=200, per_client=0), tls=True) as server:
+        with ExitStack() as stack:
+            for _ in range(100):
+                stack.enter_context(socket.create_connection(server.addresses[0]))
+            for _ in range(20):  # a request that needs as many turns of the event loop
+                await asyncio.sleep(0)
+
+            assert 0 < server.count < 100
+            await until(lambda: server.count == 100)
+
+
+async def test_a_client_that_gave_up_in_the_backlog_gets_no_handshake() -> None:
+    hello = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        NodeIdentity(KEYRING, "n2").client_context().wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
+    async with listening(Limits(connections=9, per_client=0), tls=True) as server:
+        with socket.create_connection(server.addresses[0]) as gone:
+            gone.sendall(hello.read())
+            gone.shutdown(socket.SHUT_WR)
+            gone.setblocking(False)
+
+            with pytest.raises(ConnectionResetError):  # its bytes were not read
+                await asyncio.get_running_loop().sock_recv(gone, 1)
+        assert await first_bytes(server, tls=True) == b"hello"
+
+
+async def test_a_client_without_tls_that_has_sent_everything_is_answered() -> None:
+    async with listening(Limits(connections=9, per_client=0)) as server:
+        with socket.create_connection(server.addresses[0]) as done:
+            done.shutdown(socket.SHUT_WR)
+            done.setblocking(False)
+
+            assert await asyncio.get_running_loop().sock_recv(done, 9) == b"hello"
 
 
 async def test_a_new_connection_replaces_one_without_a_handshake() -> None:
