@@ -5,8 +5,9 @@ the same settings and the same number of processes for their hosts, so that they
 its own address, join token, token and service. The run fails if a host gets no leaf; a sample of the leaves is verified.
 The key exchange of TLS uses P-256, whatever this machine prefers.
 
-A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once), the simulated hosts
-need a faster machine: on a slow one, their own handshakes time out.
+A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once) or renew together
+(--window 0), the simulated hosts may be too slow for their own timeouts; the output says so. --one-core makes the servers
+the slower side.
 
 "cpu" is the processor time of all servers, "hosts cpu" that of the simulated hosts on the same machine, and "MB" the peak
 memory of the largest server. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds
@@ -46,9 +47,10 @@ from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, N
 
 SETTINGS = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
 SETTINGS |= {"http_unauthenticated_per_second": 500}
-PER_PROCESS = 5000  # hosts of the largest size; each may have three connections
+PER_PROCESS = 5000  # hosts of the largest size; each has one connection, and up to six after a failure
 SAMPLE = 50  # leaves of each process and phase
 PHASE_MAX = 900.0  # seconds
+CORES = sorted(os.sched_getaffinity(0))
 _TICK = 0.01  # seconds; the least processor time that can be measured
 Common = tuple[list[Address], str, float, int]  # servers, trust domain, --window and --at-once
 
@@ -89,7 +91,7 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
         if parent := multiprocessing.parent_process():
             asyncio.get_running_loop().add_reader(parent.sentinel, os._exit, 1)  # the benchmark was killed
         async with asyncio.TaskGroup() as group:
-            group.create_task(shared.sockets.run())
+            group.create_task(shared.sockets.run(shared.failures))
             for host in hosts:
                 group.create_task(host.run(received))
             while True:
@@ -210,7 +212,7 @@ def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
         )
         rates = settings["csr_max_per_second"], len(ports) * settings["http_unauthenticated_per_second"]
         bounds = {
-            "processor": (phase.cpu + phase.hosts_cpu) / len(os.sched_getaffinity(0)),
+            "processor": phase.cpu if options.one_core else (phase.cpu + phase.hosts_cpu) / len(CORES),
             "CSRMaxPerSecond": rates[0] and hosts / rates[0],
             "unauthenticated requests": rates[1] and phase.counts["unauthenticated"] / rates[1],
             "reissue window": window,
@@ -221,7 +223,11 @@ def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
         for failure, count in phase.failures.most_common():
             print(f"    {count:,} x {failure}")
 
+    if options.one_core:
+        os.sched_setaffinity(0, CORES[:1])  # processes inherit it
     with servers(settings, ports) as cluster, ExitStack() as stack:
+        if options.one_core:
+            os.sched_setaffinity(0, CORES[1:] or CORES)
         leader = cluster.leader()
         addresses, trust_domain = [(LOOPBACK, port) for port in ports], leader.get(ROOTS).json()["TrustDomain"]
         common = addresses, trust_domain, options.window, options.at_once
@@ -247,6 +253,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--at-once", type=int, default=100, metavar="N", help="hosts that start together (default 100)")
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="measure the sizes in turn N times")
     parser.add_argument("--cold-only", action="store_true", help="measure only the cold start")
+    parser.add_argument("--one-core", action="store_true", help="give the three servers one core, the hosts the others")
     usage = "renew within this many seconds after the rotation; by default the servers decide"
     parser.add_argument("--window", type=float, default=float("inf"), help=usage)
     usage = "change csr_max_per_second or a key of limits; repeatable"

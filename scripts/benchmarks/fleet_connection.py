@@ -10,17 +10,21 @@ import select
 import socket
 import ssl
 import time
+from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import TypeVar
 
 from caserver.raft.mailbox import settle
+from scripts.benchmarks.wrk import Failed
 
 Address = tuple[str, int]
 Answer = tuple[dict[str, str], bytes]  # headers in lower case, and body
 T = TypeVar("T")
 _SWEEP = 0.5  # seconds between two searches for timeouts
+_LATE = 2.0  # seconds
 
 
 class Refused(Exception):
@@ -50,12 +54,14 @@ class Sockets:
         self._waiting[number], self._deadlines[number] = future, deadline
         return future
 
-    async def run(self) -> None:
-        """Report events and timeouts."""
+    async def run(self, failures: Counter[str]) -> None:
+        """Report events and timeouts. Count in ``failures`` if this process is too slow for its hosts."""
         asyncio.get_running_loop().add_reader(self._epoll, self._wake)
         while True:
+            due = time.monotonic() + _SWEEP
             await asyncio.sleep(_SWEEP)
-            now = time.monotonic()
+            if (now := time.monotonic()) - due > _LATE:
+                failures[f"the simulated hosts were over {_LATE:g} s late, and may cause their own timeouts"] += 1
             for number in [number for number, at in self._deadlines.items() if at < now]:
                 del self._deadlines[number]
                 if (future := self._waiting.pop(number, None)) and not future.done():
@@ -71,11 +77,14 @@ class Connection:
     """A connection for one request after another. Its methods raise OSError, which includes a timeout."""
 
     def __init__(self, at: Address, sockets: Sockets) -> None:
-        self.at, self.socket = at, socket.socket()
+        try:
+            self.at, self.socket = at, socket.socket()
+        except OSError as exc:
+            raise Failed(f"the simulated hosts cannot open more connections: {exc.strerror}") from None
         self._sockets, self._deadline = sockets, 0.0
 
     async def open(self, tls: ssl.SSLContext, source: str, seconds: float) -> None:
-        """Connect from the address ``source``, and shake hands."""
+        """Connect from the address ``source``, and shake hands; each may take ``seconds``."""
         self._deadline = time.monotonic() + seconds
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -84,6 +93,7 @@ class Connection:
         self._sockets.add(self.socket)
         await self._event()
         self.socket.getpeername()  # raises if it is not connected
+        self._deadline = time.monotonic() + seconds
         self.socket = tls.wrap_socket(self.socket, do_handshake_on_connect=False)
         await self._when_ready(self.socket.do_handshake)
 
@@ -101,6 +111,11 @@ class Connection:
             retry_after = float(headers.get("retry-after", 0)) or None
             raise Refused(f"{status} {body.decode().strip()[:70]}", status, retry_after)
         return headers, body
+
+    def interrupt(self) -> None:
+        """Make the step that another task waits for fail."""
+        with suppress(OSError):
+            socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
 
     async def _read(self) -> bytes:
         if data := await self._when_ready(partial(self.socket.recv, 1 << 14)):

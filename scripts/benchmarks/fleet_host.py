@@ -65,7 +65,8 @@ class Servers:
         self._turn.rotate(start % len(self._turn))
         self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
         self._kept: Connection | None = None
-        self._calling, self._is_idle, self.token = 0, asyncio.Event(), ""
+        self._calling: dict[Connection, Address | None] = {}  # with the server whose failure ends the call
+        self._is_idle, self.token = asyncio.Event(), ""
 
     def keep(self, connection: Connection | None = None) -> None:
         """Keep this connection for the next call, and close the former one."""
@@ -85,7 +86,7 @@ class Servers:
             connection, self._kept = self._kept, None
         else:
             connection = Connection(at, self._shared.sockets)
-        self._calling += 1
+        self._calling[connection] = at if body or "wait=" in path else None
         self._is_idle.clear()
         try:
             if not isinstance(connection.socket, ssl.SSLSocket):
@@ -102,7 +103,7 @@ class Servers:
             self._shared.failures[str(refused)] += 1
             raise refused from None
         finally:
-            self._calling -= 1
+            del self._calling[connection]
             if not self._calling:
                 self._is_idle.set()
             self.keep(connection) if is_done and shares and not self._calling else connection.socket.close()
@@ -148,8 +149,8 @@ class Servers:
             at, path = self._turn[0], f"{ROOTS}?index={index}&servers={self._list_index}&wait={servers._WAIT}s"
             try:
                 return await self._send(at, "GET", path, servers._WAIT + servers._LATE, token=self.token)
-            except Refused:
-                self._leave(at)
+            except Refused as exc:
+                self._leave(at, interrupt="timeout" in str(exc))
         return await self.roots()
 
     async def call(self, method: str, path: str, members: object, token: str = "") -> Any:
@@ -170,11 +171,14 @@ class Servers:
                 self._leave(at)
         raise failure
 
-    def _leave(self, at: Address) -> None:
+    def _leave(self, at: Address, *, interrupt: bool = True) -> None:
         if self._turn[0] == at:
             self._turn.rotate(-1)
             self._is_checked = False
             self.keep()
+            for connection, server in self._calling.items():
+                if interrupt and server == at:
+                    connection.interrupt()
 
 
 class Host:
@@ -187,7 +191,7 @@ class Host:
         uri = ServiceID(shared.trust_domain, "dc1", self.service).uri
         self._orders = [(make_csr(key, uri), public_key_der(key.public_key())) for key in keys]
         self._ca = Servers(shared, self._source, hash(self.service), follows=True)
-        self._renewals = Renewals([self.service], _entropy)
+        self._renewals, self._has_roots = Renewals([self.service], _entropy), asyncio.Event()
 
     async def run(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
         """Put each of the two leaves into ``received``, with its public key. Failed if the host cannot join."""
@@ -237,8 +241,10 @@ class Host:
                 headers, body = await (self._ca.newer_roots(index) if index else self._ca.roots())
             except Refused:
                 index = ""
+                self._has_roots.clear()
                 await asyncio.sleep(backoff.next())
                 continue
+            self._has_roots.set()
             is_new = index != headers["x-consul-index"]
             if (active := json.loads(body)["ActiveRootID"] if is_new else root) != root:
                 window = float(headers["x-caserver-reissue-window"]) if root else 0.0
@@ -249,6 +255,7 @@ class Host:
 
     async def _order(self, csr: str) -> str:
         while True:
+            await self._has_roots.wait()
             try:
                 (result,) = await self._ca.call("PUT", SIGN, {"CSRs": [csr]}, self._ca.token)
             except Refused as exc:
