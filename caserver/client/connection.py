@@ -39,10 +39,11 @@ class Connection(http.client.HTTPConnection):
         self._socket_path = socket_path
         self._tls = tls
         self._server_name = server_name
+        self._is_interrupted = False
         self.calls = 0
 
     def connect(self) -> None:
-        """Connect; OSError if that is impossible."""
+        """Connect; OSError if that is impossible. After ``interrupt`` it may return without a handshake."""
         if self._socket_path is None:
             super().connect()
             self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -53,14 +54,24 @@ class Connection(http.client.HTTPConnection):
             self.sock.settimeout(self.timeout)
             self.sock.connect(self._socket_path)
         if self._tls is not None:
-            self.sock = self._tls.wrap_socket(self.sock, server_hostname=self._server_name)
+            # The handshake comes after the assignment, so that ``interrupt`` finds the socket.
+            self.sock = self._tls.wrap_socket(
+                self.sock, server_hostname=self._server_name, do_handshake_on_connect=False
+            )
+            try:
+                if not self._is_interrupted:
+                    self.sock.do_handshake()
+            except OSError:
+                if not self._is_interrupted:
+                    raise
 
     def interrupt(self) -> None:
         """End the connection while another thread reads from it. That thread still closes it."""
-        if self.sock is not None:
+        self._is_interrupted = True
+        if (connected := self.sock) is not None:
             with contextlib.suppress(OSError):
                 # Not the method of a TLS socket, which would change its state while the other thread uses it.
-                socket.socket.shutdown(self.sock, socket.SHUT_RDWR)
+                socket.socket.shutdown(connected, socket.SHUT_RDWR)
 
     def exchange(
         self, method: str, target: str, body: bytes | BinaryIO | None, headers: Mapping[str, str]

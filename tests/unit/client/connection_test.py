@@ -1,5 +1,6 @@
 """Calls to the servers share a connection, so that a waiting fleet needs few TLS handshakes."""
 
+import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ from contextlib import closing, suppress
 import pytest
 
 from caserver.client.authorities import PATH, Authorities
-from caserver.client.client import ClientError, ClientSettings
+from caserver.client.client import Client, ClientError, ClientSettings
 from caserver.client.servers import Servers
 from tests.testkit.fake_ca import ROOTS, FakeCA, Refusal, serving
 from tests.testkit.web_certs import WebCA
@@ -118,3 +119,18 @@ def test_after_a_failure_a_load_balancer_can_choose_another_server(ca, servers, 
         servers.move_on()
 
     await_closed(ca, 1)
+
+
+def test_an_interruption_ends_a_handshake():
+    """Otherwise a busy server would shake hands with each client that another server has answered first."""
+    with ThreadPoolExecutor() as pool, socket.create_server(("127.0.0.1", 0)) as listener:
+        client = Client(ClientSettings(address=f"https://127.0.0.1:{listener.getsockname()[1]}"))
+        calling = pool.submit(client.call, "GET", ROOTS)
+        with listener.accept()[0] as silent:
+            assert silent.recv(4096)
+            client.interrupt()
+
+            with pytest.raises(ClientError, match="interrupted") as caught:
+                calling.result()
+
+    assert caught.value.__cause__ is None  # after an SSLError, the caller would ask for other CAs
