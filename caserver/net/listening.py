@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import errno
 import os
-import select
 import socket
 from collections.abc import Callable
 from functools import partial
@@ -179,14 +178,12 @@ class Listening:
         await asyncio.gather(*self._arriving.values(), return_exceptions=True)
 
     def _accept(self, listening: socket.socket) -> None:
-        self._acceptors.append(
-            Acceptor(listening, self._admit, lambda exc: self._warn("cannot accept connections", error=str(exc)))
-        )
+        def failed(exc: OSError) -> None:
+            self._warn("cannot accept connections", error=str(exc))
+
+        self._acceptors.append(Acceptor(listening, self._admit, failed, drops_closed=self._tls is not None))
 
     def _admit(self, connection: socket.socket, address: Any) -> None:
-        if self._tls is not None and _has_left(connection):
-            connection.close()  # under load, handshakes with clients that gave up would make all others give up, too
-            return
         client = client_of(connection, address)
         if not self._make_room(client):
             self._warn("refused a connection: the limit is reached", open=len(self._open), client=client)
@@ -285,13 +282,6 @@ def client_of(connection: socket.socket, address: Any) -> str:
     if connection.family == socket.AF_UNIX:
         return f"user {unix_socket.user_of(connection)}"
     return client_address(address[0])
-
-
-def _has_left(connection: socket.socket) -> bool:
-    """Whether the client has closed its side, also behind unread bytes."""
-    events = select.poll()
-    events.register(connection, select.POLLRDHUP)
-    return bool(events.poll(0))
 
 
 def _reason(exc: OSError) -> str:

@@ -153,6 +153,17 @@ async def test_a_client_that_gave_up_in_the_backlog_gets_no_handshake() -> None:
         assert await first_bytes(server, tls=True) == b"hello"
 
 
+async def test_clients_that_gave_up_do_not_hold_back_the_next_one() -> None:
+    async with listening(Limits(connections=9, per_client=0), tls=True) as server:
+        for _ in range(100):
+            socket.create_connection(server.addresses[0]).close()
+        with socket.create_connection(server.addresses[0]):
+            for _ in range(10):
+                await asyncio.sleep(0)
+
+            assert server.count == 1
+
+
 async def test_a_client_without_tls_that_has_sent_everything_is_answered() -> None:
     async with listening(Limits(connections=9, per_client=0)) as server:
         with socket.create_connection(server.addresses[0]) as done:
