@@ -1,5 +1,8 @@
 import asyncio
+import gc
 import gzip
+import weakref
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -8,6 +11,7 @@ from caserver.api.call import BODIES_MAX, BlockedQueries, Body, BodyCache, Call,
 from caserver.api.documents.servers import Readiness
 from caserver.api.freshness import block, fresh_state, metadata, wait_time
 from caserver.api.options import Options, parse
+from caserver.api.shared_waits import SharedWaits
 from caserver.errors import Unavailable
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.raft.ports import Leadership
@@ -214,6 +218,7 @@ async def test_equal_queries_share_their_confirmation() -> None:
         await node.clock.advance(0.011)
         tasks += await blocked(node, "index=5&wait=4s")
     await node.clock.advance(4.0)
+    assert not any(each.done() for each in tasks)
     node.leader.requests.clear()
     await node.clock.advance(0.1)
 
@@ -261,6 +266,26 @@ async def test_equal_queries_are_cancelled_one_by_one() -> None:
     last.cancel()
     await settle()
     assert asyncio.all_tasks() == before
+
+
+async def test_a_failed_wait_is_freed_without_the_garbage_collector() -> None:
+    async def fail() -> None:
+        raise Unavailable("no leader")
+
+    async def query(connection: asyncio.Event) -> None:
+        with suppress(Unavailable):
+            await SharedWaits().join("key", fail, fail)
+
+    gc.disable()
+    try:
+        await query(connection := asyncio.Event())
+        held = weakref.ref(connection)
+        del connection
+        await settle()
+
+        assert held() is None
+    finally:
+        gc.enable()
 
 
 async def test_equal_queries_all_get_the_error() -> None:
