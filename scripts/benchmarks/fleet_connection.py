@@ -24,7 +24,7 @@ Address = tuple[str, int]
 Answer = tuple[dict[str, str], bytes]  # headers in lower case, and body
 T = TypeVar("T")
 _SWEEP = 0.5  # seconds between two searches for timeouts
-_LATE = 2.0  # seconds
+_LATE = 2.0  # seconds by which such a search may be late without a report
 
 
 class Refused(Exception):

@@ -104,7 +104,7 @@ class Servers:
             raise refused from None
         finally:
             del self._calling[connection]
-            if not self._calling:
+            if self._turn[0] not in self._calling.values():
                 self._is_idle.set()
             self.keep(connection) if is_done and shares and not self._calling else connection.socket.close()
         counts["unauthenticated"] += not token and "wait=" not in path
@@ -141,7 +141,7 @@ class Servers:
 
     async def newer_roots(self, index: str) -> Answer:
         """Send a blocking query. If the server fails, return the roots of any other."""
-        if self._calling and self._is_checked:
+        if self._is_checked and self._turn[0] in self._calling.values():
             with suppress(TimeoutError):
                 async with asyncio.timeout(servers._CONNECTION_WAIT):
                     await self._is_idle.wait()

@@ -47,9 +47,9 @@ def test_every_host_of_a_fleet_gets_a_leaf_before_and_after_a_rotation() -> None
 
 
 def test_fleets_of_two_sizes_are_compared_with_the_same_settings() -> None:
-    printed = bench("fleet", "--hosts", "2", "4", "--cold-only")
+    printed = bench("fleet", "--hosts", "2", "4", "--cold-only", "--one-core", "--set=csr_max_per_second=99")
 
-    assert printed.count("hosts; csr_max_per_second = 350") == 2
+    assert printed.count("hosts; csr_max_per_second = 99") == 2
     assert printed.splitlines()[-1].startswith("cold start")
     assert printed.splitlines()[-1].count("x") == 3
 
