@@ -23,7 +23,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: web
-          image: caserver:0.2.0
+          image: caserver:0.3.0
           env:
             - name: SPIFFE_ENDPOINT_SOCKET
               value: unix:///run/caserver/web/workload.sock
@@ -86,7 +86,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: shop
-          image: caserver:0.2.0
+          image: caserver:0.3.0
           env:
             - name: SPIFFE_ENDPOINT_SOCKET
               value: unix:///run/caserver/shop/workload.sock

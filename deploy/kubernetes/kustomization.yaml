@@ -5,7 +5,7 @@ resources:
   - workload.yaml
 images:
   - name: caserver
-    newTag: 0.2.0
+    newTag: 0.3.0
 # The name of a ConfigMap changes with its content, so a new configuration restarts the pods one at a time.
 configMapGenerator:
   - name: caserver-servers

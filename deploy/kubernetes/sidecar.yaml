@@ -42,7 +42,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: workload
-          image: caserver:0.2.0
+          image: caserver:0.3.0
           restartPolicy: Always
           args: [workload, -config-file=/etc/caserver/conf.d]
           securityContext: &restricted
@@ -61,7 +61,7 @@ spec:
               mountPath: /var/run/secrets/caserver
       containers:
         - name: shop
-          image: caserver:0.2.0
+          image: caserver:0.3.0
           env:
             - name: SPIFFE_ENDPOINT_SOCKET
               value: unix:///run/caserver/workload.sock

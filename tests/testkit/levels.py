@@ -34,7 +34,7 @@ from caserver.state.model import CAState, PendingKey
 from tests.testkit import acl_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[1] / "levels"
-RELEASED = 1  # levels up to this one are never recorded again
+RELEASED = 2  # levels up to this one are never recorded again
 RUNS, STEPS = 100, 100
 _UNSET = " (may be unset)"
 

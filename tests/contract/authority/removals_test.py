@@ -272,7 +272,7 @@ async def test_a_mistaken_dry_run_restores_nothing(world, option):
     assert (refused.status, "/v1/snapshot/plan" in refused.text, world.log.state.restored_index) == (400, True, 0)
 
 
-@pytest.mark.parametrize("options", [{}, LEVEL_1], ids=["level 2", "level 1"])
+@pytest.mark.parametrize("options", [{}, LEVEL_1], ids=["highest level", "level 1"])
 async def test_a_deleted_initial_management_token_stays_deleted_under_the_next_leader(options):
     async with guarded(**options) as world:
         initial = json.loads((await get(world, "/v1/acl/token/self")).text)["AccessorID"]

@@ -1,4 +1,4 @@
-"""The bytes and the behaviour of each cluster level stay as recorded. Release 41916ca itself recorded level 1."""
+"""The bytes and the behaviour of each cluster level stay as recorded. Each release recorded its own level."""
 
 import json
 import subprocess

@@ -27,6 +27,7 @@ from caserver.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
 from caserver.environment import InlineWorkers, SystemClock, ThreadWorkers
 from caserver.errors import CommitFailed, Unavailable
 from caserver.fields import Secret
+from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
 from caserver.operations.cluster import LeadershipMoved
 from caserver.operations.request import Answer, Request
@@ -178,7 +179,7 @@ async def test_a_change_shows_caller_and_old_and_new_values_but_no_secret(tmp_pa
     ]
     assert ["accessor" in line for line in lines] == [False, False, False, False, True, True, True]
     assert lines[4]["changed"]["LeafCertTTL"] == ["72h", "48h"]
-    assert lines[0]["changed"] == {"level": [1, 2]}
+    assert lines[0]["changed"] == {"level": [1, HIGHEST_LEVEL]}
     rotated = lines[6]["changed"]
     assert rotated["active_root"][0] == first.id != rotated["active_root"][1]
     assert rotated["PrivateKey"] == [None, "<redacted>"]

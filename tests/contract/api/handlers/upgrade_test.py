@@ -8,7 +8,7 @@ from caserver.acl.permissions import Caller
 from caserver.environment import release
 from caserver.errors import Conflict, Corrupt, InvalidRequest
 from caserver.fields import Secret
-from caserver.internode.releases import Release
+from caserver.internode.releases import HIGHEST_LEVEL, Release
 from caserver.node.to_leader import UNREADABLE_FOR
 from caserver.operations.acl import CreateToken, TokenFields
 from caserver.state.apply import apply
@@ -55,7 +55,7 @@ async def test_the_finish_survives_a_lost_reply_can_be_repeated_and_is_audited()
         world.log.links["n2"] = False
         second = await world.fetch("PUT", FINISH)
 
-        assert [json.loads(each.text)["Level"] for each in (first, second)] == [2, 2]
+        assert [json.loads(each.text)["Level"] for each in (first, second)] == [HIGHEST_LEVEL] * 2
         assert [type(each) for each in world.log.applied()].count(RaiseLevel) == 1
         assert "Raise level" in (await world.fetch("GET", "/v1/operator/audit")).text
 
