@@ -13,7 +13,7 @@ from dataclasses import replace
 import msgspec
 
 from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
-from caserver.environment import SystemEntropy
+from caserver.client.runtime import SYSTEM, Runtime
 from caserver.pem import certificates
 from caserver.pki.ca_list import CAList, fingerprint, is_of_a_cluster
 from caserver.quoting import without_password
@@ -32,7 +32,9 @@ class Authorities:
         self.follows_files = not (pems or fingerprints)
         self._in_files: Collection[str] = ()  # fingerprints
 
-    def of_server(self, settings: ClientSettings, call: Callable[..., Answer] = Client.call) -> tuple[str, ...]:
+    def of_server(
+        self, settings: ClientSettings, call: Callable[..., Answer] = Client.call, runtime: Runtime = SYSTEM
+    ) -> tuple[str, ...]:
         """Return the CAs with which to verify a server; ClientError if it does not answer or is of another cluster.
 
         The question goes over a connection that is not verified, so it carries no secret. The answer has its own signature.
@@ -42,11 +44,11 @@ class Authorities:
         known = [*map(fingerprint, self.pems)] or self._fingerprints or self._in_files
         if not (known and settings.verify and Client(settings).is_https):
             return self.pems
-        address, nonce = without_password(settings.address), SystemEntropy().bytes(16).hex()
+        address, nonce = without_password(settings.address), runtime.entropy.bytes(16).hex()
         anonymous = replace(settings, address=address, https=True, verify=False, token=None, http_auth=None)
         is_joining = bool(self._fingerprints) and not self.pems
         try:
-            answer = call(Client(anonymous), "GET", PATH, query={"nonce": nonce})
+            answer = call(runtime.client(anonymous), "GET", PATH, query={"nonce": nonce})
         except ConnectionFailed as exc:  # without the nonce, so that a log can leave out repetitions
             raise ConnectionFailed(str(exc).replace(f"?nonce={nonce}", ""), exc.remedy) from exc.__cause__
         except UnexpectedResponse as exc:  # a proxy, an older release, or a busy server

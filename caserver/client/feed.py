@@ -8,9 +8,9 @@ together with its first leaves, if ``trust.py`` allows that CA at all.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from email.utils import parsedate_to_datetime
+from functools import partial
 from http import HTTPStatus
 
 import msgspec
@@ -24,7 +24,7 @@ from caserver.client.leaf import Identities, Leaf, TrustBundle, is_accepted, rea
 from caserver.client.renewal import Renewals
 from caserver.client.servers import Servers, is_outage
 from caserver.client.trust import Shown, Trust, fingerprint, followed
-from caserver.environment import Clock, Entropy, PrivateKey, SystemClock, SystemEntropy
+from caserver.environment import Clock, Entropy, PrivateKey
 from caserver.errors import InvalidConfig
 from caserver.pki import diagnosis
 from caserver.pki.csr import make_csr
@@ -94,7 +94,7 @@ class Feed:
         if the earlier identities have another one.
         """
         self._servers, self._trust_domain = servers, trust_domain
-        self._clock, self._entropy = clock or SystemClock(), entropy or SystemEntropy()
+        self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
         # Their clock counts, not that of this machine, which may be wrong or jump.
         self._ahead = self._wall_ahead = self._clock.now().timestamp() - self._clock.monotonic()
         self._renewals = Renewals(services, self._entropy)
@@ -110,11 +110,11 @@ class Feed:
         self._known: _Known | None = None
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
-        self._changed = threading.Condition()  # guards everything above
+        self._changed = servers.runtime.condition()  # guards everything above
         self._closed = False
         servers.check = self._read
         for work in (self._follow_roots, self._renew):
-            threading.Thread(target=self._keep, args=(work,), name=THREADS, daemon=True).start()
+            servers.runtime.start_thread(partial(self._keep, work), THREADS)
 
     def wait(self, seen: int, timeout: float | None = None) -> Identities:
         """Return the identities as soon as their version is above ``seen``, or after ``timeout`` seconds the present ones."""

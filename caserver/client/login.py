@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import json
-import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
@@ -20,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import replacing
+from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import is_outage
 from caserver.environment import Clock, Entropy, SystemClock, SystemEntropy, epoch_seconds
 from caserver.errors import InvalidConfig
@@ -126,15 +126,21 @@ class Login:
     """Credentials that log in."""
 
     def __init__(
-        self, call: Call, request: Request, *, clock: Clock | None = None, entropy: Entropy | None = None
+        self,
+        call: Call,
+        request: Request,
+        *,
+        clock: Clock | None = None,
+        entropy: Entropy | None = None,
+        runtime: Runtime = SYSTEM,
     ) -> None:
         """``call`` must not use these credentials."""
         self._call, self._request = call, request
-        self._clock = clock or SystemClock()
-        self._lock = threading.Lock()  # held during a login
+        self._clock = clock or runtime.clock
+        self._lock = runtime.lock()  # held during a login
         self._secret: Secret | None = None
         self._renew_at = self._ends_at = self._retry_at = float("-inf")  # monotonic
-        self._backoff = Backoff(*_RETRY, entropy or SystemEntropy())
+        self._backoff = Backoff(*_RETRY, entropy or runtime.entropy)
         self._is_stale = False  # the next call logs in
         self._problem = ClientError("not logged in yet")
 

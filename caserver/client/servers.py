@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import logging
 import os
-import queue
 import ssl
-import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Protocol
@@ -30,6 +29,7 @@ from caserver.client.client import (
 )
 from caserver.client.connection import Kept
 from caserver.client.join_string import is_server
+from caserver.client.runtime import SYSTEM, Runtime
 from caserver.fields import Secret
 from caserver.quoting import without_password
 from caserver.text_files import Unreadable, read_text
@@ -102,6 +102,24 @@ class TokenFile:
         """Do nothing: the next call reads the file again."""
 
 
+class _Results:
+    """Queue of the answers of several servers."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._results, self._added = deque[tuple[str, _Shown | ClientError]](), runtime.condition()
+
+    def put(self, result: tuple[str, _Shown | ClientError]) -> None:
+        with self._added:
+            self._results.append(result)
+            self._added.notify_all()
+
+    def get(self, timeout: float) -> tuple[str, _Shown | ClientError]:
+        with self._added:
+            if not self._added.wait_for(lambda: self._results, timeout):
+                raise TimeoutError
+            return self._results.popleft()
+
+
 class Servers:
     """Calls any of several servers. Threads can share it."""
 
@@ -114,12 +132,14 @@ class Servers:
         start: int = 0,
         authorities: Authorities | None = None,
         on_list: Callable[[], object] | None = None,
+        runtime: Runtime = SYSTEM,
     ) -> None:
         """``settings`` are those of every server; their address and token are ignored. ClientError for a wrong address.
 
         ``start`` is the index of the first server to call, so that many clients can begin at different ones. With
         ``on_list``, ``addresses`` follows the list of the cluster, and any thread calls it after a change.
         """
+        self.runtime = runtime
         self._settings = settings or ClientSettings()
         self.addresses = tuple(dict.fromkeys(addresses))
         self._on_list, self._list_index = on_list, ""
@@ -132,7 +152,7 @@ class Servers:
         self._wait = _WAIT
         self._timeout = _FIRST_ANSWER_TIME if len(self.addresses) > 1 else _ANSWER_TIME
         self._calling: dict[Client, str | None] = {}  # with the server whose failure ends the call
-        self._call_ended = threading.Condition()
+        self._call_ended = runtime.condition()
         self._kept, self._closed = Kept(), False
         for each in self.addresses:
             self._client(each, None, 0)
@@ -150,16 +170,16 @@ class Servers:
         """Return the first acceptable roots that any server shows, and use that server from now on."""
         clients: list[Client] = []
         idle, failures = self._in_turn(self._current), dict[str, ClientError]()
-        results = queue.SimpleQueue[tuple[str, _Shown | ClientError]]()
+        results = _Results(self.runtime)
         count, is_due, slow = len(idle), True, set[str]()
         try:
             while len(failures) < count:
                 if idle and (is_due or idle[0] not in failures):
                     at = idle.popleft()
-                    threading.Thread(target=self._ask, args=(at, clients, results.put), daemon=True).start()
+                    self.runtime.start_thread(partial(self._ask, at, clients, results.put), "caserver roots")
                 try:
-                    at, result = results.get(timeout=_HEAD_START)
-                except queue.Empty:
+                    at, result = results.get(_HEAD_START)
+                except TimeoutError:
                     is_due, slow = True, {*self.addresses} - {*idle}
                     continue
                 if not isinstance(result, ClientError):
@@ -298,7 +318,7 @@ class Servers:
         result: _Shown | ClientError = ClientError("unexpected error")
         settings = replace(self._settings, address=at, token=None, read_timeout=_ANSWER_TIME)
         try:
-            result = self._with_known_cas(show) or show(self.authorities.of_server(settings, call))
+            result = self._with_known_cas(show) or show(self.authorities.of_server(settings, call, self.runtime))
         except ClientError as exc:
             result = exc
             self._kept.close()  # a load balancer may have a better server
@@ -352,7 +372,7 @@ class Servers:
         return self._keeping(replace(settings, ca_pems=self.authorities.pems))
 
     def _keeping(self, settings: ClientSettings) -> Client:
-        client = Client(settings)
+        client = self.runtime.client(settings)
         client._kept = self._kept  # noqa: SLF001 - not offered to programs
         return client
 

@@ -10,8 +10,8 @@ from msgspec import Struct
 
 from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, Client, ClientError, ClientSettings
+from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
-from caserver.environment import SystemEntropy
 from caserver.errors import InvalidConfig
 
 KEY_FILE = "host.key"  # in the state directory
@@ -65,9 +65,10 @@ def servers_of(
     credentials: Credentials | None = None,
     authorities: Authorities | None = None,
     on_list: Callable[[], object] | None = None,
+    runtime: Runtime = SYSTEM,
 ) -> Servers:
     """Return the servers. Each host begins at another one. With ``on_list``, they follow the list of the cluster."""
-    start = int(SystemEntropy().uniform(0, len(access.servers)))
+    start = int(runtime.entropy.uniform(0, len(access.servers)))
     return Servers(
         access.servers,
         settings=access.client,
@@ -75,10 +76,11 @@ def servers_of(
         start=start,
         authorities=authorities,
         on_list=on_list,
+        runtime=runtime,
     )
 
 
-def credentials_of(access: Access, call: Callable[..., Answer]) -> Credentials:
+def credentials_of(access: Access, call: Callable[..., Answer], runtime: Runtime = SYSTEM) -> Credentials:
     """Return the source of the token; ``call`` sends a login."""
     given = access.credentials
     if given is None:
@@ -88,11 +90,14 @@ def credentials_of(access: Access, call: Callable[..., Answer]) -> Credentials:
     # Imported here because most agents need no login.
     from caserver.client.login import AuthMethodLogin, HostLogin, Login  # noqa: PLC0415
 
+    clock, entropy = runtime.clock, runtime.entropy
     if isinstance(given, JoinedHost):
-        login = Login(call, HostLogin(None, given.state_dir / KEY_FILE))
+        login = Login(call, HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy), runtime=runtime)
         if given.joined is not None:
             login.take(given.joined)
         return login
     if isinstance(given, HostKey):
-        return Login(call, HostLogin(given.join_token_file, given.key_file))
-    return Login(call, AuthMethodLogin(given.auth_method, given.bearer_token_file))
+        return Login(
+            call, HostLogin(given.join_token_file, given.key_file, clock=clock, entropy=entropy), runtime=runtime
+        )
+    return Login(call, AuthMethodLogin(given.auth_method, given.bearer_token_file), runtime=runtime)

@@ -22,8 +22,9 @@ from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import read_regular, replacing
 from caserver.client.join_string import NEW_ONE, JoinString, read_join
 from caserver.client.login import HostLogin, host_key
+from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
-from caserver.environment import SystemClock, SystemEntropy, epoch_seconds
+from caserver.environment import Clock, epoch_seconds
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.certificates import format_time
 from caserver.pki.host_proof import SKEW_MAX, make_proof
@@ -52,7 +53,7 @@ def has_joined(state_dir: Path) -> bool:
     return _read(state_dir) is not None
 
 
-def join(join_file: Path, state_dir: Path, wanted: Settings) -> Answer | None:
+def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM) -> Answer | None:
     """Join with the string in a file; return the answer with the first token, or None if the string was applied before.
 
     The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
@@ -73,7 +74,7 @@ def join(join_file: Path, state_dir: Path, wanted: Settings) -> Answer | None:
     addresses = tuple(f"https://{each}" for each in given.servers)
     settings = replace(access.client, token=None, https=True, verify=True)
     known, start = Authorities(fingerprints=given.fingerprints), int(given.host, 16)  # hosts begin at different servers
-    ca = Servers(access.servers or addresses, settings=settings, start=start, authorities=known)
+    ca = Servers(access.servers or addresses, settings=settings, start=start, authorities=known, runtime=runtime)
     ca.check = _trust_domain  # no request goes to a server that has not shown its CA
     try:
         with closing(ca):
@@ -82,7 +83,7 @@ def join(join_file: Path, state_dir: Path, wanted: Settings) -> Answer | None:
             if found != (expected := wanted.trust_domain or (before.trust_domain if before else found)):
                 remedy = f'check the file; to move this host, set trust_domain = "{found}"'
                 raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
-            _check_time(roots, given, join_file)
+            _check_time(roots, given, join_file, runtime.clock)
             answer = _send(ca, given, join_file, state_dir)
         pems = ca.authorities.pems if given.fingerprints else ()
         with _locked(state_dir):
@@ -151,9 +152,9 @@ def _trust_domain(roots: Answer) -> str:
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc
 
 
-def _check_time(roots: Answer, given: JoinString, join_file: Path) -> None:
+def _check_time(roots: Answer, given: JoinString, join_file: Path, clock: Clock) -> None:
     """Raise ClientError if the clock of this host is wrong, or if the join string has expired."""
-    now = theirs = epoch_seconds(SystemClock())
+    now = theirs = epoch_seconds(clock)
     with suppress(ValueError):
         theirs = int(parsedate_to_datetime(roots.headers["Date"]).timestamp())
     if abs(now - theirs) >= SKEW_MAX:
@@ -166,10 +167,10 @@ def _check_time(roots: Answer, given: JoinString, join_file: Path) -> None:
 def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path) -> Answer:
     """Send the secret with a proof of the key. The key is stored first, and stays unless the servers have refused it."""
     new = [each for each in (state_dir / KEY_FILE, state_dir) if not each.exists()]
-    key = host_key(state_dir / KEY_FILE, SystemEntropy())
+    key = host_key(state_dir / KEY_FILE, ca.runtime.entropy)
     # The next login needs a later proof. So does the second attempt: after a lost answer, the next server sees a replay.
     for age in (1, 0):
-        proof = make_proof(key, epoch_seconds(SystemClock()) - age)
+        proof = make_proof(key, epoch_seconds(ca.runtime.clock) - age)
         body = msgspec.json.encode({"Proof": proof, "JoinToken": given.secret.reveal()})
         try:
             answer = ca.call("POST", HostLogin.path, body=body, anonymous=True)

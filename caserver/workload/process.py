@@ -10,7 +10,8 @@ import asyncio
 import os
 import signal
 import socket
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING
@@ -22,8 +23,9 @@ from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
+from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, Servers, is_outage
-from caserver.environment import DetachedWorkers, SystemClock, first, wait_at_most
+from caserver.environment import DetachedWorkers, SystemClock, Workers, first, wait_at_most
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify, release_reloads
 from caserver.net.unix_socket import UnixSocket
@@ -31,7 +33,7 @@ from caserver.telemetry import logs
 from caserver.telemetry.metrics import WORKLOAD_COMMANDS, WORKLOAD_EXPIRY, WORKLOAD_PROBLEM, Reading, prometheus
 from caserver.workload.access import Access, JoinedHost, check_tls, credentials_of, servers_of
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
-from caserver.workload.commands import Commands, execute
+from caserver.workload.commands import Command, Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings
@@ -62,22 +64,32 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
     for warning in settings.warnings:
         _log.warning(warning)
     try:
+        machine = Machine()
         if isinstance(settings.access.credentials, JoinedHost):
-            settings = asyncio.run(_first_join(settings))
-        agent = _Agent(lambda: _joined(read()), environ)
-        return asyncio.run(agent.run_once(settings) if once else agent.run(settings))
+            settings = asyncio.run(first_join(settings, machine))
+        agent = Agent(read, environ, machine)
+        return asyncio.run(agent.run_once(settings) if once else _run_with_signals(agent, settings))
     except (ClientError, OSError) as exc:
         _log.error("the workload agent cannot run", error=_explained(exc))
         return EXIT_FAILED
 
 
-async def _first_join(settings: Settings) -> Settings:
+async def _run_with_signals(agent: Agent, settings: Settings) -> int:
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, agent.stop)
+    loop.add_signal_handler(signal.SIGHUP, agent.reload)
+    release_reloads()
+    return await agent.run(settings)
+
+
+async def first_join(settings: Settings, machine: Machine) -> Settings:
     """Like ``_joined``, but wait for servers that do not answer."""
-    clock, logged = SystemClock(), ""
+    clock, logged = machine.runtime.clock, ""
     end = clock.monotonic() + JOIN_WITHIN
     while True:
         try:
-            return await DetachedWorkers().run(_joined, settings)
+            return await machine.workers.run(_joined, settings, machine.runtime)
         except ClientError as exc:
             is_busy = isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.TOO_MANY_REQUESTS
             if not (is_busy or is_outage(exc)) or clock.monotonic() > end:
@@ -87,7 +99,7 @@ async def _first_join(settings: Settings) -> Settings:
         await clock.sleep(_JOIN_PAUSE)
 
 
-def _joined(settings: Settings) -> Settings:
+def _joined(settings: Settings, runtime: Runtime) -> Settings:
     """Apply a new join string, and add the servers of a joined host. A host that has joined goes on if the string fails."""
     access, host = settings.access, settings.access.credentials
     if not isinstance(host, JoinedHost):
@@ -97,7 +109,7 @@ def _joined(settings: Settings) -> Settings:
 
     if host.join_file is not None and (os.path.exists(host.join_file) or not has_joined(host.state_dir)):  # noqa: PTH110 - never raises
         try:
-            if answer := join(host.join_file, host.state_dir, settings):
+            if answer := join(host.join_file, host.state_dir, settings, runtime):
                 access = replace(access, credentials=JoinedHost(host.state_dir, host.join_file, answer))
                 _log.info("joined", state_dir=host.state_dir)
         except ClientError as exc:
@@ -123,6 +135,17 @@ def configure_logs(settings: Settings) -> None:
     )
 
 
+@dataclass(frozen=True)
+class Machine:
+    """What the agent takes from its process and its host. The simulator passes its own."""
+
+    runtime: Runtime = SYSTEM
+    workers: Workers = field(default_factory=DetachedWorkers)  # a hanging disk would fill a pool
+    execute: Callable[[Command], Awaitable[str]] = execute
+    configure_logs: Callable[[Settings], None] = configure_logs
+    feed: Callable[..., Feed] = Feed
+
+
 class Newest:
     """The newest identities, for readers on the event loop."""
 
@@ -143,17 +166,17 @@ class Newest:
             newer.set()
 
 
-class _Agent:
+class Agent:
     """The parts of the process, as the present settings want them."""
 
     _settings: Settings  # both are set with each feed
     _ca: Servers
 
-    def __init__(self, read: Callable[[], Settings], environ: Mapping[str, str]) -> None:
-        self._read, self._environ, self._clock = read, environ, SystemClock()
-        self._workers = DetachedWorkers()  # a hanging disk would fill a pool
+    def __init__(self, read: Callable[[], Settings], environ: Mapping[str, str], machine: Machine) -> None:
+        self._read, self._environ = lambda: _joined(read(), machine.runtime), environ
+        self._machine, self._clock, self._workers = machine, machine.runtime.clock, machine.workers
         self._newest = Newest()
-        self._commands = Commands(self._clock, execute)
+        self._commands = Commands(self._clock, machine.execute)
         self._delivery = Delivery(self._newest, self._commands, clock=self._clock, workers=self._workers)
         self._owners: dict[str, int] = {}  # of the services at the shared socket; changed in place
         self._servers: dict[_Key, Server] = {}
@@ -165,13 +188,29 @@ class _Agent:
         self._saving, self._is_unsaved = asyncio.Lock(), False  # of the state file
         self._stopping, self._reloading = asyncio.Event(), asyncio.Event()
 
+    @property
+    def identities(self) -> Identities:
+        """The identities that the sockets serve."""
+        return self._newest.identities
+
+    def stop(self) -> None:
+        """Let ``run`` return."""
+        self._stopping.set()
+
+    def reload(self) -> None:
+        """Let ``run`` read the settings again."""
+        self._reloading.set()
+
+    def is_ready(self) -> bool:
+        """Whether every service has an identity that works."""
+        return all(map(self._delivery.is_ready, self._delivery.workloads))
+
+    def problem(self, service: str) -> str:
+        """Return why a service gets no new leaf; empty if nothing has failed."""
+        return self._feed.problem(service) if self._feed else ""
+
     async def run(self, settings: Settings) -> int:
-        """Serve identities until a signal."""
-        loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._stopping.set)
-        loop.add_signal_handler(signal.SIGHUP, self._reloading.set)
-        release_reloads()
+        """Serve identities until ``stop``."""
         try:
             await self._apply(settings)
             _log.info(
@@ -269,7 +308,7 @@ class _Agent:
 
     async def _apply(self, settings: Settings) -> None:
         """Put settings into force; OSError if an address or socket cannot be used."""
-        configure_logs(settings)
+        self._machine.configure_logs(settings)
         before = Identities()
         if self._feed is not None:
             self._feed.close()
@@ -289,7 +328,7 @@ class _Agent:
         if before and before.follows and access.follows and before.host == access.host:
             access = replace(access, servers=self._ca.addresses)  # the file may be older, or read-only
         if self._access is None or replace(self._access[0], servers=access.servers) != access:
-            self._access = access, credentials_of(access, self._send_login)
+            self._access = access, credentials_of(access, self._send_login, self._machine.runtime)
         else:
             self._access[1].renew()  # there may be a new join token
         if settings.access.authorities != self._saved_authorities:  # otherwise the learned ones outlast a reload
@@ -297,8 +336,11 @@ class _Agent:
             self._authorities = Authorities(settings.access.authorities)
         loop, services = asyncio.get_running_loop(), [each.service for each in settings.workloads]
         on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
-        self._settings, self._ca = settings, servers_of(access, self._access[1], self._authorities, on_list)
-        self._feed = Feed(self._ca, services, start_with=start_with, renew=renew, trust_domain=settings.trust_domain)
+        self._settings = settings
+        self._ca = servers_of(access, self._access[1], self._authorities, on_list, self._machine.runtime)
+        self._feed = self._machine.feed(
+            self._ca, services, start_with=start_with, renew=renew, trust_domain=settings.trust_domain
+        )
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)
 
@@ -325,17 +367,18 @@ class _Agent:
             from caserver.workload.pages import Pages, serve_pages  # noqa: PLC0415 - aiohttp is large, and loads slowly
 
             pages: Pages = {
-                "/metrics": lambda: prometheus(self._readings()),
-                "/ready": lambda: "ready\n" if all(map(self._delivery.is_ready, self._delivery.workloads)) else None,
+                "/metrics": lambda: prometheus(self.readings()),
+                "/ready": lambda: "ready\n" if self.is_ready() else None,
             }
             self._metrics = address, await serve_pages(address, pages)
 
-    def _readings(self) -> Iterator[Reading]:
+    def readings(self) -> Iterator[Reading]:
+        """Yield the metrics."""
         yield Reading(WORKLOAD_COMMANDS, len(self._commands.waiting))
         for each in self._delivery.workloads:
             labels = {"service": each.service}
             yield Reading(WORKLOAD_EXPIRY, self._delivery.seconds_left(each), labels)
-            problem = self._delivery.held(each).error or (self._feed and self._feed.problem(each.service))
+            problem = self._delivery.held(each).error or self.problem(each.service)
             yield Reading(
                 WORKLOAD_PROBLEM, bool(problem) or self._is_unsaved or not self._delivery.is_ready(each), labels
             )

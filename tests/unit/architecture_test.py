@@ -81,9 +81,7 @@ OWNERS = {
 CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_context"}
 AMBIENT_OWNERS = {
     "caserver.client.client",  # small commands must not load the environment with its certificate library
-    "caserver.client.feed",  # services without an event loop use it
-    "caserver.client.login",
-    "caserver.client.servers",
+    "caserver.client.runtime",  # services without an event loop use it
     "caserver.client.workload_api",
     "caserver.environment",
     "caserver.raft.seam",

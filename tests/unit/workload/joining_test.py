@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client import Answer, ClientError, ClientSettings
+from caserver.environment import SystemClock
 from caserver.workload import joining
 from caserver.workload.access import Access
 from caserver.workload.settings import Settings
@@ -23,7 +24,7 @@ def test_a_wrong_clock_is_not_reported_as_a_used_or_expired_string(ahead):
     headers["Date"] = formatdate(now + ahead, usegmt=True)
 
     with pytest.raises(ClientError, match="the clock of this host shows"):
-        joining._check_time(Answer(headers, b""), replace(JOIN, expires_at=now), Path("web.join"))
+        joining._check_time(Answer(headers, b""), replace(JOIN, expires_at=now), Path("web.join"), SystemClock())
 
 
 @pytest.mark.parametrize("first", [0, 1])
