@@ -12,7 +12,7 @@ from typing import Any
 from caserver.acl.permissions import Caller
 from caserver.operations import acl, ca, cluster, login, receipts
 from caserver.operations.request import Answer, Operation, Request
-from caserver.state.levels import require_known, require_level
+from caserver.state.levels import highest_level, require_known, require_level
 from caserver.state.log import Log
 
 OPERATIONS: Mapping[type[Request[Any]], Operation[Any]] = {
@@ -29,7 +29,7 @@ Handlers = Mapping[type[Request[Any]], Handler]
 def require_level_of(request: Request[Any], log: Log) -> None:
     """Raise Conflict if the cluster is not ready for the level of a request."""
     level = request.operation.level
-    if level > log.state.level and isinstance(request, cluster.FinishUpgrade):  # it leads to its own level
-        require_known(log.leadership, level)
+    if level > log.state.level and isinstance(request, cluster.FinishUpgrade):  # the leader may not know it
+        require_known(log.leadership, max(level, highest_level(log.leadership)))
     else:
         require_level(log.state, log.leadership, level, type(request).__name__)

@@ -41,8 +41,13 @@ async def test_a_leader_of_an_older_release_gets_no_request_that_it_cannot_read(
     async with running(dev=False, leader="n3", releases={"n3": OLD}) as world:
         answer = await world.fetch("PUT", FINISH)
 
-        assert (answer.status, answer.text) == (409, f"the cluster cannot go to level 2 yet: {STEPS}")
+        assert (answer.status, answer.text) == (409, f"the cluster cannot go to level {HIGHEST_LEVEL} yet: {STEPS}")
         assert world.hop.sent == 0
+
+
+async def test_a_refused_finish_names_the_servers_of_all_earlier_releases():
+    async with running(dev=False, releases={"n2": Release("0.2.0", 2), "n3": OLD}) as world:
+        assert "upgrade n2 (0.2.0), n3 (0.1.0); then" in (await world.fetch("PUT", FINISH)).text
 
 
 async def test_the_finish_survives_a_lost_reply_can_be_repeated_and_is_audited():
