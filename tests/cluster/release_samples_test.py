@@ -1,15 +1,21 @@
 """Real servers on the stored samples. Their active root is valid from 2020 for a hundred years."""
 
+import json
+import re
 import shutil
+import subprocess
 from datetime import UTC, datetime
 
 import pytest
 
 from caserver.cli import main
-from tests.releases.samples import FIRST_CLUSTER, SAMPLES
-from tests.testkit.cluster import Cluster
+from tests.releases.samples import FIRST_CLUSTER, REMOVALS, SAMPLES, address_of
+from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, Cluster, agent_command, dies_with_us, free_ports, wait_for
+from tests.testkit.company import Company
+from tests.testkit.invariants import verifies
 from tests.testkit.nodes import split_chain
 from tests.testkit.paths import verify_chain
+from tests.testkit.workload_agent import WorkloadAgent
 
 LEAF = "/v1/agent/connect/ca/leaf/api"
 
@@ -17,13 +23,13 @@ LEAF = "/v1/agent/connect/ca/leaf/api"
 def assert_signs_with_acls(node, sample):
     tokens = sample.facts["tokens"]
     (root,) = (each["RootCert"] for each in sample.facts["roots"]["Roots"] if each["Active"])
-    leaf, *_ = split_chain(node.get(LEAF, token=tokens["api"]["SecretID"]).json()["CertPEM"])
+    leaf, *chain = split_chain(node.get(LEAF, token=tokens["api"]["SecretID"]).json()["CertPEM"])
 
-    assert verify_chain(leaf, [], (root,), datetime.now(UTC)) is None
+    assert verify_chain(leaf, chain, (root,), datetime.now(UTC)) is None
     assert node.get(LEAF).status == node.get(LEAF, token=tokens["web"]["SecretID"]).status == 403
 
 
-@pytest.mark.parametrize("sample", [each for each in SAMPLES if len(each.names) > 1], ids=str)
+@pytest.mark.parametrize("sample", [each for each in SAMPLES if each.path.name == "builtin"], ids=str)
 def test_servers_that_stopped_at_different_entries_continue(sample, tmp_path):
     acl = tmp_path / "acl.hcl"  # the servers start without it
     acl.write_text('acl { enabled = true default_policy = "deny" }')
@@ -53,3 +59,85 @@ def test_a_backup_of_each_release_founds_a_cluster(sample, tmp_path):
         cluster.start_ready()
 
         assert_signs_with_acls(node, sample)
+
+
+def with_https(sample, directory, names, port):
+    settings, addresses = {"tls": {"auto": True}}, [address_of(name) for name in names]
+    cluster = Cluster(directory, names, secret=sample.secret, settings=settings, addresses=addresses, grows=True)
+    for node in cluster:
+        node.extra = [f"-https-port={port}"]
+    return cluster
+
+
+def copied_host(sample, directory, port):
+    """Copy the ``state_dir`` with the name of ``directory``, and return the flags of its agent. Only the port changes."""
+    state = shutil.copytree(sample.path / directory.name, directory / "state")
+    joined = state / "joined.json"
+    joined.write_text(re.sub(r':\d+"', f':{port}"', joined.read_text()))
+    return f"-state-dir={state}", "-service=web", f"-out={directory}/web"
+
+
+def await_leaf(directory, root):
+    file = directory / "web/cert.pem"
+    wait_for(f"a new leaf in {file}", lambda: (file.exists() and verifies(file.read_text(), {root})) or None)
+
+
+def assert_removals_outlast_a_restore(node, sample):
+    facts = sample.facts
+    assert node.put("/v1/snapshot", (sample.path / "before.snap").read_bytes(), token=MANAGEMENT).status == 200
+
+    roots, hosts = node.get("/v1/connect/ca/roots").json()["Roots"], node.get("/v1/acl/hosts", token=MANAGEMENT).json()
+    assert [each["ID"] for each in roots] == [facts["roots"]["ActiveRootID"]]
+    assert {each["ID"] for each in hosts} == {facts["hosts"]["host"], facts["hosts"]["handover"]}
+    refused = node.put(CONFIGURATION, {"Provider": "consul", "Config": facts["stolen"]}, token=MANAGEMENT)
+    assert (refused.status, "distrusted" in refused.text) == (400, True), refused.text
+
+
+@pytest.mark.parametrize("sample", REMOVALS, ids=str)
+def test_replaced_servers_continue_with_their_removals_hosts_and_csr(sample, tmp_path):
+    (port,), (root,), company = free_ports(1), sample.facts["roots"]["Roots"], Company.root(datetime.now(UTC), "Next")
+    host, handover = tmp_path / "host", tmp_path / "handover"
+    assert {json.loads(sample.files(name)["node.json"])["format"] for name in sample.names} == {3, 4}
+    with with_https(sample, tmp_path, sample.names, port) as cluster:
+        for node in cluster:
+            shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        for node in cluster.start_ready():
+            assert_signs_with_acls(node, sample)
+        cluster.wait_listed()
+        assert_removals_outlast_a_restore(node, sample)
+
+        with WorkloadAgent(handover, *copied_host(sample, handover, port)):
+            await_leaf(handover, root["RootCert"])
+
+        chain = company.sign(sample.facts["csr"]) + company.pem
+        assert node.put("/v1/connect/ca/install-chain", chain, token=MANAGEMENT).json()["Effect"] == "rotate"
+        with WorkloadAgent(host, *copied_host(sample, host, port)):
+            await_leaf(host, company.pem)
+
+
+@pytest.mark.parametrize("sample", REMOVALS, ids=str)
+def test_a_removed_server_stays_removed(sample, tmp_path):
+    with Cluster(tmp_path, secret=sample.secret) as cluster:
+        node = cluster.node("n2")
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start(node)
+
+        node.exit_code()
+        assert "was removed" in node.log.splitlines()[-1]
+
+
+@pytest.mark.parametrize("sample", REMOVALS, ids=str)
+def test_a_host_refuses_a_cluster_that_signs_with_a_withdrawn_root(sample, tmp_path):
+    (port,), host, log = free_ports(1), tmp_path / "host", tmp_path / "agent.log"
+    command = dies_with_us(agent_command("workload", *copied_host(sample, host, port)))
+    with with_https(sample, tmp_path, sample.names, port) as cluster, log.open("w") as output:
+        for node in cluster:
+            node.extra.append(f"-restore={sample.path / 'before.snap'}")
+        cluster.start_ready()
+        with subprocess.Popen(command, stdout=output, stderr=output) as agent:  # it may never be ready
+            try:
+                wait_for("the refusal", lambda: "withdraw that root again" in log.read_text() or None)
+            finally:
+                agent.kill()
+
+    assert not [file for file in host.glob("web/*.pem") if sample.facts["stolen"]["RootCert"] in file.read_text()]

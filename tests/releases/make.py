@@ -10,23 +10,40 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from tests.releases.samples import address_of
 from tests.testkit import openbao
-from tests.testkit.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, dies_with_us, keygen
+from tests.testkit.cluster import (
+    ACL_SETTINGS,
+    CONFIGURATION,
+    MANAGEMENT,
+    Cluster,
+    dies_with_us,
+    free_ports,
+    keygen,
+    wait_for,
+)
+from tests.testkit.company import Company
 from tests.testkit.nodes import operator_root
+
+CA = "/v1/connect/ca"
+START, DAYS = datetime(2020, 1, 1, tzinfo=UTC), 36500  # of the roots that tests sign with
 
 
 class Release(Cluster):
     """Servers of a release, and the folder for their samples."""
 
-    def __init__(self, program, directory, out, names):
+    def __init__(self, program, directory, out, names, *, https=False):
         self.program, self.out = program, out
         self.facts: dict[str, Any] = {"secret": keygen() if len(names) > 1 else None, "leaves": {}, "tokens": {}}
-        super().__init__(directory, names, settings={"acl": ACL_SETTINGS}, secret=self.facts["secret"])
+        self.flags = [f"-https-port={free_ports(1)[0]}"] if https else []
+        settings = {"acl": ACL_SETTINGS} | ({"tls": {"auto": True}} if https else {})
+        addresses = [address_of(name) for name in names] if https else ()
+        super().__init__(directory, names, settings=settings, secret=self.facts["secret"], addresses=addresses)
         self.last = self.nodes[-1]
         out.mkdir(parents=True)
         if self.has("audit"):
@@ -34,7 +51,7 @@ class Release(Cluster):
             self.last.config_file.write_text(json.dumps(json.loads(self.last.config_file.read_text()) | audit))
 
     def command(self, node):
-        return dies_with_us([self.program, "agent", f"-config-file={node.config_file}"])
+        return dies_with_us([self.program, "agent", f"-config-file={node.config_file}", *self.flags, *node.extra])
 
     def has(self, command):
         return subprocess.run([self.program, command, "-help"], capture_output=True, check=False).returncode == 0
@@ -67,6 +84,39 @@ class Release(Cluster):
         )
         self.run("workload", f"-config-file={file}", "-once")
 
+    def join(self, name):
+        """Join a host with a join string; its ``state_dir`` is the folder ``name``."""
+        file = self.directory / f"{name}.join"
+        flags = f"-http-addr={self.last.url}", f"-token={MANAGEMENT}", f"-description={name}", f"-out={file}"
+        self.run("acl", "join-token", "create", "-service=web", *flags)
+        self.run(*self._agent(name), f"-join-file={file}", "-once")
+        return next(each["ID"] for each in self.ask("GET", "/v1/acl/hosts").json() if each["Description"] == name)
+
+    def _agent(self, name):
+        return "workload", f"-state-dir={self.out / name}", "-service=web", f"-out={self.directory / name}"
+
+    @contextmanager
+    def agent(self, name):
+        """Run the agent of a joined host, and kill it at the end."""
+        with subprocess.Popen(dies_with_us([self.program, *self._agent(name)])) as process:
+            try:
+                yield
+            finally:
+                process.kill()
+
+    def await_file(self, file, condition):
+        wait_for(f"a change of {file}", lambda: condition(json.loads((self.out / file).read_text())) or None)
+
+    def active_root(self):
+        return next(each for each in self.ask("GET", f"{CA}/roots").json()["Roots"] if each["Active"])
+
+    def own_root(self, key):
+        domain = self.ask("GET", f"{CA}/roots").json()["TrustDomain"]
+        return operator_root(key, trust_domain=domain, start=START, days=DAYS)
+
+    def csr(self):
+        return self.ask("PUT", f"{CA}/csr").json()["CSR"]
+
     def record(self):
         """Make the last changes, then store a backup and the answers."""
         if self.has("workload"):
@@ -77,7 +127,7 @@ class Release(Cluster):
         self.facts |= {
             "at": int(time.time()),
             "deleted": deleted["SecretID"],
-            "roots": self.ask("GET", "/v1/connect/ca/roots").json(),
+            "roots": self.ask("GET", f"{CA}/roots").json(),
             "configuration": self.ask("GET", CONFIGURATION).json(),
         }
         (self.out / "facts.json").write_text(json.dumps(self.facts, indent=1) + "\n")
@@ -103,8 +153,7 @@ def builtin(release):
     release.ask("PUT", "/v1/snapshot", release.ask("GET", "/v1/snapshot").body)  # a restore shortens the log
     release.configure("consul", PrivateKeyBits=384)
     release.serve("db")
-    domain = release.ask("GET", "/v1/connect/ca/roots").json()["TrustDomain"]
-    own = operator_root("ec-256", trust_domain=domain, start=datetime(2020, 1, 1, tzinfo=UTC), days=36500)
+    own = release.own_root("ec-256")
     release.configure("consul", **own)
     release.configure("consul", **own, LeafCertTTL="48h")
     release.serve("api")
@@ -128,10 +177,72 @@ def vault(release):
         release.store()
 
 
+def removals(release):
+    """Three servers with HTTPS, below an external root. Roots, a host, n1 and n2 were removed, and a CSR is pending.
+
+    ``before.snap`` is older than all removals. ``host`` and ``handover`` are the ``state_dir`` of two joined hosts.
+    They cannot log in before the time of the sample, so that of 466be13d was made with the clock set back to 2024.
+    """
+    first = release.active_root()
+    release.facts["stolen"] = release.own_root("ec-384")
+    release.configure("consul", **release.facts["stolen"])
+    stolen = release.active_root()
+    release.serve("web")
+    hosts = release.facts["hosts"] = {name: release.join(name) for name in ("host", "handover", "deleted")}
+    (release.out / "before.snap").write_bytes(release.ask("GET", "/v1/snapshot").body)
+
+    company = Company.root(START, days=DAYS)
+    release.ask("PUT", f"{CA}/install-chain", company.sign(release.csr(), days=DAYS) + company.pem)
+    for action, root in (("withdraw", first), ("distrust", stolen), ("withdraw", stolen)):
+        release.ask("PUT", f"{CA}/{action}?root={root['ID']}")
+    release.ask("DELETE", f"/v1/acl/host/{hosts['deleted']}")
+    shutil.rmtree(release.out / "deleted")
+    discarded = release.csr()
+    release.ask("PUT", f"{CA}/csr?discard")
+    release.facts |= {"first": first, "discarded": discarded, "csr": release.csr()}
+
+    replace_servers(release)
+    lose_root(release)
+    release.serve("api")
+    release.record()
+    release.store()
+
+
+def replace_servers(release):
+    """Replace n1 and n2, until ``host`` knows that and the withdrawals. Only the second newcomer has format 4."""
+    with release.agent("host"):
+        for removed, name in zip(release.nodes[:2], ("n4", "n5"), strict=True):
+            added = release.newcomer(name, address=address_of(name))
+            release.start(added)
+            release.add(added)
+            release.remove(removed)
+            removed.exit_code()
+        release.await_file("host/state", lambda state: len(state["trust"]["withdrawn"]) == 2 and state["leaves"])
+        release.await_file("host/joined.json", lambda joined: removed.address not in str(joined["servers"]))
+    shutil.copytree(removed.data_dir, release.out / removed.name)
+
+
+def lose_root(release):
+    """Restore a backup from before a rotation, and kill the agent of ``handover`` while its leaf needs the lost root."""
+    backup = release.ask("GET", "/v1/snapshot").body
+    forced = {"Provider": "consul", "Config": release.own_root("ec-256"), "ForceWithoutCrossSigning": True}
+    release.ask("PUT", CONFIGURATION, forced)
+    release.facts["lost"] = release.active_root()
+    before = json.loads((release.out / "handover/state").read_text())["leaves"]
+    with release.agent("handover"):
+        release.await_file("handover/state", lambda state: state["leaves"] not in ({}, before))
+        release.ask("PUT", "/v1/snapshot", backup)
+        release.await_file("handover/state", lambda state: state["trust"]["handover"])
+
+
 def main(program, commit):
-    for story, names in ((builtin, ("n1", "n2", "n3")), (vault, ("n1",))):
+    three = "n1", "n2", "n3"
+    for story, names in ((builtin, three), (vault, ("n1",)), (removals, three)):
         out = Path(__file__).resolve().parent / commit / story.__name__
-        with tempfile.TemporaryDirectory() as scratch, Release(program, Path(scratch), out, names) as release:
+        with (
+            tempfile.TemporaryDirectory() as scratch,
+            Release(program, Path(scratch), out, names, https=story is removals) as release,
+        ):
             story(release.start_ready())
 
 

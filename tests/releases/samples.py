@@ -9,6 +9,11 @@ from tests.testkit.memory_disk import MemoryDisk
 FOLDER = Path(__file__).parent
 
 
+def address_of(name: str) -> str:
+    """Return the address of a server in a sample with HTTPS, where all servers have the same port."""
+    return f"127.0.0.{name.removeprefix('n')}"
+
+
 class Sample:
     """The files of one cluster, and the answers that its release gave."""
 
@@ -36,4 +41,5 @@ class Sample:
 
 
 SAMPLES = [Sample(file.parent) for file in sorted(FOLDER.glob("*/*/facts.json"))]
+REMOVALS = [each for each in SAMPLES if each.path.name == "removals"]
 FIRST_CLUSTER, FIRST_SINGLE = Sample(FOLDER / "8dec811/builtin"), Sample(FOLDER / "8dec811/vault")

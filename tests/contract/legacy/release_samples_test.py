@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import ssl
 from datetime import UTC, datetime
 
 import pytest
@@ -11,12 +12,13 @@ from caserver.acl.gate import TokenHasher
 from caserver.authority.ca_keys import open_root_key
 from caserver.cli import main
 from caserver.client.login import HostLogin
+from caserver.client.state_file import read_state
 from caserver.config.acl_settings import ACLSettings
 from caserver.fields import Secret
 from caserver.legacy.migration import any_export, migrate
 from caserver.node.snapshots import verify
 from caserver.pki.host_proof import checked_proof
-from caserver.pki.keys import load_private_key
+from caserver.pki.keys import load_private_key, public_key_der
 from caserver.raft.storage.recovery import export
 from caserver.state.acl import ACLMode, Grant
 from caserver.state.codec import decode_state
@@ -24,9 +26,10 @@ from caserver.state.ledger import leaves
 from caserver.state.machine import CAStateMachine
 from caserver.workload.files import read_files
 from caserver.workload.settings import Workload
-from tests.releases.samples import SAMPLES
+from tests.releases.samples import REMOVALS, SAMPLES
 from tests.testkit.fakes import ManualClock
 from tests.testkit.formats import open_stored
+from tests.testkit.invariants import verifies
 from tests.testkit.keys import key_pem
 from tests.testkit.openbao import ROOT_TOKEN
 
@@ -54,8 +57,11 @@ def samples_with(file):
     return pytest.mark.parametrize("sample", [each for each in SAMPLES if (each.path / file).exists()], ids=str)
 
 
-@samples_with("facts.json")
-@pytest.mark.parametrize("read", [from_directory, from_export, from_backup])
+from_each_file = pytest.mark.parametrize("read", [from_directory, from_export, from_backup])
+
+
+@pytest.mark.parametrize("sample", [each for each in SAMPLES if each not in REMOVALS], ids=str)
+@from_each_file
 class TestState:
     def test_roots_keep_their_keys(self, sample, read):
         state, answer = read(sample), sample.facts["roots"]
@@ -106,6 +112,32 @@ class TestState:
             assert [state.acl.policies[each].grants for each in token.policies] == [
                 (Grant("service", "write", service),)
             ]
+
+
+@pytest.mark.parametrize("sample", REMOVALS, ids=str)
+@from_each_file
+def test_removals_and_the_pending_csr_stay(sample, read):
+    state, facts = read(sample), sample.facts
+    barred = {each.pem: each.distrusted for each in state.removals.roots}
+    discarded = x509.load_pem_x509_csr(facts["discarded"].encode()).public_key()
+
+    assert barred == {facts["first"]["RootCert"]: False, facts["stolen"]["RootCert"]: True}
+    assert list(state.removals.hosts) == [facts["hosts"]["deleted"]]
+    assert state.removals.discarded_keys == (public_key_der(discarded),)
+    assert state.pending_key.csr == facts["csr"]
+
+
+@pytest.mark.parametrize("sample", REMOVALS, ids=str)
+@pytest.mark.parametrize("host", ["host", "handover"])
+def test_the_state_file_of_a_host_keeps_its_leaf_and_roots(sample, host, tmp_path):
+    roots = [*sample.facts["roots"]["Roots"], *([sample.facts["lost"]] if host == "handover" else [])]
+    shutil.copy(sample.path / host / "state", tmp_path)  # only its owner may read it
+
+    saved = read_state(tmp_path / "state")
+
+    assert saved.bundle is not None
+    assert set(saved.bundle.roots) == {ssl.PEM_cert_to_DER_cert(each["RootCert"]) for each in roots}
+    assert verifies(saved.leaves["web"].chain_pem, {roots[-1]["RootCert"]})
 
 
 @samples_with("backup.snap")
