@@ -1,4 +1,4 @@
-"""Real servers of several releases in one cluster. The former release is installed from the history."""
+"""Real servers of several releases in one cluster. Earlier releases are installed from the history."""
 
 import itertools
 import threading
@@ -12,18 +12,42 @@ from caserver.environment import release
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.raft.engine import SNAPSHOT_EVERY
 from tests.testkit.changing import check_load, replace_all, steady_load
-from tests.testkit.cluster import ACL_SETTINGS, ANSWERS_WITHIN, ENDS_WITHIN, MANAGEMENT, Cluster, run_cli, wait_for
+from tests.testkit.cluster import (
+    ACL_SETTINGS,
+    ANSWERS_WITHIN,
+    ENDS_WITHIN,
+    MANAGEMENT,
+    Cluster,
+    keygen,
+    run_cli,
+    wait_for,
+)
 from tests.testkit.handshake import Proxy, shake
 from tests.testkit.invariants import verifies
-from tests.testkit.other_releases import FORMER, FORMER_VERSION, altered, installed, prefix
+from tests.testkit.other_releases import (
+    FORMER,
+    FORMER_LEVEL,
+    FORMER_VERSION,
+    OLDEST,
+    OLDEST_VERSION,
+    altered,
+    installed,
+    prefix,
+)
 from tests.testkit.torture_load import CONNECT
 from tests.testkit.workload_agent import WorkloadAgent
 
 CURRENT: dict[str, str] = {}
 FINISH = "run `caserver operator upgrade finish`"
 LEAF = "/v1/agent/connect/ca/leaf/"
+ROOTS = "/v1/connect/ca/roots"
 WRITERS = 32  # concurrent writes share a flush
 PAUSE = 0.1  # seconds between two rounds of a client
+
+
+@pytest.fixture(scope="module")
+def oldest(tmp_path_factory):
+    return installed(OLDEST, tmp_path_factory.mktemp("oldest"))
 
 
 @pytest.fixture(scope="module")
@@ -176,55 +200,55 @@ def send_snapshot(traffic, node, program):
     assert node.log.count("wrote a snapshot") == written
 
 
-def check_unfinished(new, old, former):
+def check_unfinished(new, old, oldest):
     """Only n1 runs this release: that is a hint everywhere, and no fault."""
-    steps = f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}"
+    steps = f"upgrade n2 ({OLDEST_VERSION}), n3 ({OLDEST_VERSION}); then {FINISH}"
     assert steps in cli(new, "operator upgrade finish", code=1)
     assert steps in cli(new, "operator upgrade status")
     assert steps in cli(new, "operator raft add-peer n4 -address=127.0.0.1:1", code=1)
     assert FINISH in cli(old, "operator raft add-peer n4 -address=127.0.0.1:1", code=1)
     assert FINISH in cli(old, "operator raft remove-peer -id=n3", code=1)
-    assert f"{release()} on n1; {FORMER_VERSION} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
+    assert f"{release()} on n1; {OLDEST_VERSION} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
     assert [line.split()[-3:] for line in cli(new, "members").splitlines()[1:3]] == [
         [release(), "1", str(HIGHEST_LEVEL)],
-        [FORMER_VERSION, "1", "1"],
+        [OLDEST_VERSION, "1", "1"],
     ]
     assert read(new, "/v1/status/ready")["Degraded"] == []
     assert "ask an upgraded server" in cli(old, "operator upgrade status", code=1)
-    assert "FAIL" not in cli(old, "connect ca doctor") + cli(new, "connect ca doctor", program=former)
+    assert "FAIL" not in cli(old, "connect ca doctor") + cli(new, "connect ca doctor", program=oldest)
 
 
-def test_a_cluster_of_the_former_release_is_upgraded_under_traffic(tmp_path, former):
+def test_a_cluster_of_the_oldest_release_is_upgraded_under_traffic(tmp_path, oldest):
     connect = {"ca_config": {"csr_max_per_second": 0}}
     with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.prefix = prefix(oldest)
         cluster.start_ready()
-        (first_root,) = read(n1, "/v1/connect/ca/roots")["Roots"]
-        for name, program in (("old", former), ("new", CURRENT)):
+        (first_root,) = read(n1, ROOTS)["Roots"]
+        for name, program in (("old", oldest), ("new", CURRENT)):
             stack.enter_context(joined_agent(cluster, tmp_path / name, program))
         traffic = stack.enter_context(Traffic(cluster, [tmp_path / name / "files" for name in ("old", "new")]))
 
         traffic.replace(n1, CURRENT)
         lead(cluster, n2)
-        check_unfinished(n1, n2, former)
+        check_unfinished(n1, n2, oldest)
         write(n1, "/v1/connect/ca/rotate")
         lead(cluster, n1)
         write(n2, "/v1/connect/ca/rotate")
-        send_snapshot(traffic, n2, former)  # n3 stops here if its state has other bytes than the leader's
+        send_snapshot(traffic, n2, oldest)  # n3 stops here if its state has other bytes than the leader's
         lead(cluster, n3)
         send_snapshot(traffic, n2, CURRENT)
         traffic.replace(n3, CURRENT)
         assert level(n3) == 1
-        traffic.replace(n1, former)
-        assert f"upgrade n1 ({FORMER_VERSION})" in cli(n2, "operator upgrade finish", code=1)
+        traffic.replace(n1, oldest)
+        assert f"upgrade n1 ({OLDEST_VERSION})" in cli(n2, "operator upgrade finish", code=1)
         with traffic.replacing(n1, CURRENT):
             assert "start n1 (not connected" in cli(n2, "operator upgrade finish", code=1)
         assert f"Cluster level {HIGHEST_LEVEL};" in cli(cluster.followers()[0], "operator upgrade finish")
         assert [level(node) for node in cluster] == [HIGHEST_LEVEL] * 3
 
-        roots = read(n1, "/v1/connect/ca/roots")["Roots"]
+        roots = read(n1, ROOTS)["Roots"]
         active = {each["RootCert"] for each in roots if each["Active"]}
         wait_for(
             "new leaves of both agents", lambda: all(verifies(each.chain, active) for each in traffic.proxies()) or None
@@ -236,10 +260,94 @@ def test_a_cluster_of_the_former_release_is_upgraded_under_traffic(tmp_path, for
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
 
 
-def test_backups_and_the_former_release_before_and_after_the_finish(tmp_path, former):
+def replace_root(node, services):
+    """Replace the only root as after a theft, and wait until each service has the new one and a leaf of it."""
+    stolen = read(node, ROOTS)["ActiveRootID"]
+    for action in ("distrust", "withdraw"):
+        write(node, f"/v1/connect/ca/{action}?root={stolen}")
+    (root,) = (each["RootCert"] for each in read(node, ROOTS)["Roots"])
+
+    def has_moved(files):
+        return (files / "roots.pem").read_text() == root and verifies((files / "cert.pem").read_text(), {root})
+
+    wait_for("the new root at all agents", lambda: all(map(has_moved, services)) or None)
+
+
+def test_a_cluster_of_the_former_release_is_upgraded_with_agents_of_both_releases(tmp_path, former):
+    connect, services = {"ca_config": {"csr_max_per_second": 0}}, [tmp_path / name / "files" for name in ("old", "new")]
+    secret, settings = keygen(), {"acl": ACL_SETTINGS}
+    with Cluster(tmp_path, connect=connect, settings=settings, secret=secret) as cluster, ExitStack() as agents:
+        n1, n2, n3 = cluster
+        for node in cluster:
+            node.prefix = prefix(former)
+        cluster.start_ready()
+        for name, program in (("old", former), ("new", CURRENT)):
+            agents.enter_context(joined_agent(cluster, tmp_path / name, program))
+        replace_root(n1, services)
+
+        with Traffic(cluster, services) as traffic:
+            traffic.replace(n1, CURRENT)
+            for leader, asked in ((n2, n1), (n1, n2)):
+                lead(cluster, leader)
+                refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
+                assert f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}" in refused.text
+                traffic.flows()
+        replace_root(n2, services)  # without traffic: a withdrawal may fail a handshake
+        csr = write(n1, "/v1/connect/ca/csr").json()["CSR"]
+        assert "FAIL" not in cli(n2, "connect ca doctor") + cli(n1, "connect ca doctor", program=former)
+        with joined_agent(cluster, tmp_path / "during", CURRENT), Traffic(cluster, services) as traffic:
+            send_snapshot(traffic, n2, former)  # n3 stops here if its state has other bytes than the leader's
+            traffic.replace(n2, CURRENT)
+            traffic.replace(n3, CURRENT)
+            assert level(n3) == FORMER_LEVEL
+            (tmp_path / "before-finish.snap").write_bytes(n3.get("/v1/snapshot", token=MANAGEMENT).body)
+            assert write(n3, "/v1/operator/upgrade/finish").json()["Level"] == HIGHEST_LEVEL
+            traffic.flows()
+
+        assert write(n2, "/v1/connect/ca/csr").json()["CSR"] == csr
+        with joined_agent(cluster, tmp_path / "after", former):
+            replace_root(n3, [*services, tmp_path / "after/files"])
+        assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
+        cluster.stop(n3)
+        n3.prefix = prefix(former)
+        cluster.start(n3)
+        assert n3.exit_code() == 1
+        assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
+
+    with Cluster(tmp_path / "back", ["n1"], secret=secret, grows=True) as cluster:
+        (node,) = cluster
+        node.prefix, node.extra = prefix(former), [f"-restore={tmp_path}/before-finish.snap"]
+        cluster.start_ready()
+        assert write(node, "/v1/connect/ca/csr").json()["CSR"] == csr
+
+
+def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path, former):
+    state = tmp_path / "state"
+
+    def agent(service, program):
+        file = tmp_path / service / "workload.hcl"
+        file.parent.mkdir()
+        block = f'workload "{service}" {{ directory = "{file.parent}/files" }}'
+        file.write_text(f'servers = ["{node.url}"]\nstate_file = "{state}"\n{block}')
+        return WorkloadAgent(file.parent, f"-config-file={file}", environ=program)
+
+    with Cluster(tmp_path, ["n1"]) as cluster:
+        (node,) = cluster.start_ready()
+        backup = node.get("/v1/snapshot").body
+        write(node, "/v1/connect/ca/rotate")
+        both = [each["RootCert"] for each in read(node, ROOTS)["Roots"]]
+        with agent("web", former):
+            write(node, "/v1/snapshot", backup)
+            wait_for("the handover", lambda: (state.exists() and "drop_at" in state.read_text()) or None)
+
+        with agent("db", CURRENT):  # another service, so it is ready only after an answer of the server
+            assert [each in (tmp_path / "db/files/roots.pem").read_text() for each in both] == [True, True]
+
+
+def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, oldest):
     with Cluster(tmp_path) as cluster:
         n1, n2, n3 = cluster
-        n3.prefix = prefix(former)
+        n3.prefix = prefix(oldest)
         linked(cluster.start_ready())
         assert level(n1) == 1, "a new cluster begins at the level that all its servers know"
         before = n1.get("/v1/snapshot").body
@@ -251,7 +359,7 @@ def test_backups_and_the_former_release_before_and_after_the_finish(tmp_path, fo
         assert level(n3) == HIGHEST_LEVEL
 
         cluster.stop(n3)
-        n3.prefix = prefix(former)
+        n3.prefix = prefix(oldest)
         cluster.start(n3)
         assert n3.process is not None
         assert n3.process.wait(ENDS_WITHIN) == 1
@@ -260,10 +368,10 @@ def test_backups_and_the_former_release_before_and_after_the_finish(tmp_path, fo
 
         cluster.stop(n3)
         n3.wipe()
-        n3.prefix, n3.extra = prefix(former), ["-rejoin"]
+        n3.prefix, n3.extra = prefix(oldest), ["-rejoin"]
         cluster.start(n3)
         cluster.wait_for_log("run the same release of caserver on both", n3)
-        both = f"n3 runs caserver {FORMER_VERSION}, this server runs {release()}"
+        both = f"n3 runs caserver {OLDEST_VERSION}, this server runs {release()}"
         wait_for("the conflict", lambda: both in str(read(n2, "/v1/status/ready")) or None)
         assert wait_for("an answer", lambda: n3.try_get("/v1/status/ready")).status == 503
         assert n2.get(f"{LEAF}web").status == 200
@@ -271,11 +379,11 @@ def test_backups_and_the_former_release_before_and_after_the_finish(tmp_path, fo
         wait_for("the end of the conflict", lambda: both not in str(read(n2, "/v1/status/ready")) or None)
 
 
-def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path, former):
+def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path, oldest):
     with Cluster(tmp_path, connect=CONNECT, settings={"performance": {"raft_multiplier": 3}}) as cluster:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.prefix = prefix(oldest)
         cluster.start_ready()
         add = "operator raft add-peer n4 -address=127.0.0.1:" + str(cluster.newcomer("n4").server_port)
         for node in cluster:
@@ -296,7 +404,7 @@ def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path,
 
         for node in (n1, cluster.node("n6")):
             files = {file: file.read_bytes() for file in node.data_dir.iterdir()}
-            node.prefix, node.extra = prefix(former), []
+            node.prefix, node.extra = prefix(oldest), []
             cluster.start(node)
             assert node.exit_code() == 1
             assert "that wrote it" in node.log.splitlines()[-1]

@@ -11,7 +11,8 @@ import pytest
 
 from tests.testkit.cluster import ROOT
 
-FORMER, FORMER_VERSION = "41916ca", "0.1.0"
+OLDEST, OLDEST_VERSION = "41916ca", "0.1.0"  # the first release that can run beside this one
+FORMER, FORMER_VERSION, FORMER_LEVEL = "466be13d", "0.2.0", 2
 
 
 def installed(commit: str, directory: Path) -> dict[str, str]:
