@@ -12,6 +12,7 @@ def test_watching_a_follower_survives_the_loss_of_the_leader(tmp_path: Path) -> 
     with Cluster(tmp_path).start_ready() as cluster:
         leader, asked = cluster.leader(), cluster.followers()[0]
         asked.get("/v1/agent/connect/ca/leaf/web")
+        cluster.wait_applied()  # the command reads with ?stale
         command = agent_command("connect", "ca", "status", "-watch", f"-http-addr={asked.url}")
         with subprocess.Popen(dies_with_us(command), stdout=subprocess.PIPE, text=True) as watching:
             assert watching.stdout is not None

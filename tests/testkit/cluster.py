@@ -488,6 +488,11 @@ class Cluster:
 
         return wait_for("a leader that all name", agreed, within=within)
 
+    def wait_applied(self) -> None:
+        """Wait until every running server has applied all earlier writes; a write may be answered before that."""
+        for node in self.answering:
+            node.get("/v1/connect/ca/roots?consistent").json()
+
     def followers(self) -> list[Node]:
         leader = self.leader()
         return [node for node in self.answering if node is not leader]
