@@ -14,6 +14,7 @@ from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
+from caserver.cli.workload import EXEC_FLAGS
 from caserver.client import ClientSettings
 from caserver.config.interfaces import local_interfaces
 from caserver.errors import Corrupt
@@ -39,8 +40,9 @@ _HOST = (
     Flag("service", "Name of a service that runs on this host."),
     Flag("out", "Directory for its files, such as /run/caserver/web.", placeholder="path", key="directory"),
     Flag("socket", "Socket for the SPIFFE Workload API and Envoy's SDS, for root.", placeholder="path", key="socket"),
-    Flag("exec", "Command to run after each change of the files. It is started without a shell.", key="exec"),
+    *EXEC_FLAGS,
 )
+_PLACES = frozenset({"directory", "socket"})
 
 
 def _installed_text(folder: Path, config: AgentConfig) -> str:
@@ -187,7 +189,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         raise UsageError(f"-{unprintable[0]} has a control character")
     service, state = parsed.text("service"), machine.at(_STATE)
     block = {each.key: parsed.text(each.name) for each in _HOST if each.key and parsed.text(each.name)}
-    block |= {key: str(Path(value).absolute()) for key, value in block.items() if key != "exec"}
+    block |= {key: str(Path(value).absolute()) for key, value in block.items() if key in _PLACES}
     join_file = Path(parsed.text("join-file")).absolute() if parsed.text("join-file") else None
     machine.require(*_PRIVATE)
     servers = read_join(join_file).servers if join_file else ()
@@ -195,7 +197,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
     text, settings = _workload_file(machine, service, block, parsed.text("ca-file"))
     machine.shipped("caserver-workload.service", f"{_UNITS}/{machine.unit}.service", user="root")
-    for key in sorted(block.keys() - {"exec"}):
+    for key in sorted(block.keys() & _PLACES):
         place = Path(os.path.realpath(block[key] if key == "directory" else Path(block[key]).parent))
         if place.is_relative_to("/run/caserver"):
             continue

@@ -15,13 +15,32 @@ from caserver.client.client import variable
 if TYPE_CHECKING:
     from caserver.workload.settings import Settings
 
-_SERVICE = (
-    Flag("service", "Name of a service that runs on this host. Describe several services in a file."),
-    Flag("out", "Directory for its files: cert.pem, key.pem, roots.pem and combined.pem.", placeholder="path"),
+EXEC_FLAGS = (
     Flag(
         "exec",
         "Command to run after each change of the files, such as 'nginx -s reload'. It is started without a shell.",
+        key="exec",
     ),
+    Flag(
+        "exec-roots",
+        "Command to run in place of -exec when the roots change, for a program that reads them only at its start.",
+        key="exec_roots",
+    ),
+    Flag(
+        "exec-roots-spread",
+        "Longest time that -exec-roots waits, such as 3m. The default is 0s.",
+        key="exec_roots_spread",
+    ),
+    Flag(
+        "exec-roots-offset",
+        "Time of this host within the spread, such as 1m. Give each member of a cluster its own. The default is random.",
+        key="exec_roots_offset",
+    ),
+)
+_SERVICE = (
+    Flag("service", "Name of a service that runs on this host. Describe several services in a file."),
+    Flag("out", "Directory for its files: cert.pem, key.pem, roots.pem and combined.pem.", placeholder="path"),
+    *EXEC_FLAGS,
     Flag(
         "socket",
         "Socket for the SPIFFE Workload API and Envoy's SDS. Only your own user can open it.",
@@ -68,11 +87,10 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
         parsed, {"ca_file": "ca-file", "token_file": "token-file", "join_file": "join-file", "state_dir": "state-dir"}
     )
     workload = _paths(parsed, {"directory": "out", "socket": "socket"})
-    if parsed.text("exec"):
-        workload["exec"] = parsed.text("exec")
+    workload |= {each.key: parsed.text(each.name) for each in EXEC_FLAGS if parsed.text(each.name)}
     service = parsed.text("service")
     if workload and not service:
-        raise UsageError("-out, -socket and -exec need -service")
+        raise UsageError("-out, -socket, -exec and -exec-roots need -service")
     return read_settings(
         parsed.texts("config-file"),
         flags=flags,

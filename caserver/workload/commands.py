@@ -2,19 +2,22 @@
 
 One command runs at a time. Equal commands of several services run once. A command that fails is repeated until it succeeds.
 Two runs of a command are some seconds apart: HAProxy, for one, ignores a signal that comes while it still follows the last.
+
+A restart is the command for changed roots. The program then reads all its files, so it needs no reload for earlier changes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import shlex
 import signal
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import structlog
 
@@ -30,12 +33,20 @@ _RETRY = (5.0, 300.0)  # seconds until the first and the last repetition; double
 _log = structlog.get_logger("caserver.workload")
 
 
+@dataclass(slots=True, eq=False)
+class _Reload:
+    command: Command
+    service: str
+    at: float  # monotonic; the earliest time
+    done: Callable[[], None]
+
+
 @dataclass(slots=True)
-class _Waiting:
-    at: float = 0.0  # monotonic
-    delays: dict[str, float] = field(default_factory=dict)  # service -> monotonic end of its delay
-    backoff: Backoff = field(default_factory=lambda: Backoff(*_RETRY))
-    done: list[Callable[[], None]] = field(default_factory=list)
+class _Restart:
+    command: Command
+    change: str
+    at: float  # monotonic; the latest time, or infinity while it runs
+    done: Callable[[], None]
 
 
 class Commands:
@@ -45,61 +56,105 @@ class Commands:
         """``execute`` runs a command and returns why it failed, or an empty text."""
         self._clock = clock
         self._execute = execute
-        self._waiting: dict[Command, _Waiting] = {}
+        self._reloads: list[_Reload] = []
+        self._restarts: dict[str, _Restart] = {}  # by service
+        self._tried: dict[Command, Backoff] = {}  # those that run or have failed
         self._free: dict[Command, float] = {}  # monotonic; when a command may run again
         self._added = asyncio.Event()
 
     @property
     def waiting(self) -> tuple[Command, ...]:
-        """The commands that have not succeeded yet."""
-        return tuple(self._waiting)
+        """The commands that have not succeeded yet, without restarts that wait for their time."""
+        now = self._clock.monotonic()
+        restarts = [each.command for each in self._restarts.values() if each.at <= now or each.command in self._tried]
+        return tuple(dict.fromkeys(restarts + [each.command for each in self._reloads]))
 
     def keep(self, commands: Collection[Command]) -> None:
         """Drop the commands that the settings do not have any more."""
-        self._waiting = {each: waiting for each, waiting in self._waiting.items() if each in commands}
+        self._reloads = [each for each in self._reloads if each.command in commands]
+        self._restarts = {service: each for service, each in self._restarts.items() if each.command in commands}
+        self._tried = {each: backoff for each, backoff in self._tried.items() if each in commands}
 
     def add(self, command: Command, done: Callable[[], None], *, service: str = "", delay: float = 0.0) -> None:
         """Run a command when the latest ``delay`` of each service is over, and call ``done`` when it has succeeded."""
-        waiting = self._waiting.setdefault(command, _Waiting())
-        waiting.delays[service] = self._clock.monotonic() + delay
-        waiting.at = max(waiting.delays.values())
-        waiting.done.append(done)
+        at = self._clock.monotonic() + delay
+        for each in self._reloads:
+            if each.command == command and (each.service == service or command in self._tried):
+                each.at = at
+        self._reloads.append(_Reload(command, service, at, done))
+        self._added.set()
+
+    def restart(self, command: Command, done: Callable[[], None], *, service: str, change: str, delay: float) -> None:
+        """Run a command once for a ``change`` of the roots: after ``delay``, unless an earlier run is planned."""
+        now, before = self._clock.monotonic(), self._restarts.get(service)
+        at = min(now + delay, before.at if before else math.inf)
+        if before is None or before.change != change:
+            _log.info("roots changed", service=service, command=shlex.join(command), run_after=max(0, round(at - now)))
+        self._restarts[service] = _Restart(command, change, at, done)
         self._added.set()
 
     async def run(self) -> None:
         """Run the commands when they are due, until cancelled."""
         while True:
-            self._added.clear()
-            command = min(self._waiting, key=self._due, default=None)
-            if command is None:
-                await self._added.wait()
-            elif (pause := self._due(command) - self._clock.monotonic()) > 0:
-                await wait_at_most(self._clock, pause, self._added.wait())
-            else:
+            if command := await self._next():
                 await self.run_one(command)
+            else:
+                await self._added.wait()
 
-    def _due(self, command: Command) -> float:
-        return max(self._waiting[command].at, self._free.get(command, 0.0))
+    async def run_once(self) -> bool:
+        """Run the commands when they are due, but repeat none that fails; return whether all succeeded."""
+        failed: list[Command] = []
+        while command := await self._next(without=failed):
+            if not await self.run_one(command):
+                failed.append(command)
+        return not failed
+
+    async def _next(self, without: Collection[Command] = ()) -> Command | None:
+        """Wait until a command is due, and prefer a restart; None if no command is left."""
+        while True:
+            self._added.clear()
+            now, reloads = self._clock.monotonic(), dict[Command, float]()
+            for reload in self._reloads:
+                reloads[reload.command] = max(reload.at, reloads.get(reload.command, now))
+            wanted = [*((each.command, each.at) for each in self._restarts.values()), *reloads.items()]
+            due = [(each, max(at, now, self._free.get(each, now))) for each, at in wanted if each not in without]
+            if not due:
+                return None
+            command, at = min(due, key=lambda each: each[1])
+            if at <= now:
+                return command
+            await wait_at_most(self._clock, at - now, self._added.wait())
 
     async def run_one(self, command: Command) -> bool:
         """Run a waiting command; return whether it succeeded."""
-        waiting = self._waiting[command]
-        done, waiting.done = waiting.done, []  # the files may change again in the meantime
+        # The files may change again in the meantime; this run counts only for what is known now.
+        restarts = {service: each for service, each in self._restarts.items() if each.command == command}
+        reloads = [each for each in self._reloads if each.command == command or each.service in restarts]
+        for restart in restarts.values():
+            restart.at = math.inf
+        backoff = self._tried.setdefault(command, Backoff(*_RETRY))
         problem = await self._execute(command)
         self._free[command] = self._clock.monotonic() + _PAUSE
-        if not problem:
-            _log.info("command succeeded", command=shlex.join(command))
-            for each in done:
-                each()
-            waiting.backoff.reset()
-            if command in self._waiting and not self._waiting[command].done:
-                del self._waiting[command]
-            return True
-        pause = waiting.backoff.next()
-        waiting.done[:0] = done
-        waiting.at = self._clock.monotonic() + pause
-        _log.warning("command failed", command=shlex.join(command), problem=problem, retry_after=pause)
-        return False
+        if problem:
+            self._postpone(command, pause := backoff.next())
+            _log.warning("command failed", command=shlex.join(command), problem=problem, retry_after=pause)
+            return False
+        _log.info("command succeeded", command=shlex.join(command))
+        self._tried.pop(command, None)
+        for reload in reloads:
+            reload.done()
+        self._reloads = [each for each in self._reloads if each not in reloads]
+        for service, restart in restarts.items():
+            restart.done()
+            if self._restarts.get(service, restart).change == restart.change:
+                self._restarts.pop(service, None)
+        return True
+
+    def _postpone(self, command: Command, pause: float) -> None:
+        pending: list[_Reload | _Restart] = [*self._reloads, *self._restarts.values()]
+        for each in pending:
+            if each.command == command:
+                each.at = self._clock.monotonic() + pause
 
 
 async def execute(command: Command, limit: float = TIMEOUT) -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import zlib
 from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
@@ -16,7 +18,7 @@ from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.certificates import format_time
 from caserver.workload.attestation import Source
 from caserver.workload.commands import Commands
-from caserver.workload.files import are_written, is_applied, read_files, set_applied, write_files
+from caserver.workload.files import are_written, is_applied, read_files, roots_change, set_applied, write_files
 from caserver.workload.settings import Workload
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
@@ -76,7 +78,9 @@ class Delivery:
 
     def is_ready(self, workload: Workload) -> bool:
         """Whether a service has an identity that works."""
-        return self.held(workload).is_sound and self.seconds_left(workload) > 0
+        held = self.held(workload)
+        has_begun = held.leaf is not None and held.leaf.not_before <= self._clock.now().timestamp()
+        return held.is_sound and has_begun and self.seconds_left(workload) > 0
 
     def missing(self) -> list[str]:
         """Return the services without their newest leaf."""
@@ -126,16 +130,44 @@ class Delivery:
         if is_same and await self._workers.run(are_written, workload, directory, leaf, bundle):
             return ""
         try:
+            is_first = self.held(workload).leaf is None and await self._workers.run(read_files, workload) is None
             version = await self._workers.run(write_files, workload, directory, leaf, bundle)
-            if workload.command and not is_applied(directory, version):
-                delay = 0.0 if bundle.accepts(leaf) else _LEAF_TIME
-                done = partial(set_applied, directory, version)
-                self._commands.add(workload.command, done, service=workload.service, delay=delay)
+            written = Held(leaf, bundle, bundle.accepts(leaf))
+            self._order_commands(workload, directory, version, written, is_first=is_first)
         except (OSError, ValueError) as exc:
             return str(exc)
         if is_same:
             _log.warning("files written again", service=workload.service, directory=directory)
         return ""
+
+    def _order_commands(
+        self, workload: Workload, directory: Path, version: str, written: Held, *, is_first: bool
+    ) -> None:
+        """Order the commands that have not succeeded for a version of the files."""
+        before, delay = self.held(workload), 0.0 if written.is_sound else _LEAF_TIME
+        if change := roots_change(directory) if workload.roots_command else "":
+            # The first files usually come before the program starts; a later restart would be needless.
+            wait = 0.0 if is_first else _until_restart(workload, change, self._clock.now().timestamp())
+            done = partial(set_applied, directory, version, change)
+            self._commands.restart(
+                workload.roots_command, done, service=workload.service, change=change, delay=max(wait, delay)
+            )
+            if before.leaf == written.leaf and before.bundle not in (None, written.bundle):
+                return  # only the roots are new
+        if workload.command and not is_applied(directory, version):
+            done = partial(set_applied, directory, version)
+            self._commands.add(workload.command, done, service=workload.service, delay=delay)
+
+
+def _until_restart(workload: Workload, change: str, now: float) -> float:
+    """Return the seconds until the offset of this host in the periods of the spread.
+
+    Periods follow the clock. Delays that count from a change would let two hosts meet after two changes.
+    """
+    spread, offset = workload.roots_spread, workload.roots_offset
+    if offset is None:
+        offset = spread * zlib.crc32(os.fsencode(change.partition(" ")[0])) / (1 << 32)
+    return (offset - now) % spread if spread else 0.0
 
 
 def _found(workload: Workload, identities: Identities, error: str) -> Held:

@@ -45,6 +45,8 @@ _PREFIX = ".caserver-"  # of the names of versions
 _LINK = f"{_PREFIX}link"
 _DRAFT = f"{_PREFIX}draft"  # a version until it is complete
 _APPLIED = f"{_PREFIX}applied"  # a link to the version for which the command has succeeded
+# A link that names the first and the last version with other roots since ``exec_roots`` succeeded, and its value then.
+_ROOTS_CHANGED, _ROOTS_APPLIED = f"{_PREFIX}roots-changed", f"{_PREFIX}roots-applied"
 
 
 def read_identities(workloads: Iterable[Workload], newer: Identities) -> Identities:
@@ -101,6 +103,9 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
             keystores = {} if password is None else _keystores(leaf, bundle, password)
             shutil.rmtree(_DRAFT, ignore_errors=True, dir_fd=top)
             _write_version(top, _DRAFT, workload, texts | keystores)
+            if (former or workload.roots_command) and _written_roots(directory) != set(bundle.roots):
+                first = _roots_change(top).partition(" ")[0][: len(version)] or version
+                _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
             with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
                 os.unlink(_APPLIED, dir_fd=top)
             shutil.rmtree(version, ignore_errors=True, dir_fd=top)
@@ -125,10 +130,34 @@ def is_applied(directory: Path, version: str) -> bool:
         return _target(top, _APPLIED) == version
 
 
-def set_applied(directory: Path, version: str) -> None:
-    """Note that the command has succeeded for a version. Without this note, it runs again after a restart."""
+def set_applied(directory: Path, version: str, change: str = "") -> None:
+    """Note that a command has succeeded for a version and a ``roots_change``. Otherwise it runs again after a restart."""
     with contextlib.suppress(OSError), opened(directory) as top:
         _link(top, _APPLIED, version)
+        if change:
+            _link(top, _ROOTS_APPLIED, change)
+
+
+def roots_change(directory: Path) -> str:
+    """Return a name for the changes of the roots since ``exec_roots`` succeeded; empty if there are none.
+
+    Its first word differs between hosts, and stays with further changes.
+    """
+    with opened(directory) as top:
+        return _roots_change(top)
+
+
+def _roots_change(top: int) -> str:
+    change = _target(top, _ROOTS_CHANGED)
+    return "" if change == _target(top, _ROOTS_APPLIED) else change
+
+
+def _written_roots(directory: Path) -> set[bytes]:
+    try:
+        roots = read_all(read_regular(directory / _CURRENT / ROOTS).decode("ascii"))
+    except (OSError, ValueError):
+        return set()
+    return {each.public_bytes(Encoding.DER) for each in roots}
 
 
 def _version(workload: Workload, password: bytes | None, texts: Iterable[bytes]) -> str:
@@ -219,10 +248,11 @@ def _target(top: int, name: str) -> str:
 
 def _link(top: int, name: str, target: str) -> None:
     """Let a link lead to ``target``; one rename replaces whatever has this name."""
+    draft = f"{_LINK}-{name}"  # a command may end while another thread writes files
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(_LINK, dir_fd=top)
-    os.symlink(target, _LINK, dir_fd=top)
-    os.rename(_LINK, name, src_dir_fd=top, dst_dir_fd=top)
+        os.unlink(draft, dir_fd=top)
+    os.symlink(target, draft, dir_fd=top)
+    os.rename(draft, name, src_dir_fd=top, dst_dir_fd=top)
 
 
 @contextlib.contextmanager

@@ -238,8 +238,8 @@ class Agent:
             if missing := ", ".join(self._delivery.missing()):
                 _log.error("services have no new certificate yet", services=missing, waited_seconds=ONCE_WITHIN)
             await self._save_state()
-            succeeded = [await self._commands.run_one(each) for each in self._commands.waiting]  # also for roots alone
-            return 0 if all(succeeded) and not missing and not self._is_unsaved else EXIT_FAILED
+            succeeded = await self._commands.run_once()  # also for roots alone
+            return 0 if succeeded and not missing and not self._is_unsaved else EXIT_FAILED
         finally:
             delivering.cancel()
             await self._close()
@@ -314,7 +314,7 @@ class Agent:
             self._feed.close()
             before = self._feed.identities  # may be newer than those that the event loop has seen
         self._delivery.workloads = settings.workloads
-        self._commands.keep({each.command for each in settings.workloads})
+        self._commands.keep({command for each in settings.workloads for command in (each.command, each.roots_command)})
         self._owners.clear()
         self._owners.update(settings.owners)
         self._start_feed(settings, await recall_in_time(settings, before, self._clock, self._workers))

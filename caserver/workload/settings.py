@@ -30,6 +30,7 @@ _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 # Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
 _OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")
 _KEY_MODE = 0o600
+_SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
 _UNMAPPED_USER = 65534
 
@@ -45,6 +46,9 @@ class Workload(Struct, frozen=True):
     key_mode: int = _KEY_MODE
     command: tuple[str, ...] = ()  # after a change of the files
     pkcs12_password_file: Path | None = None
+    roots_command: tuple[str, ...] = ()  # in place of ``command`` after a change of the roots
+    roots_spread: float = 0.0  # seconds that it waits at most
+    roots_offset: float | None = None  # its time in each period of that length; None: at random
 
     @property
     def own_socket(self) -> UnixSocket | None:
@@ -210,9 +214,13 @@ def _workload(service: str, fields: Fields) -> Workload:
         socket=_socket(fields),
         directory=_path(fields, "directory"),
         key_mode=read_mode(fields, "key_mode") or _KEY_MODE,
-        command=_command(fields),
+        command=_command(fields, "exec"),
         pkcs12_password_file=_path(fields, "pkcs12_password_file"),
+        roots_command=_command(fields, "exec_roots"),
+        roots_spread=_seconds(fields, "exec_roots_spread") or 0.0,
+        roots_offset=_seconds(fields, "exec_roots_offset"),
     )
+    _check_spread(workload, fields)
     try:
         check_service_name(service)
     except InvalidRequest as exc:
@@ -223,27 +231,45 @@ def _workload(service: str, fields: Fields) -> Workload:
         )
     if workload.key_mode & 0o007:
         fields.fault("key_mode", "everybody could read the private key", 'use "0600", or "0640" with a group')
-    for key in ("key_mode", "exec", "pkcs12_password_file"):
+    for key in ("key_mode", "exec", "exec_roots", "pkcs12_password_file"):
         if workload.directory is None and fields.has(key):
             fields.fault(key, "has no meaning without files", "set directory, too")
     return workload
 
 
-def _command(fields: Fields) -> tuple[str, ...]:
+def _command(fields: Fields, key: str) -> tuple[str, ...]:
     """Return a program with its arguments, given as a list or as one text with quotes like those of a shell."""
-    given = fields.texts("exec")
-    if isinstance(fields.raw("exec"), str):
+    given = fields.texts(key)
+    if isinstance(fields.raw(key), str):
         if operator := _OPERATOR.search(_QUOTED.sub("_", given[0])):
             remedy = "write sh -c 'COMMAND', or put it in quotes if it is an argument"
-            fields.fault("exec", f'"{operator[0]}" needs a shell, and the command runs without one', remedy)
+            fields.fault(key, f'"{operator[0]}" needs a shell, and the command runs without one', remedy)
         try:
             given = tuple(shlex.split(given[0]))
         except ValueError as exc:
-            fields.fault("exec", f"cannot be split into arguments: {exc}", "give a list of texts")
+            fields.fault(key, f"cannot be split into arguments: {exc}", "give a list of texts")
             return ()
     if given and shutil.which(given[0]) is None:
-        fields.fault("exec", f"there is no program {given[0]}", "give its path; it is started without a shell")
+        fields.fault(key, f"there is no program {given[0]}", "give its path; it is started without a shell")
     return given
+
+
+def _seconds(fields: Fields, key: str) -> float | None:
+    """Return a duration of the spread; None if it is missing or has a fault."""
+    given = fields.raw(key)
+    if given and type(given) in (int, float):  # it would count as nanoseconds
+        fields.fault(key, f"{given} has no unit", f'write "{given}s" for seconds')
+        return None
+    seconds = fields.duration(key, -1.0, low=0, high=_SPREAD_MAX)
+    return None if seconds < 0 else seconds
+
+
+def _check_spread(workload: Workload, fields: Fields) -> None:
+    if workload.roots_spread and not workload.roots_command:
+        fields.fault("exec_roots_spread", "has no meaning without exec_roots", "set exec_roots, too")
+    if workload.roots_offset is not None and workload.roots_offset >= workload.roots_spread:
+        problem = f'"{fields.raw("exec_roots_offset")}" is not below exec_roots_spread'
+        fields.fault("exec_roots_offset", problem, 'for three hosts, use the spread "3m" with "0s", "1m" and "2m"')
 
 
 def _path(fields: Fields, key: str) -> Path | None:

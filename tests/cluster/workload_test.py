@@ -242,8 +242,8 @@ def test_one_certificate_is_written_once(tmp_path: Path) -> None:
     out = tmp_path / "tls"
     with serving(FakeCA()) as address:
         command = ("workload", f"-http-addr={address}", "-service=web", f"-out={out}", "-once")
-        done = run_cli(*command, "-exec=true")
-        failed = run_cli(*command, "-exec=false")
+        done = run_cli(*command, "-exec=false", "-exec-roots=true")
+        failed = run_cli(*command, "-exec=false", "-exec-roots=true")
 
     assert done.returncode == 0, done.stderr
     assert (out / "combined.pem").stat().st_mode & 0o777 == 0o600

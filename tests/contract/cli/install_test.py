@@ -289,7 +289,8 @@ def join_flag(admin, tmp_path_factory):
 
 def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
     command = r"""sh -c 'echo "${HOME} $${x} %{y} \n ä"'"""
-    words = (*WEB, f"-exec={command}")
+    words = (*WEB, f"-exec={command}", "-exec-roots=true", "-exec-roots-spread=3m")
+    commands = {"exec": command, "exec_roots": "true", "exec_roots_spread": "3m"}
     flag, before = join_flag(), system.files()
     system.workload("-dry-run", flag, *words)
     assert system.files() == before
@@ -298,7 +299,7 @@ def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
 
     assert read(system.root / WORKLOAD).values == {
         "state_dir": "/var/lib/caserver-workload",
-        "workload": {"web": {"directory": "/run/caserver/web", "exec": command}},
+        "workload": {"web": {"directory": "/run/caserver/web", **commands}},
     }
     assert "ExecStart=/opt/ca/bin/caserver workload" in system.running
     before = system.files()

@@ -51,3 +51,10 @@ def test_the_environment_names_server_and_token() -> None:
 def test_files_need_the_name_of_a_service() -> None:
     with pytest.raises(UsageError, match="need -service"):
         read("-out=/run/web")
+
+
+def test_flags_describe_the_command_for_roots() -> None:
+    flags = "-exec-roots=true x", "-exec-roots-spread=3m", "-exec-roots-offset=0s"
+    (found,) = read("-service=web", "-out=/run/web", *flags).workloads
+
+    assert (found.roots_command, found.roots_spread, found.roots_offset) == (("true", "x"), 180, 0)

@@ -187,6 +187,13 @@ async def test_a_service_with_an_expired_leaf_is_not_ready(tmp_path: Path) -> No
         assert (rig.delivery.is_ready(web(tmp_path)), rig.delivery.seconds_left(web(tmp_path))) == (False, 0)
 
 
+async def test_a_service_is_not_ready_before_its_leaf_is_valid(tmp_path: Path) -> None:
+    async with delivering(Host("web"), web(tmp_path)) as rig:
+        rig.clock.jump(-3600)
+
+        assert not rig.delivery.is_ready(web(tmp_path))
+
+
 async def test_a_service_without_a_new_leaf_still_gets_new_roots(tmp_path: Path) -> None:
     host = Host("web")
     leaf = host.identities.leaves["web"]

@@ -206,3 +206,20 @@ def test_an_operator_in_quotes_or_inside_a_word_is_an_argument(command: object, 
     found = read_settings([], client=CLIENT, workloads={"web": {"directory": "/web", "exec": command}})
 
     assert found.workloads[0].command == ("true", *arguments)
+
+
+@pytest.mark.parametrize(
+    ("given", "fault"),
+    [
+        ({"exec_roots": "true && true"}, 'exec_roots: "&&" needs a shell'),
+        ({"exec_roots": [], "exec_roots_spread": "1m"}, "exec_roots_spread: has no meaning without exec_roots"),
+        ({"exec_roots_spread": "2h"}, "exec_roots_spread: .*1h"),
+        ({"exec_roots_spread": 60}, 'exec_roots_spread: 60 has no unit.*"60s"'),
+        ({"exec_roots_spread": "1m", "exec_roots_offset": 20}, "exec_roots_offset: 20 has no unit"),
+        ({"exec_roots_spread": "1m", "exec_roots_offset": "60s"}, "exec_roots_offset: .* is not below"),
+        ({"exec_roots_offset": "0s"}, "exec_roots_offset: .* is not below"),
+    ],
+)
+def test_faults_of_the_command_for_roots(given: dict[str, object], fault: str) -> None:
+    with pytest.raises(InvalidConfig, match=fault):
+        read_settings([], client=CLIENT, workloads={"web": {"directory": "/web", "exec_roots": "true", **given}})
