@@ -54,6 +54,8 @@ class ACL:
 
     def full_id(self, failure: str, kind: str, given: str) -> str:
         """Return the ID that begins with ``given``; CommandFailed unless there is exactly one."""
+        if not given:  # perhaps an empty variable of a script; every ID begins with it
+            raise CommandFailed(f"{failure}: the {kind} ID is empty; give the ID, or a unique prefix")
         if len(given) == _UUID_LENGTH:
             return given
         name, path = _LISTS[kind]

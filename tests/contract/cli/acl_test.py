@@ -140,6 +140,9 @@ def test_create_token_sends_policies_and_service_identities(session: Session) ->
     ("words", "text"),
     [
         (("token", "create"), "Cannot create a token without specifying -policy-name"),
+        (("token", "create", "-policy-id="), "Error resolving policy ID : the policy ID is empty"),
+        (("token", "delete", "-id="), "Must specify the -id parameter"),
+        (("policy", "delete", "-id="), "Must specify either the -id or -name parameters"),
         (("token", "read"), "Must specify the -id parameter"),
         (("token", "delete"), "Must specify the -id parameter"),
         (("token", "update"), "Cannot update a token without specifying the -id parameter"),
