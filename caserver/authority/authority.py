@@ -22,7 +22,7 @@ from caserver.acl.gate import UNKNOWN_ACCESSOR, Gate, admit, recorded
 from caserver.acl.permissions import SERVICE_WRITE, Caller
 from caserver.authority.access.tokens import Tokens
 from caserver.authority.ca_keys import CAKeys
-from caserver.authority.clock_guard import ClockGuard
+from caserver.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.initialization import REMEDY, Initialization
 from caserver.authority.leaves.checks import Checker, Checks
@@ -284,7 +284,8 @@ class Authority:
             self._retry_now.clear()
             if await self._try_to_start():
                 break
-            await first(self._clock.sleep(backoff.next()), self._retry_now.wait())
+            pause = backoff.next(at_most=CHECK_EVERY if self.clock_guard.fault() else RETRY_MAX)
+            await first(self._clock.sleep(pause), self._retry_now.wait())
             if self._retry_now.is_set():
                 backoff.reset()
         await self._maintenance.run()

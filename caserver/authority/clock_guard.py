@@ -10,6 +10,7 @@ watched for ``STEADY`` seconds.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 
@@ -36,6 +37,7 @@ class ClockGuard:
         self._watched_from: float | None = None  # monotonic time of the first check
         self._faulty_at: float | None = None  # monotonic time of the latest difference
         self._reason = ""
+        self.was_wrong = asyncio.Event()  # maintenance clears it when it has planned anew
 
     def fault(self) -> str | None:
         """Return why the clock cannot be trusted now; None if it can."""
@@ -91,4 +93,5 @@ class ClockGuard:
 
     def _distrust(self, now: float, reason: str) -> None:
         self._faulty_at = now
+        self.was_wrong.set()
         self._reason = f"{reason}: correct it; signing and rotations resume after it has been steady for {STEADY:g} s"

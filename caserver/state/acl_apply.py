@@ -46,7 +46,14 @@ from caserver.state.commands import (
 from caserver.state.ledger import without
 from caserver.state.login import HOST_METHOD, AuthMethod, BindingRule, Host
 from caserver.state.model import CAState, Index, RequestRecord
-from caserver.state.removals import REMOVALS_LEVEL, bar_host, may_create_initial, with_initial
+from caserver.state.removals import (
+    HOST_KEYS_LEVEL,
+    REMOVALS_LEVEL,
+    bar_host,
+    key_conflict,
+    may_create_initial,
+    with_initial,
+)
 from caserver.state.request_ids import refuse_duplicate, with_request
 
 MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other results are IDs, which have no space
@@ -71,13 +78,17 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     record = RequestRecord(command.at, index, subject)
     requests = with_request(state, command.request_id, record)
     if (deleted := _deleted_host(state.acl, command)) is not None:
-        state = bar_host(state, deleted)
+        state = bar_host(replace(state, acl=acl), deleted)
     if isinstance(command, DeleteToken) and (token := state.acl.tokens[subject]).description == INITIAL_DESCRIPTION:
         state = with_initial(state, token.secret_hash)
     return replace(state, index=index, acl=replace(acl, index=index), requests=requests), Applied(index)
 
 
 def _changed(state: CAState, command: _Write, index: Index) -> Refused | _Changed:
+    if isinstance(command, SetHost) and state.level >= HOST_KEYS_LEVEL:  # the leader may have decided before a deletion
+        conflict = key_conflict(state, command.host.credential, command.host.services)
+        if conflict:
+            return Refused(Reason.STALE_INDEX, conflict)
     if isinstance(command, LoginCommand):
         return _refuse_login_change(state.acl, command) or _with_login_change(state.acl, command, index)
     return _refuse_token_change(state, command) or _with_token_change(state.acl, command, index)
@@ -304,7 +315,7 @@ def _with_login_change(acl: ACLState, command: LoginCommand, index: Index) -> _C
 def _with_host(acl: ACLState, command: SetHost, index: Index) -> _Changed:
     host, known, token = command.host, acl.hosts.get(command.former), command.token
     other = acl.hosts.get(host.credential)
-    if other is not None and other.id != host.id:  # the same machine joins again, for other services
+    if other is not None and other.id != host.id:  # the same key joins again
         acl = with_tokens(acl, gone=acl.tokens_in(acl.group(HOST_METHOD, other.id)))
     acl = with_hosts(acl, [_stamped(host, known, index)], [each for each in {known, other} if each is not None])
     return (acl, host.id) if token is None else (_with_token(acl, token, index), token.accessor_id)

@@ -224,6 +224,7 @@ class Removals(Value, frozen=True):
     initial_tokens: tuple[bytes, ...] | None = None  # secret hashes of ``initial_management``; None: not known yet
     intermediates: tuple[str, ...] = ()  # that a restore dropped; a cross-signed one still links two roots
     discarded_keys: tuple[bytes, ...] = ()  # ``PendingKey.public_key`` of CSRs
+    host_keys: tuple[bytes, ...] | UnsetType = UNSET  # ``Host.credential`` of deleted hosts, latest last; level 3
 
 
 class PendingKey(Value, frozen=True):

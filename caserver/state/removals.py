@@ -17,7 +17,7 @@ from caserver.state.ledger import without
 from caserver.state.login import Host
 from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, Removals, RootID
 
-REMOVALS_LEVEL = 2
+REMOVALS_LEVEL, HOST_KEYS_LEVEL = 2, 3
 ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX, KEYS_MAX = 256, 10_000, 100, 100, 100
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
@@ -43,6 +43,7 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
         initial_tokens=removals.initial_tokens and removals.initial_tokens[-INITIAL_TOKENS_MAX:],
         intermediates=removals.intermediates[-INTERMEDIATES_MAX:],
         discarded_keys=removals.discarded_keys[-KEYS_MAX:],
+        host_keys=(removals.host_keys or ())[-HOSTS_MAX:] or UNSET,
     )
     return replace(state, removals=bounded)
 
@@ -67,9 +68,22 @@ def bar_roots(state: CAState, roots: Iterable[CARoot]) -> CAState:
 
 
 def bar_host(state: CAState, host: Host) -> CAState:
-    """Remember a deleted host."""
+    """Remember a host that ``state`` has lost, and its key unless that has joined again."""
     removals = removals_of(state)
+    if state.level >= HOST_KEYS_LEVEL and host.expires_at is None and host.credential not in state.acl.hosts:
+        removals = replace(removals, host_keys=(*(removals.host_keys or ()), host.credential))
     return with_removals(state, replace(removals, hosts=removals.hosts.set(host.id, host.created_at)))
+
+
+def key_conflict(state: CAState, credential: bytes, services: tuple[str, ...]) -> str:
+    """Return why a key must not join for these services; empty if it may."""
+    if (known := state.acl.hosts.get(credential)) is None:
+        return "the key belongs to a deleted host" if credential in (removals_of(state).host_keys or ()) else ""
+    return "" if {*known.services} == {*services} else f"the key belongs to host {known.id}, which has other services"
+
+
+def _host_keys(state: CAState, snapshot: CAState) -> dict[bytes, None]:
+    return dict.fromkeys(key for each in (snapshot, state) for key in removals_of(each).host_keys or ())
 
 
 def _barred(root: CARoot) -> BarredRoot:
@@ -101,7 +115,7 @@ def restored_hosts(state: CAState, snapshot: CAState) -> Map[bytes, Host]:
             found[present.credential] = present
         elif not (host.id in removals.hosts or is_used or is_forgotten):
             found[host.credential] = host
-    return Map(found)
+    return without(Map(found), found.keys() & _host_keys(state, snapshot).keys())
 
 
 def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: int) -> Removals:
@@ -121,6 +135,7 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
         initial_tokens=_merged_initial(state, snapshot),
         intermediates=tuple(pem for pem in known_intermediates(snapshot, state) if pem not in carried),
         discarded_keys=tuple(dict.fromkeys((*theirs.discarded_keys, *ours.discarded_keys))),
+        host_keys=tuple(_host_keys(state, snapshot)) or UNSET,
     )
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -26,13 +26,12 @@ from caserver.state.acl import new_id
 from caserver.state.login import AuthMethod, BindingRule, JWTConfig
 from tests.sim.service_tokens import Grant, ServiceToken
 from tests.testkit import jwts
-from tests.testkit.keys import private_key
 
 if TYPE_CHECKING:
     from tests.sim.node import Life
     from tests.sim.service_tokens import TokenClients
 
-KEYS = ("ec-256", "ec-256-b")
+KEYS = ("own", "shared")  # a key for one join token, or the same for all, as in former releases
 CONFIG = JWTConfig(
     bound_audiences=(jwts.AUDIENCE,), bound_issuer=jwts.ISSUER, jwt_validation_pub_keys=(jwts.public_pem(),)
 )
@@ -110,7 +109,8 @@ class LoginClients:
             return
         chance, restores = self.tokens.clients.chance, self.tokens.restores
         used, name = chance.choice(self.join_tokens), chance.choice(KEYS)
-        key = cast("ec.EllipticCurvePrivateKey", private_key(name))
+        number = int(used.secret[:8], 16) if name == "own" else 0
+        key = ec.derive_private_key(number + 1, ec.SECP256R1())
         proof = Secret(make_proof(key, int(life.node.clock.now().timestamp())))
         accessor, secret = self._id(), self._id()
         answer = await self.tokens.write(life, Join(proof, Secret(used.secret), accessor, Secret(secret)))

@@ -1,7 +1,7 @@
 """Hosts that get tokens for their services: a join token once, then proofs with the key of the host.
 
 The leader judges a proof once, before the log entry, which holds the finished token. A proof counts once, because the next one
-must be later.
+must be later. A key may be on several machines, so a join never changes the services of a key.
 """
 
 from __future__ import annotations
@@ -12,28 +12,30 @@ from functools import partial
 from msgspec.structs import replace
 
 from caserver.acl.binding_rules import SERVICE_NAME
-from caserver.acl.gate import Gate, TokenHasher, refused_login
+from caserver.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.acl.permissions import Caller
 from caserver.authority.access.acl_writes import ACLWrites
 from caserver.authority.access.limits import surplus
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
-from caserver.errors import InvalidRequest, Unavailable
+from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
 from caserver.fields import format_go_duration
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost
 from caserver.operations.request import Answer
 from caserver.operations.table import Handlers
-from caserver.pki.host_proof import checked_proof
+from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
-from caserver.state.acl import ServiceIdentity, Token
+from caserver.state.acl import ACLState, ServiceIdentity, Token
 from caserver.state.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
 from caserver.state.log import Log, submit
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState
+from caserver.state.removals import key_conflict
 
 TOKEN_LIFETIME = 3600  # seconds
 SERVICES_MAX = 100  # of one host
+_NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file); then join again with the same token"
 
 
 class Hosts:
@@ -44,6 +46,7 @@ class Hosts:
         self._gate = gate
         self._hasher = hasher
         self._writes = writes
+        self._told: set[bytes] = set()  # join tokens whose sender was told that it needs a new key
         self.handlers: Handlers = {
             CreateJoinToken: partial(writes.manage, self._create_join_token),
             Join: self._join,
@@ -79,9 +82,10 @@ class Hosts:
         now = self._writes.now
         try:
             credential, proved_at = checked_proof(request.proof.reveal(), now)
-            former = self._former(state, request, credential, proved_at)
+            former = self._former(state, caller, request, credential, proved_at)
         except NotVerified as exc:
-            raise refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}") from None
+            refusal = refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}")
+            raise (PermissionDenied(f"{refusal.detail}: {exc}") if isinstance(exc, Untimely) else refusal) from None
         token = Token(
             accessor_id=request.accessor_id,
             secret_hash=self._hasher.hash(state, request.secret),
@@ -97,26 +101,43 @@ class Hosts:
         host = replace(former, credential=credential, expires_at=None, proved_at=proved_at)
         return SetHost(caller.request_id, now, host, former.credential, former.modify_index, token)
 
-    def _former(self, state: CAState, request: Join, credential: bytes, proved_at: int) -> Host:
+    def _former(self, state: CAState, caller: Caller, request: Join, credential: bytes, proved_at: int) -> Host:
         """Return the host as it was before the proof; NotVerified if it may not have a token.
 
         A host that joined with this join token before comes back with its key, for example because an answer was lost.
         """
-        hosts, join_token = state.acl.hosts, request.join_token
-        waiting = None if join_token is None else hosts.get(self._hasher.hash(state, join_token))
-        if waiting is not None and waiting.expires_at is not None and waiting.expires_at > self._writes.now:
-            return waiting
+        hosts, join_token, now = state.acl.hosts, request.join_token, self._writes.now
         known = hosts.get(credential)
+        waiting = None if join_token is None else hosts.get(self._hasher.hash(state, join_token))
+        if waiting is not None and waiting.expires_at is not None and waiting.expires_at > now:
+            if not (conflict := key_conflict(state, credential, waiting.services)):
+                return waiting
+            refused_login(self._gate, caller, needs="a host", reason=f"{conflict}; {_NEW_KEY}")
+            # Only once: agents of former releases send their join token with each login, and must keep their services.
+            if known is None or waiting.credential not in self._told:
+                self._told = {each for each in self._told if each in hosts} | {waiting.credential}
+                raise PermissionDenied(f"{DENIED}: {conflict}; {_NEW_KEY}")
         if known is None:
             raise NotVerified("the host is unknown, and its join token is missing, used or expired")
-        if proved_at <= known.proved_at:
-            raise NotVerified("the host has sent a later proof before")
+        if proved_at <= (used := _used_until(state.acl, known, now)):
+            raise Untimely("the host has sent a later proof before", max(now, used + 1))
         return known
 
     def _remove(self, state: CAState, caller: Caller, request: RemoveHost) -> ACLCommand | Removed:
         if state.acl.host(request.host_id) is None:
             return Removed(state.index)
         return DeleteHost(caller.request_id, self._writes.now, request.host_id)
+
+
+def _used_until(acl: ACLState, host: Host, now: int) -> int:
+    """Return the time up to which a proof of the host may be a replay.
+
+    A stored proof from the future does not count. It has replaced the times of earlier proofs, but their tokens tell them.
+    """
+    if host.proved_at <= now + SKEW_MAX:
+        return host.proved_at
+    tokens = acl.tokens_in(acl.group(HOST_METHOD, host.id))
+    return max((each.created_at + SKEW_MAX for each in tokens if each.created_at <= now), default=0)
 
 
 def _check_services(services: tuple[str, ...]) -> None:

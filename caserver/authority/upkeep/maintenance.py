@@ -13,6 +13,7 @@ from typing import assert_never
 import structlog
 from msgspec import Struct, structs
 
+from caserver.authority.access.future_tokens import FutureTokens
 from caserver.authority.ca_keys import CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
@@ -104,6 +105,7 @@ class Maintenance:
         self._issuer_missing = health.issuer_missing
         self._guard = guard
         self._clock = clock
+        self._future_tokens = FutureTokens(log, clock)
         self._renewing = RetryTimer(clock, RENEW_RETRY_MIN, RENEW_RETRY_MAX)
         self._rotating = RetryTimer(clock, ROTATE_RETRY_MIN, ROTATE_RETRY_MAX)
         self._reseal_again = RetryTimer(clock, RESEAL_RETRY, RESEAL_RETRY)
@@ -122,6 +124,7 @@ class Maintenance:
     async def run(self) -> None:
         """Run one step after another until cancelled."""
         self._cleanups.begin_term()
+        self._future_tokens.search()
         try:
             await self._run_steps()
         finally:  # a follower knows no problems
@@ -150,6 +153,11 @@ class Maintenance:
         state = self._log.state
         if self._guard.fault() is not None:
             return False
+        if self._guard.was_wrong.is_set():
+            self._guard.was_wrong.clear()
+            self._future_tokens.search()
+            self._renewing.reset()  # the clock may have caused their failures
+            self._rotating.reset()
         if state.change is not None:
             return await self._complete_change()
         if await self._reseal() or await self._renew(state):
@@ -158,7 +166,9 @@ class Maintenance:
             return False
         state, now = self._log.state, epoch_seconds(self._clock)
         step = due(self._without_paused(state), now)
-        return await (self._rotate(state) if step is None else self._take(step, state, now))
+        if step is not None:
+            return await self._take(step, state, now)
+        return await self._rotate(state) or await self._future_tokens.step()
 
     async def _take(self, step: Due, state: CAState, now: int) -> bool:
         match step:
@@ -252,16 +262,16 @@ class Maintenance:
         return structs.replace(state, cleanups=tuple(each for each in state.cleanups if each.id not in paused))
 
     async def _wait(self) -> None:
-        """Wait until a step is due, or until the state or the provider gives a reason to look."""
+        """Wait until a step is due, or until the state, the provider or the clock gives a reason to look."""
         state, now = self._log.state, epoch_seconds(self._clock)
         blocked = state.change is not None or not self._guard.is_proven() or self._resealing.is_due(state)
         pauses = [CHECK_AGAIN if blocked else next_due(self._without_paused(state), now)]
+        pauses.append(CHECK_AGAIN if self._guard.was_wrong.is_set() else self._future_tokens.remaining)
         pauses += self._cleanups.pauses(state).values()
         if (renewal := self._renewal_at(state)) is not None:
             pauses.append(max(renewal - now, self._renewing.remaining))
         if (rotation := rotation_at(state)) is not None:
             pauses.append(max(rotation - now, self._rotating.remaining))
         events: list[Awaitable[object]] = [self._log.changed(agenda, agenda(state, self._log.leadership))]
-        if not self._issuer_missing.is_set():
-            events.append(self._issuer_missing.wait())
+        events += [each.wait() for each in (self._issuer_missing, self._guard.was_wrong) if not each.is_set()]
         await wait_at_most(self._clock, max(PAUSE_MIN, min(pauses)), first(*events))

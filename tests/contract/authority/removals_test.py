@@ -254,15 +254,15 @@ async def test_a_host_that_vanished_returns_with_a_newer_backup_but_not_its_join
     assert await effects(world, joined) == {host["ID"]: "returns"}
 
 
-async def test_a_machine_that_joined_again_does_not_get_its_former_services_back(world):
-    former, later = await made(world, "payments"), await made(world, "web")
+async def test_a_key_that_joined_again_does_not_get_its_former_host_back(world):
+    former, later = await made(world, "web"), await made(world, "web")
     await join(world, proof(world), former["JoinToken"])
     backup = await save(world)
     await join(world, proof(world, later=1), later["JoinToken"])
 
     await effects(world, backup)
 
-    assert [each["Services"] for each in await hosts(world)] == [["web"]]
+    assert [each["ID"] for each in await hosts(world)] == [later["ID"]]
 
 
 @pytest.mark.parametrize("option", ["plan", "dry-run"])

@@ -256,3 +256,25 @@ async def test_a_new_leader_prunes_after_its_clock_was_steady_for_a_minute() -> 
             assert started.log.applied(EndCleanup) == []
             await started.clock.advance(10)
             assert len(started.state.roots) == 1
+
+
+@pytest.mark.parametrize("wrong_for", range(300, 360, 15))
+async def test_the_ca_starts_as_soon_as_the_clock_has_been_steady(wrong_for: int) -> None:
+    log = FakeLog()
+    log.clock_offset = 500.0
+    async with running(build_node(log)) as node:
+        await node.clock.advance(wrong_for)
+        assert node.authority.clock_guard.fault()
+        log.clock_offset = 0.0
+        await node.clock.advance(70)
+        assert len(node.state.roots) == 1
+
+
+async def test_maintenance_plans_anew_after_a_jump() -> None:
+    async with leading_node() as node:
+        await node.sign("web")
+        await node.clock.advance(100)
+        node.clock.set_wall(4 * DAY)
+        assert node.authority.clock_guard.fault()
+        await node.clock.advance(70)
+        assert node.state.ledger.leaf_count == 0

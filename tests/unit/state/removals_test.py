@@ -6,7 +6,17 @@ from msgspec.structs import replace
 
 from caserver.state.acl import INITIAL_DESCRIPTION, with_hosts
 from caserver.state.apply import apply
-from caserver.state.commands import DeleteToken, DistrustRoot, PruneRoots, RaiseLevel, SetToken
+from caserver.state.codec import decode_state, encode_state
+from caserver.state.commands import (
+    DeleteHost,
+    DeleteToken,
+    DistrustRoot,
+    PruneRoots,
+    RaiseLevel,
+    Refused,
+    SetHost,
+    SetToken,
+)
 from caserver.state.lifecycle import Prune, due, next_due
 from caserver.state.login import Host
 from caserver.state.model import CAState, Removals
@@ -75,3 +85,34 @@ def test_a_new_cluster_keeps_the_used_join_tokens_of_its_snapshot():
     snapshot = with_removals(at_level_2(), Removals(used_join_tokens=Map({"used": NOW})))
 
     assert "used" in restored_state(CAState(raised_to=2), snapshot, NOW).removals.used_join_tokens
+
+
+def joining(name, key=b"key", services=("web",)):
+    return SetHost(f"join {name}", NOW, Host(name, "", services, key, NOW, None), b"", 0)
+
+
+def at_level_3():
+    return applied(at_level_2(), RaiseLevel(NOW, 3))
+
+
+def test_the_key_of_a_deleted_host_stays_away_through_restores():
+    empty = at_level_3()
+    deleted = applied(empty, joining("a"), DeleteHost("delete", NOW, "a"))
+    deleted, with_other_id = decode_state(b"".join(encode_state(deleted))), applied(empty, joining("b"))
+
+    for state, *snapshots in ((deleted, empty, with_other_id), (with_other_id, deleted, with_other_id)):
+        restored = restored_state(restored_state(state, snapshots[0], NOW), snapshots[1], NOW)
+        assert not restored.acl.hosts
+        assert isinstance(apply(restored, joining("c"))[1], Refused)
+
+
+def test_only_the_latest_keys_of_deleted_hosts_are_remembered():
+    keys = tuple(b"%d" % number for number in range(HOSTS_MAX))
+    full = with_removals(at_level_3(), Removals(host_keys=keys))
+    state = applied(full, joining("a"), DeleteHost("delete", NOW, "a"))
+
+    assert state.removals.host_keys == restored_state(state, full, NOW).removals.host_keys == (*keys[1:], b"key")
+
+
+def test_the_second_of_two_simultaneous_joins_with_one_key_changes_no_services():
+    assert isinstance(apply(applied(at_level_3(), joining("a")), joining("b", services=("db",)))[1], Refused)

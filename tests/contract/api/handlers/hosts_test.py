@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.client import Client, ClientSettings
 from caserver.client.login import HostLogin, Login
+from caserver.pki.certificates import format_time
 from caserver.pki.host_proof import make_proof
 from caserver.pki.jws import signed
 from caserver.state.codec import encode_command, encode_state
@@ -26,6 +27,7 @@ from tests.testkit.keys import private_key
 
 KEY, OTHER_KEY = (cast("ec.EllipticCurvePrivateKey", private_key(name)) for name in ("ec-256", "ec-256-b"))
 JOIN = "/v1/acl/join"
+YEAR = 365 * 86400
 
 
 @pytest_asyncio.fixture
@@ -97,8 +99,6 @@ async def test_a_proof_is_refused_when_it_comes_again_or_does_not_fit(world: Wor
         "another key": f"{head}.{body}.{proof(world, OTHER_KEY).split('.')[2]}",
         "no key": jwts.sign({"aud": "caserver/join", "iat": now}),
         "another audience": signed({"aud": "caserver", "iat": now}, KEY),
-        "a time that is over": proof(world, later=-61),
-        "a time to come": proof(world, later=61),
     }
     refused = {name: await join(world, each, host["JoinToken"]) for name, each in forged.items()}
     unknown = await join(world, shown, "11111111-2222-3333-4444-555555555555")
@@ -116,14 +116,78 @@ async def test_a_join_token_expires(world: World) -> None:
     assert (await join(world, proof(world), host["JoinToken"])).status == 403
 
 
-async def test_a_host_joins_again_for_other_services(world: World) -> None:
-    first, second = await made(world, "web"), await made(world, "db")
-    old = json.loads((await join(world, proof(world), first["JoinToken"])).text)
-    new = json.loads((await join(world, proof(world, later=1), second["JoinToken"])).text)
+@pytest.mark.parametrize("later", [-61, 61, 10**15])
+async def test_a_proof_from_another_time_learns_the_clock_of_the_leader(world: World, later: int) -> None:
+    refused = await join(world, proof(world, later=later), (await made(world, "web"))["JoinToken"])
 
-    assert new["ServiceIdentities"] == [{"ServiceName": "db"}]
+    assert (refused.status, refused.text[: len(REFUSED)]) == (403, REFUSED)
+    assert f"the clock of the leader shows {format_time(world.clock.now())}" in refused.text
+
+
+@pytest.mark.parametrize("ahead", [90, 7200, YEAR])
+async def test_a_stored_proof_from_the_future_does_not_count_and_allows_no_replay(world: World, ahead: int) -> None:
+    before = proof(world, later=50)
+    await join(world, before, (await made(world, "web"))["JoinToken"])
+    world.clock.set_wall(ahead)
+    during = proof(world)
+    assert (await join(world, during)).status == 200
+    world.clock.set_wall(-ahead)
+
+    assert [(await join(world, each)).status for each in (before, during)] == [403, 403]
+    await world.clock.advance(91)
+    answers = [await join(world, each) for each in (before, during, proof(world), proof(world))]
+    assert [each.status for each in answers] == [403, 403, 200, 403]
+
+
+@pytest.mark.parametrize(("at_creation", "afterwards"), [(YEAR, -YEAR), (7200, -7200), (0, -YEAR)])
+async def test_tokens_keep_their_lifetime_when_the_clock_goes_back(
+    world: World, at_creation: int, afterwards: int
+) -> None:
+    world.clock.set_wall(at_creation)
+    await world.clock.advance(70)
+    first, late, unused = [await made(world, "web") for _ in range(3)]
+    token = json.loads((await join(world, proof(world), first["JoinToken"])).text)["SecretID"]
+    world.clock.set_wall(afterwards)
+
+    await world.clock.advance(3500)
+    assert (await get(world, "/v1/acl/token/self", token)).status == 200
+    assert (await join(world, proof(world, OTHER_KEY), late["JoinToken"])).status == 200
+    await world.clock.advance(300)
+    assert (await get(world, "/v1/acl/token/self", token)).status == 403
+    assert (await join(world, proof(world, ec.generate_private_key(ec.SECP256R1())), unused["JoinToken"])).status == 403
+    assert {each["ID"] for each in await hosts(world)} == {first["ID"], late["ID"]}
+
+
+async def test_a_known_key_joins_again_for_the_same_services(world: World) -> None:
+    first, second = await made(world, "web", "db"), await made(world, "db", "web")
+    old = json.loads((await join(world, proof(world), first["JoinToken"])).text)
+
+    assert (await join(world, proof(world, later=1), second["JoinToken"])).status == 200
     assert (await get(world, LEAF + "web", old["SecretID"])).status == 403
     assert [each["ID"] for each in await hosts(world)] == [second["ID"]]
+
+
+@pytest.mark.parametrize("services", [("web",), ("web", "api", "db")])
+async def test_a_known_key_neither_gains_nor_loses_a_service(world: World, services: tuple[str, ...]) -> None:
+    first, second = await made(world, "web", "api"), await made(world, *services)
+    await join(world, proof(world), first["JoinToken"])
+
+    told, as_before = [await join(world, proof(world, later=each), second["JoinToken"]) for each in (1, 2)]
+
+    assert (told.status, "upgrade the workload agent" in told.text) == (403, True)
+    assert json.loads(as_before.text)["ServiceIdentities"] == [{"ServiceName": "web"}, {"ServiceName": "api"}]
+    assert (await join(world, proof(world, OTHER_KEY), second["JoinToken"])).status == 200
+
+
+async def test_the_key_of_a_deleted_host_never_joins_again(world: World) -> None:
+    first, second = await made(world, "web"), await made(world, "web")
+    await join(world, proof(world), first["JoinToken"])
+    await world.fetch("DELETE", f"/v1/acl/host/{first['ID']}", {"X-Consul-Token": MASTER})
+
+    for later in (1, 2):
+        refused = await join(world, proof(world, later=later), second["JoinToken"])
+        assert (refused.status, "deleted host" in refused.text) == (403, True)
+    assert (await join(world, proof(world, OTHER_KEY), second["JoinToken"])).status == 200
 
 
 async def test_neither_log_nor_snapshot_holds_a_secret_of_a_host(world: World) -> None:
