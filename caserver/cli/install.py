@@ -183,7 +183,7 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
 def install_workload(machine: Machine, parsed: Parsed) -> None:
     """Join, add a service to the workload agent, and start it."""
     from caserver.client.join_string import read_join  # noqa: PLC0415 - as above
-    from caserver.workload.joining import has_joined, join  # noqa: PLC0415
+    from caserver.workload.joining import former_host, has_joined, join  # noqa: PLC0415
 
     if unprintable := [each.name for each in _HOST if not parsed.text(each.name).isprintable()]:
         raise UsageError(f"-{unprintable[0]} has a control character")
@@ -211,7 +211,8 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     if join_file and machine.dry_run:
         say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
     elif joined:
-        say(f"Joined. You can delete {join_file}.")
+        hint = former_host(state)
+        say(f"Joined. You can delete {join_file}." + (f"\nNote: {hint}" if hint else ""))
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run and not machine.at(f"{block['directory']}/cert.pem").exists():
         remedy = f"check that the join token names {service}, and read `journalctl -u {machine.unit}`"

@@ -39,6 +39,7 @@ ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
 _HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
 _CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
+_OUT_OF_DATE = (9, 10)  # codes of OpenSSL: a certificate is not yet valid, or has expired
 _RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TOKEN = re.compile(r"[\x20-\x7e]*")
@@ -69,6 +70,8 @@ class UnexpectedResponse(ClientError):
         self.status = status
         self.text = text
         self.retry_after = retry_after  # seconds; None if the server does not say
+        self._date: int | None = None  # epoch seconds, by the clock of the server
+        self._is_verified = False  # TLS has verified the server
 
 
 class ConnectionFailed(ClientError):
@@ -341,7 +344,7 @@ class Client:
             self._open.discard(connection)
             self._kept.keep(key, connection) if self._kept and is_reusable and connection.sock else connection.close()
         if response.status != _HTTP_OK:
-            raise _unexpected(response, answer)
+            raise _unexpected(response, answer, is_verified=self._https and self._settings.verify)
         return Answer(response.headers, _whole(answer))
 
     def check_tls(self) -> None:
@@ -364,6 +367,8 @@ class Client:
             remedy += "; with tls.auto, `caserver operator keyring https-ca` on a server prints it"
             if "mismatch" in _tls_reason(exc):
                 remedy = "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
+            if getattr(exc, "verify_code", 0) in _OUT_OF_DATE:
+                remedy = "set the wrong clock right, here or on the server; if both are right, replace its certificate"
             raise ConnectionFailed(f"{self._shown(method, target)}: {_tls_reason(exc)}", remedy) from exc
         except OSError as exc:
             network = "tcp" if self._socket is None else "unix"
@@ -410,11 +415,22 @@ def _headers(settings: ClientSettings, method: str) -> dict[str, str]:
     return headers
 
 
-def _unexpected(response: HTTPResponse, body: bytes) -> UnexpectedResponse:
+def _unexpected(response: HTTPResponse, body: bytes, *, is_verified: bool) -> UnexpectedResponse:
     text, retry_after = body.decode("utf-8", "replace").strip(), response.headers.get("Retry-After", "")
     if response.headers.get_content_type() == "text/html" and response.status >= _HTTP_ERROR:
         text = f"{response.reason}, from a proxy; {_PROXY_REMEDIES.get(response.status, 'see its log')}"
-    return UnexpectedResponse(response.status, text, float(retry_after) if _SECONDS.fullmatch(retry_after) else None)
+    error = UnexpectedResponse(response.status, text, float(retry_after) if _SECONDS.fullmatch(retry_after) else None)
+    error._date, error._is_verified = _date_of(response.headers), is_verified  # noqa: SLF001 - not offered to programs
+    return error
+
+
+def _date_of(headers: Message) -> int | None:
+    from email.utils import parsedate_to_datetime  # noqa: PLC0415 - loads slowly
+
+    try:
+        return int(parsedate_to_datetime(headers.get("Date", "")).timestamp())
+    except (ValueError, OverflowError):
+        return None
 
 
 def _invalid(settings: ClientSettings) -> ClientError:
@@ -458,7 +474,9 @@ def _tls_context(
 
 def _tls_reason(exc: ssl.SSLError) -> str:
     if isinstance(exc, ssl.SSLCertVerificationError):
-        return f"x509: {exc.verify_message}"
+        # Only the day, so that a log can leave out repetitions. OpenSSL reads the clock of the system.
+        clock = time.strftime(" by the clock of this host, which shows %Y-%m-%d", time.gmtime())
+        return f"x509: {exc.verify_message}{clock if exc.verify_code in _OUT_OF_DATE else ''}"
     return f"tls: {exc.reason or exc}"
 
 

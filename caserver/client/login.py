@@ -7,30 +7,28 @@ from __future__ import annotations
 
 import errno
 import json
-from collections.abc import Mapping
+import logging
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Protocol
 
-from cryptography.hazmat.primitives.asymmetric import ec
-
 from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.files import replacing
+from caserver.client.host_keys import adopt, read_key
+from caserver.client.host_proofs import PATH, Proofs, UnknownHost
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import is_outage
-from caserver.environment import Clock, Entropy, SystemClock, SystemEntropy, epoch_seconds
-from caserver.errors import InvalidConfig
+from caserver.environment import Clock, Entropy
 from caserver.fields import Secret
-from caserver.pki.host_proof import make_proof
-from caserver.pki.keys import load_private_key, pkcs8_pem
 from caserver.text_files import Unreadable, read_text
 
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
 _OUTAGE_RETRY = 4.0  # seconds until the last repetition while the servers cannot answer
 _WITHOUT_ACLS = 60.0  # seconds for which no token is needed after the cluster said that ACLs are off
+
+_log = logging.getLogger("caserver.client")
 
 
 class Call(Protocol):
@@ -42,12 +40,10 @@ class Call(Protocol):
 
 
 class Request(Protocol):
-    """Makes the request of one login."""
+    """One way to log in."""
 
-    path: str
-
-    def members(self) -> Mapping[str, str]:
-        """Return the members of the body; ClientError if a file cannot be read."""
+    def send(self, call: Call) -> Answer:
+        """Return the answer with the token, or raise ClientError."""
         ...
 
 
@@ -60,15 +56,16 @@ class AuthMethodLogin:
         self._auth_method = auth_method
         self._file = bearer_token_file
 
-    def members(self) -> Mapping[str, str]:
-        """Return auth method and JWT."""
-        return {"AuthMethod": self._auth_method, "BearerToken": _text(self._file)}
+    def send(self, call: Call) -> Answer:
+        """Send auth method and JWT."""
+        members = {"AuthMethod": self._auth_method, "BearerToken": _text(self._file)}
+        return call("POST", self.path, body=json.dumps(members).encode())
 
 
 class HostLogin:
-    """Log in with the key of this host. It is created when it is missing, and joins with the join token."""
+    """Log in with the key of this host. Each new join token replaces that key."""
 
-    path = "/v1/acl/join"
+    path = PATH
 
     def __init__(
         self,
@@ -79,37 +76,49 @@ class HostLogin:
         entropy: Entropy | None = None,
     ) -> None:
         """The join token may be removed after the host has joined."""
-        self._join_token, self._key_file = join_token_file, key_file
-        self._clock, self._entropy = clock or SystemClock(), entropy or SystemEntropy()
-        self._proved_at = 0
+        self._token_file, self._key_file = join_token_file, key_file
+        self._clock, self._entropy = clock or SYSTEM.clock, entropy or SYSTEM.entropy
+        self._spent = ""  # a join token that is not tried again while the key works
 
-    def members(self) -> Mapping[str, str]:
-        """Return a proof that is later than the last one, and the join token if it is there."""
-        self._proved_at = max(epoch_seconds(self._clock), self._proved_at + 1)
-        proof = make_proof(host_key(self._key_file, self._entropy), self._proved_at)
-        return {"Proof": proof, "JoinToken": _text(self._join_token, missing="") if self._join_token else ""}
+    def send(self, call: Call) -> Answer:
+        """Join if the join token is new. Otherwise, or if that fails, prove the present key."""
+        proofs, stored = Proofs(call, self._clock), read_key(self._key_file)
+        token = _text(self._token_file, missing="") if self._token_file else ""
+        if stored is None:
+            return self._join(proofs, token)
+        if token not in {"", self._spent} and not stored.is_for(token):
+            try:
+                answer = self._join(proofs, token)
+            except ClientError as exc:
+                if is_outage(exc):
+                    raise
+                _log.warning("keeping the present key of this host: %s", exc)
+            else:
+                _log.warning("joined with a new key; %s", former_host_hint("ID"))
+                return answer
+        try:
+            return proofs.send(stored, token if stored.is_for(token) else "")  # a restore may have undone the join
+        except UnknownHost:
+            self._spent = ""
+            raise
+
+    def _join(self, proofs: Proofs, token: str) -> Answer:
+        if not token:
+            raise ClientError(f"this host has neither a key in {self._key_file} nor a join token; give it a new one")
+        if (joined := proofs.join(self._key_file, token, self._entropy)) is None:
+            self._spent = "" if proofs.clocks else token  # by a wrong clock, it may only look expired
+            problem = f"the login was refused: the join token in {self._token_file} is used, deleted or expired"
+            raise ClientError(f"{problem}; {proofs.clocks or 'replace or remove that file'}")
+        adopt(self._key_file, joined[0])
+        return joined[1]
 
 
-def host_key(file: Path, entropy: Entropy) -> ec.EllipticCurvePrivateKey:
-    """Return the key of this host, and create it if it is missing; ClientError if that fails."""
-    try:
-        key = load_private_key(Secret(_text(file, missing="") or _new_key(file, entropy)))
-    except InvalidConfig as exc:
-        raise ClientError(f"{file}: {exc}") from exc
-    if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise ClientError(f"{file}: not a P-256 key; remove the file and join again")
-    return key
-
-
-def _new_key(path: Path, entropy: Entropy) -> str:
-    pem = pkcs8_pem(entropy.private_key("ec", 256)).reveal()
-    try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with replacing(path) as file:
-            file.write(pem.encode())
-    except OSError as exc:
-        raise ClientError(f"cannot create the key of this host: {exc}") from exc
-    return pem
+def former_host_hint(host: str) -> str:
+    """Tell the operator what to do after a machine has joined again. Only they know whether it is a clone."""
+    return (
+        "the former host keeps its services, because this machine may be a copy. "
+        f"If no other machine uses it, run: caserver acl host delete -id={host}"
+    )
 
 
 def _text(path: Path, *, missing: str | None = None) -> str:
@@ -180,8 +189,7 @@ class Login:
             return
         self._retry_at = now + self._backoff.next(at_most=_OUTAGE_RETRY if is_outage(self._problem) else _RETRY[1])
         try:
-            body = json.dumps(self._request.members()).encode()
-            self._take(self._call("POST", self._request.path, body=body), now)
+            self._take(self._request.send(self._call), now)
         except ClientError as exc:
             self._problem = exc
             if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.UNAUTHORIZED:  # ACLs are off

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -10,11 +11,16 @@ from msgspec import Struct
 
 from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, Client, ClientError, ClientSettings
+from caserver.client.leaf import Identities
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
 from caserver.errors import InvalidConfig
 
 KEY_FILE = "host.key"  # in the state directory
+
+
+class ClocksDiffer(ClientError):
+    """A join was refused, and may work when a clock has been corrected."""
 
 
 class PlatformLogin(Struct, frozen=True):
@@ -38,6 +44,9 @@ class JoinedHost:
     state_dir: Path
     join_file: Path | None
     joined: Answer | None = field(default=None, compare=False, repr=False)  # just now; it has the first token
+    retry: Access | None = field(
+        default=None, compare=False, repr=False
+    )  # as configured, for a join that may still work
 
 
 class Access(Struct, frozen=True):
@@ -49,6 +58,12 @@ class Access(Struct, frozen=True):
     authorities: tuple[str, ...] = ()  # of a joined host
     host: str = ""  # names the join string that it applied last
     follows: bool = False  # whether it learns the servers from the cluster
+    inherited: tuple[str, ...] = ()  # hashes of leaves from before the join; another machine may have their keys
+
+
+def leaf_hashes(identities: Identities) -> tuple[str, ...]:
+    """Name the leaves for ``Access.inherited``."""
+    return tuple(hashlib.sha256(each.chain[0]).hexdigest() for each in identities.leaves.values())
 
 
 def check_tls(access: Access) -> None:

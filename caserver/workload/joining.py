@@ -1,6 +1,6 @@
 """Joins this host to a cluster with a join string, and keeps the result in the state directory.
 
-``host.key`` identifies the host. ``joined.json`` has the addresses and CAs of the servers.
+``host.key`` identifies the host, and is new for each join string. ``joined.json`` has the addresses and CAs of the servers.
 Each join string is applied once, so a file that stays on the host never brings a replaced CA back.
 """
 
@@ -12,23 +12,26 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
+from functools import partial
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct
 
 from caserver.client.authorities import Authorities
-from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.client import Answer, ClientError
 from caserver.client.files import read_regular, replacing
+from caserver.client.host_keys import StoredKey, adopt
+from caserver.client.host_proofs import Joined, Proofs
 from caserver.client.join_string import NEW_ONE, JoinString, read_join
-from caserver.client.login import HostLogin, host_key
+from caserver.client.login import former_host_hint
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
-from caserver.environment import Clock, epoch_seconds
+from caserver.client.state_file import read_state
+from caserver.environment import epoch_seconds
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.certificates import format_time
-from caserver.pki.host_proof import SKEW_MAX, make_proof
-from caserver.workload.access import KEY_FILE, Access
+from caserver.workload.access import KEY_FILE, Access, ClocksDiffer, leaf_hashes
 from caserver.workload.settings import Settings
 
 _JOINED = "joined.json"
@@ -40,6 +43,7 @@ class _Joined(Struct, frozen=True):
     trust_domain: str
     hosts: tuple[str, ...]  # of all join strings that were applied
     fixed: bool = False  # the join string allows no other servers
+    inherited: tuple[str, ...] = ()  # as in ``Access``
 
     def __post_init__(self) -> None:
         if not (self.servers and self.hosts):
@@ -83,16 +87,22 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
             if found != (expected := wanted.trust_domain or (before.trust_domain if before else found)):
                 remedy = f'check the file; to move this host, set trust_domain = "{found}"'
                 raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
-            _check_time(roots, given, join_file, runtime.clock)
-            answer = _send(ca, given, join_file, state_dir)
+            key, answer = _send(ca, given, join_file, state_dir, roots)
         pems = ca.authorities.pems if given.fingerprints else ()
+        inherited = leaf_hashes(read_state(wanted.state_path))
         with _locked(state_dir):
-            _write(
-                state_dir, _Joined(addresses, pems, found, (*(before.hosts if before else ()), given.host), given.fixed)
-            )
+            before = _read(state_dir, repair=True)  # another process may have joined meanwhile
+            hosts = (*(each for each in (before.hosts if before else ()) if each != given.host), given.host)
+            _write(state_dir, _Joined(addresses, pems, found, hosts, given.fixed, inherited), key)
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
     return answer
+
+
+def former_host(state_dir: Path) -> str:
+    """Return what to tell the operator after a join; empty after the first one."""
+    joined = _read(state_dir)
+    return former_host_hint(joined.hosts[-2]) if joined and len(joined.hosts) > 1 else ""
 
 
 def joined_access(access: Access, state_dir: Path) -> Access:
@@ -102,7 +112,12 @@ def joined_access(access: Access, state_dir: Path) -> Access:
         raise ClientError(f"this host has not joined: there is no {state_dir / _JOINED}", "give it -join-file")
     servers, follows = access.servers or joined.servers, not (access.servers or joined.fixed)
     return msgspec.structs.replace(
-        access, servers=servers, authorities=joined.authorities, host=joined.hosts[-1], follows=follows
+        access,
+        servers=servers,
+        authorities=joined.authorities,
+        host=joined.hosts[-1],
+        follows=follows,
+        inherited=joined.inherited,
     )
 
 
@@ -126,9 +141,13 @@ def _locked(state_dir: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def _write(state_dir: Path, joined: _Joined) -> None:
+def _write(state_dir: Path, joined: _Joined, key: StoredKey | None = None) -> None:
+    """A full disk fails before the key changes. After a crash between both files, the next join finds the new key."""
     with replacing(state_dir / _JOINED) as file:
         file.write(msgspec.json.format(msgspec.json.encode(joined)) + b"\n")
+        file.flush()
+        if key is not None:
+            adopt(state_dir / KEY_FILE, key)
 
 
 def _read(state_dir: Path, *, repair: bool = False) -> _Joined | None:
@@ -152,35 +171,27 @@ def _trust_domain(roots: Answer) -> str:
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc
 
 
-def _check_time(roots: Answer, given: JoinString, join_file: Path, clock: Clock) -> None:
-    """Raise ClientError if the clock of this host is wrong, or if the join string has expired."""
-    now = theirs = epoch_seconds(clock)
+def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path, roots: Answer) -> Joined:
+    """Return the key that the servers have accepted for the join string, and their answer."""
+    proofs, is_new = Proofs(partial(ca.call, anonymous=True), ca.runtime.clock), not state_dir.exists()
+    key_file, secret = state_dir / KEY_FILE, given.secret.reveal()
+    now = theirs = epoch_seconds(ca.runtime.clock)
     with suppress(ValueError):
         theirs = int(parsedate_to_datetime(roots.headers["Date"]).timestamp())
-    if abs(now - theirs) >= SKEW_MAX:
-        problem = f"the clock of this host shows {format_time(now)}, that of the server {format_time(theirs)}"
-        raise ClientError(problem, "set the clock right, and try again")
-    if theirs >= given.expires_at:
-        raise ClientError(f"the join string in {join_file} expired at {format_time(given.expires_at)}", NEW_ONE)
-
-
-def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path) -> Answer:
-    """Send the secret with a proof of the key. The key is stored first, and stays unless the servers have refused it."""
-    new = [each for each in (state_dir / KEY_FILE, state_dir) if not each.exists()]
-    key = host_key(state_dir / KEY_FILE, ca.runtime.entropy)
-    # The next login needs a later proof. So does the second attempt: after a lost answer, the next server sees a replay.
-    for age in (1, 0):
-        proof = make_proof(key, epoch_seconds(ca.runtime.clock) - age)
-        body = msgspec.json.encode({"Proof": proof, "JoinToken": given.secret.reveal()})
-        try:
-            answer = ca.call("POST", HostLogin.path, body=body, anonymous=True)
-        except UnexpectedResponse as exc:
-            if "login was refused" not in exc.text:
-                raise
-        else:
-            if answer.headers.get("X-Caserver-Host", given.host).startswith(given.host):
-                return answer
-            break  # the host has logged in as before
-    for each in new:
-        each.rmdir() if each.is_dir() else each.unlink()
-    raise ClientError(f"the join string in {join_file} was used by another host, or deleted", NEW_ONE)
+    if min(now, theirs) >= given.expires_at:  # one clock alone may be wrong
+        found = proofs.resume(key_file, secret, given.host)
+    else:
+        found = proofs.join(key_file, secret, ca.runtime.entropy, given.host)
+    if found is not None:
+        return found
+    if is_new:
+        with suppress(OSError):
+            state_dir.rmdir()
+    expired = f"expired at {format_time(given.expires_at)}"
+    fate = expired if theirs >= given.expires_at else "was used by another host, or deleted"
+    if proofs.clocks:
+        raise ClocksDiffer(
+            f"the join string in {join_file} was refused, and {proofs.clocks}",
+            f"set the wrong clock right; if that does not help, {NEW_ONE}",
+        )
+    raise ClientError(f"the join string in {join_file} {fate}", NEW_ONE)

@@ -31,7 +31,15 @@ from caserver.net.service_manager import notify, release_reloads
 from caserver.net.unix_socket import UnixSocket
 from caserver.telemetry import logs
 from caserver.telemetry.metrics import WORKLOAD_COMMANDS, WORKLOAD_EXPIRY, WORKLOAD_PROBLEM, Reading, prometheus
-from caserver.workload.access import Access, JoinedHost, check_tls, credentials_of, servers_of
+from caserver.workload.access import (
+    Access,
+    ClocksDiffer,
+    JoinedHost,
+    check_tls,
+    credentials_of,
+    leaf_hashes,
+    servers_of,
+)
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Command, Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
@@ -46,6 +54,7 @@ EXIT_FAILED = 1
 READY_WITHIN = 30.0  # seconds after which other units may start although a service has no leaf yet
 ONCE_WITHIN = 60.0  # seconds in which ``once`` must get all certificates
 JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
+_REJOIN_PAUSE = 20.0  # seconds between two attempts of a running agent
 _JOIN_PAUSE = 2.0
 _Key = tuple[UnixSocket, str]  # a socket and its service; no service for the shared socket
 
@@ -91,12 +100,22 @@ async def first_join(settings: Settings, machine: Machine) -> Settings:
         try:
             return await machine.workers.run(_joined, settings, machine.runtime)
         except ClientError as exc:
-            is_busy = isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.TOO_MANY_REQUESTS
-            if not (is_busy or is_outage(exc)) or clock.monotonic() > end:
+            if not _is_temporary(exc) or clock.monotonic() > end:
                 raise
             if logged != (logged := str(exc)):
                 _log.warning("cannot join yet", error=logged)
         await clock.sleep(_JOIN_PAUSE)
+
+
+def _is_temporary(error: ClientError) -> bool:
+    """Whether a join that has failed may work later."""
+    is_busy = isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.TOO_MANY_REQUESTS
+    return is_busy or is_outage(error) or isinstance(error, ClocksDiffer)
+
+
+def _join_to_retry(settings: Settings) -> Access | None:
+    host = settings.access.credentials
+    return host.retry if isinstance(host, JoinedHost) else None
 
 
 def _joined(settings: Settings, runtime: Runtime) -> Settings:
@@ -105,17 +124,23 @@ def _joined(settings: Settings, runtime: Runtime) -> Settings:
     if not isinstance(host, JoinedHost):
         return settings
     # Imported here because it loads the login, which most other agents do not need.
-    from caserver.workload.joining import has_joined, join, joined_access  # noqa: PLC0415
+    from caserver.workload.joining import former_host, has_joined, join, joined_access  # noqa: PLC0415
 
     if host.join_file is not None and (os.path.exists(host.join_file) or not has_joined(host.state_dir)):  # noqa: PTH110 - never raises
         try:
             if answer := join(host.join_file, host.state_dir, settings, runtime):
                 access = replace(access, credentials=JoinedHost(host.state_dir, host.join_file, answer))
                 _log.info("joined", state_dir=host.state_dir)
+                if hint := former_host(host.state_dir):
+                    _log.warning(hint)
         except ClientError as exc:
             if not has_joined(host.state_dir):
                 raise
-            _log.error("ignored the join file until the next reload", error=_explained(exc))
+            if _is_temporary(exc):
+                access = replace(access, credentials=JoinedHost(host.state_dir, host.join_file, retry=access))
+                _log.warning("cannot join yet", error=_explained(exc))
+            else:
+                _log.error("ignored the join file until the next reload", error=_explained(exc))
     return replace(settings, access=joined_access(access, host.state_dir))
 
 
@@ -289,10 +314,8 @@ class Agent:
     async def _follow_reloads(self) -> None:
         """Read the settings again for each SIGHUP."""
         while True:
-            await self._reloading.wait()
-            self._reloading.clear()
             try:
-                settings = await self._workers.run(self._read)
+                settings = await self._next_settings()
                 await self._workers.run(check_tls, settings.access)
                 await self._apply(settings)
             except InvalidConfig as exc:
@@ -305,6 +328,19 @@ class Agent:
                 for warning in settings.warnings:
                     _log.warning(warning)
                 _log.info("reloaded", services=len(settings.workloads))
+
+    async def _next_settings(self) -> Settings:
+        """Wait for a reload, or until a join that has failed has an outcome."""
+        while (access := _join_to_retry(self._settings)) is not None:
+            await wait_at_most(self._clock, _REJOIN_PAUSE, self._reloading.wait())
+            if self._reloading.is_set():
+                break
+            settings = await self._workers.run(_joined, replace(self._settings, access=access), self._machine.runtime)
+            if _join_to_retry(settings) is None:
+                return settings
+        await self._reloading.wait()
+        self._reloading.clear()
+        return await self._workers.run(self._read)
 
     async def _apply(self, settings: Settings) -> None:
         """Put settings into force; OSError if an address or socket cannot be used."""
@@ -338,6 +374,7 @@ class Agent:
         on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
         self._settings = settings
         self._ca = servers_of(access, self._access[1], self._authorities, on_list, self._machine.runtime)
+        renew = renew or any(each in access.inherited for each in leaf_hashes(start_with))
         self._feed = self._machine.feed(
             self._ca, services, start_with=start_with, renew=renew, trust_domain=settings.trust_domain
         )

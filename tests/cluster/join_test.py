@@ -7,6 +7,7 @@ import time
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from msgspec.structs import replace
@@ -14,8 +15,10 @@ from msgspec.structs import replace
 from caserver.cli import main
 from caserver.client import Client, ClientError, ClientSettings
 from caserver.client.authorities import Authorities
+from caserver.client.host_keys import new_key
 from caserver.client.join_string import read_join
-from caserver.client.login import host_key
+from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.state_file import read_state
 from caserver.environment import SystemEntropy
 from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring
@@ -26,6 +29,7 @@ from caserver.workload.access import Access, servers_of
 from caserver.workload.settings import read_settings
 from tests.cluster.keyring_test import Load, roll
 from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
+from tests.testkit.fakes import ManualClock
 from tests.testkit.invariants import verifies
 from tests.testkit.web_certs import WebCA
 from tests.testkit.workload_agent import WorkloadAgent
@@ -58,10 +62,12 @@ def invited(cluster, file, *flags):
     return file
 
 
-def join(file, state, services=("web",), **flags):
+def join(file, state, services=("web",), runtime=SYSTEM, **flags):
     flags = {key: str(value) for key, value in {"state_dir": state, **flags}.items()}
     workloads = {each: {"directory": f"{state}-{each}"} for each in services}
-    return joining.join(file, state, read_settings([], client=ClientSettings(), flags=flags, workloads=workloads))
+    return joining.join(
+        file, state, read_settings([], client=ClientSettings(), flags=flags, workloads=workloads), runtime
+    )
 
 
 def host(directory, *flags):
@@ -222,15 +228,61 @@ def test_a_bad_string_changes_nothing_and_a_foreign_server_gets_no_secret(single
     assert join(file, tmp_path / "third", ("web", "web-sidecar-proxy"))  # so no attempt above has sent it
 
 
-def test_a_join_whose_answer_was_lost_succeeds(single, tmp_path):
+@pytest.mark.parametrize("crash", ["before the answer", "between the files", "of a former release"])
+def test_an_interrupted_join_succeeds_even_after_its_string_has_expired(single, tmp_path, crash):
     file, state = invited(single, tmp_path / "join"), tmp_path / "state"
-    proof = make_proof(host_key(state / "host.key", SystemEntropy()), int(time.time()))
-    body = {"Proof": proof, "JoinToken": read_join(file).secret.reveal()}
+    secret = read_join(file).secret.reveal()
+    stored = new_key(state / "host.key", "" if crash == "of a former release" else secret, SystemEntropy())
+    body = {"Proof": make_proof(stored.key, int(time.time())), "JoinToken": secret}
     assert single.nodes[0].request("POST", "/v1/acl/join", body).status == 200
-    proved = int(time.time())
-    wait_for("the next second", lambda: int(time.time()) > proved or None)  # the first proof of ``join`` is a replay
+    if crash != "before the answer":
+        stored.file.rename(state / "host.key")
+    file.write_text(replace(read_join(file), expires_at=1700000000).reveal())
 
     assert join(file, state)
+    assert sorted(files(state)) == ["host.key", "joined.json"]
+
+
+def test_two_processes_can_apply_one_string_at_the_same_time(single, tmp_path):
+    file = invited(single, tmp_path / "host.join")
+    with ThreadPoolExecutor() as pool:
+        assert any(list(pool.map(lambda _: join(file, tmp_path / "host/state"), range(2))))
+
+    with host(tmp_path / "host"):
+        assert (tmp_path / "host/web/cert.pem").exists()
+
+
+def test_a_clone_that_joins_keeps_no_key_of_the_original(single, tmp_path):
+    first, clone = tmp_path / "first", tmp_path / "clone"
+    original = read_join(invited(single, tmp_path / "first.join")).host
+    with host(first):
+        for each in ("state", "web"):
+            shutil.copytree(first / each, clone / each, symlinks=True)
+        copied = read_state(clone / "state/state").leaves["web"].key
+        assert join(invited(single, tmp_path / "clone.join", "-service=db"), clone / "state")  # as ``install`` does
+
+        assert joining.former_host(clone / "state").endswith(f"acl host delete -id={original}")
+        with host(clone):
+            wait_for("a new key", lambda: read_state(clone / "state/state").leaves["web"].key != copied or None)
+            follows(single, first, clone)
+
+    assert files(first / "state")["host.key"] != files(clone / "state")["host.key"]
+
+
+def test_a_join_string_that_was_applied_once_is_never_tried_again(single, tmp_path):
+    for name in "ab":
+        assert join(invited(single, tmp_path / name), tmp_path / "state")
+
+    assert join(tmp_path / "a", tmp_path / "state") is None
+
+
+@pytest.mark.parametrize("hours", [-2, 2])
+def test_a_host_with_a_wrong_clock_joins_and_names_both_clocks(single, tmp_path, hours):
+    runtime = Runtime(clock=ManualClock(datetime.now(UTC) + timedelta(hours=hours)))
+
+    assert join(invited(single, tmp_path / "join"), tmp_path / "state", runtime=runtime)
+    with pytest.raises(ClientError, match=r"the clock of this host shows .* that of the server"):
+        join(tmp_path / "join", tmp_path / "other", runtime=runtime)
 
 
 def test_a_damaged_state_is_refused_and_a_join_string_repairs_it(single, tmp_path):

@@ -3,7 +3,6 @@
 import json
 import shutil
 import ssl
-from datetime import UTC, datetime
 
 import pytest
 from cryptography import x509
@@ -11,13 +10,13 @@ from cryptography import x509
 from caserver.acl.gate import TokenHasher
 from caserver.authority.ca_keys import open_root_key
 from caserver.cli import main
-from caserver.client.login import HostLogin
+from caserver.client.host_keys import read_key
 from caserver.client.state_file import read_state
 from caserver.config.acl_settings import ACLSettings
 from caserver.fields import Secret
 from caserver.legacy.migration import any_export, migrate
 from caserver.node.snapshots import verify
-from caserver.pki.host_proof import checked_proof
+from caserver.pki.host_proof import checked_proof, make_proof
 from caserver.pki.keys import load_private_key, public_key_der
 from caserver.raft.storage.recovery import export
 from caserver.state.acl import ACLMode, Grant
@@ -27,7 +26,6 @@ from caserver.state.machine import CAStateMachine
 from caserver.workload.files import read_files
 from caserver.workload.settings import Workload
 from tests.releases.samples import REMOVALS, SAMPLES
-from tests.testkit.fakes import ManualClock
 from tests.testkit.formats import open_stored
 from tests.testkit.invariants import verifies
 from tests.testkit.keys import key_pem
@@ -167,8 +165,7 @@ def test_the_files_of_a_workload_agent_are_an_identity(sample):
 @samples_with("host.key")
 def test_a_host_key_still_proves_its_host(sample, tmp_path):
     shutil.copy(sample.path / "host.key", tmp_path)
-    clock = ManualClock(datetime.fromtimestamp(sample.facts["at"], UTC))
-    proof = HostLogin(tmp_path / "absent", tmp_path / "host.key", clock=clock).members()["Proof"]
+    proof = make_proof(read_key(tmp_path / "host.key").key, sample.facts["at"])
 
     credential, _ = checked_proof(proof, now=sample.facts["at"])
 

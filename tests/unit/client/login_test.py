@@ -15,7 +15,6 @@ import pytest
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.login import AuthMethodLogin, HostLogin, Login
 from caserver.fields import Secret
-from caserver.pki.host_proof import checked_proof
 from tests.testkit.fakes import ManualClock, SeededEntropy
 
 LIFE = 3600
@@ -162,26 +161,6 @@ async def test_threads_use_the_present_token_during_a_renewal(rig: Rig) -> None:
     assert rig.token == "t2"
 
 
-async def test_a_host_creates_its_key_once_and_every_proof_is_later(tmp_path: Path) -> None:
-    clock, key, join_token = ManualClock(), tmp_path / "made" / "host.key", tmp_path / "join-token"
-    join_token.write_text("once\n")
-
-    def members() -> dict[str, str]:
-        return dict(HostLogin(join_token, key, clock=clock, entropy=SeededEntropy()).members())
-
-    now = int(clock.now().timestamp())
-    host = HostLogin(join_token, key, clock=clock, entropy=SeededEntropy())
-    first, second = host.members(), host.members()
-    join_token.unlink()
-    later = members()
-
-    assert [each["JoinToken"] for each in (first, second, later)] == ["once", "once", ""]
-    (identity, at), (same, next_at) = (checked_proof(each["Proof"], now) for each in (first, second))
-    assert (identity, at + 1) == (same, next_at)
-    assert checked_proof(later["Proof"], now)[0] == identity
-    assert [each.stat().st_mode & 0o777 for each in (key.parent, key)] == [0o700, 0o600]
-
-
 def test_unusable_files_are_named(tmp_path: Path) -> None:
     (tmp_path / "key").write_text("x")
     for request, file in (
@@ -191,4 +170,4 @@ def test_unusable_files_are_named(tmp_path: Path) -> None:
         (HostLogin(tmp_path, tmp_path / "key2"), str(tmp_path)),
     ):
         with pytest.raises(ClientError, match=file):
-            request.members()
+            request.send(Cluster().call)

@@ -1,30 +1,16 @@
 import json
-import time
 from concurrent.futures import ThreadPoolExecutor
-from email.message import Message
-from email.utils import formatdate
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from caserver.client import Answer, ClientError, ClientSettings
-from caserver.environment import SystemClock
+from caserver.client import ClientError, ClientSettings
 from caserver.workload import joining
 from caserver.workload.access import Access
 from caserver.workload.settings import Settings
 from tests.testkit.fake_ca import FakeCA, serving
 from tests.unit.client.authorities_test import NEW, cas
 from tests.unit.client.join_string_test import JOIN
-
-
-@pytest.mark.parametrize("ahead", [-3600, 3600])
-def test_a_wrong_clock_is_not_reported_as_a_used_or_expired_string(ahead):
-    headers, now = Message(), int(time.time())
-    headers["Date"] = formatdate(now + ahead, usegmt=True)
-
-    with pytest.raises(ClientError, match="the clock of this host shows"):
-        joining._check_time(Answer(headers, b""), replace(JOIN, expires_at=now), Path("web.join"), SystemClock())
 
 
 @pytest.mark.parametrize("first", [0, 1])

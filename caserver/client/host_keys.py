@@ -1,0 +1,116 @@
+"""The files with the key of this host, and with the keys of joins whose outcome is unknown.
+
+A new key is on the disk before the servers see it, in a file that belongs to its join token. It replaces the key of the host
+only when they have accepted it. Every function raises ClientError if a file cannot be used.
+"""
+
+from __future__ import annotations
+
+import errno
+import glob
+import hashlib
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from caserver.client.client import ClientError
+from caserver.client.files import replacing
+from caserver.environment import Entropy
+from caserver.errors import InvalidConfig
+from caserver.fields import Secret
+from caserver.pki.keys import load_private_key, pkcs8_pem
+from caserver.text_files import Unreadable, read_text
+
+_PENDING = ".caserver-pending"
+
+
+@dataclass(frozen=True)
+class StoredKey:
+    """A key and its file. A line before the PEM block names its join token, except in files of former releases."""
+
+    file: Path
+    text: Secret
+    key: ec.EllipticCurvePrivateKey
+
+    def is_for(self, join_token: str) -> bool:
+        """Whether the key was made for this join token."""
+        return _name(join_token) in self.text.reveal()
+
+
+def read_key(file: Path) -> StoredKey | None:
+    """Return the key in a file; None if the file is missing or empty."""
+    try:
+        text = read_text(file, may_be_empty=True)
+    except Unreadable as exc:
+        if exc.errno == errno.ENOENT:
+            return None
+        raise ClientError(exc.problem, exc.remedy) from exc
+    return _parsed(file, Secret(text)) if text.strip() else None
+
+
+def new_key(key_file: Path, join_token: str, entropy: Entropy) -> StoredKey:
+    """Create a pending key beside ``key_file``."""
+    name, pem = _name(join_token), pkcs8_pem(entropy.private_key("ec", 256)).reveal()
+    file = key_file.with_name(f"{key_file.name}.{name}-{entropy.bytes(4).hex()}{_PENDING}")
+    made = _parsed(file, Secret(f"Key for the join token with the hash {name}\n{pem}"))
+    _write(file, made)
+    return made
+
+
+def pending_keys(key_file: Path, join_token: str) -> list[StoredKey]:
+    """Return the keys with which this join token may have been used."""
+    return usable_keys(*_pending_files(key_file, _name(join_token)))
+
+
+def usable_keys(*files: Path) -> list[StoredKey]:
+    """Return the keys in these files without the damaged ones, which must not prevent a join."""
+    found = []
+    for each in files:
+        with suppress(ClientError):
+            found.append(read_key(each))
+    return [each for each in found if each is not None]
+
+
+def adopt(key_file: Path, accepted: StoredKey) -> None:
+    """Make a key that of the host, and remove all pending ones."""
+    _write(key_file, accepted)
+    discard(*_pending_files(key_file, ""))
+
+
+def discard(*files: Path) -> None:
+    """Remove pending keys, if that is possible."""
+    for each in files:
+        with suppress(OSError):
+            each.unlink()
+
+
+def _name(join_token: str) -> str:
+    return hashlib.sha256(join_token.encode()).hexdigest()[:16]
+
+
+def _pending_files(key_file: Path, name: str) -> list[Path]:
+    token = name or "?" * len(_name(""))  # not "*": the key of another agent may be host.key.2
+    return sorted(key_file.parent.glob(f"{glob.escape(key_file.name)}.{token}-*{_PENDING}"))
+
+
+def _parsed(file: Path, text: Secret) -> StoredKey:
+    try:
+        key = load_private_key(text)
+    except InvalidConfig as exc:
+        raise ClientError(f"{file}: {exc}") from exc
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise ClientError(f"{file}: not a P-256 key; remove the file and join again")
+    return StoredKey(file, text, key)
+
+
+def _write(path: Path, stored: StoredKey) -> None:
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with replacing(path) as file:
+            file.write(stored.text.reveal().encode())
+    except OSError as exc:
+        raise ClientError(
+            f"cannot store the key of this host in {path}: {exc.strerror}", "correct that, and try again"
+        ) from exc

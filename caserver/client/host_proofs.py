@@ -1,0 +1,105 @@
+"""Exchanges proofs of a host for tokens, also while a clock is wrong or after an answer was lost."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from caserver.client.client import Answer, UnexpectedResponse
+from caserver.client.host_keys import StoredKey, discard, new_key, pending_keys, usable_keys
+from caserver.environment import Clock, Entropy, epoch_seconds
+from caserver.pki.certificates import format_time
+from caserver.pki.host_proof import SKEW_MAX, make_proof, wanted_time
+
+PATH = "/v1/acl/join"
+_REFUSED = "login was refused"
+_ATTEMPTS = 3  # the first proof may have a wrong time, and the answer to the second may get lost
+_PENDING_MAX = 4  # keys for one join token
+
+Joined = tuple[StoredKey, Answer]
+
+_log = logging.getLogger("caserver.client")
+
+
+class UnknownHost(UnexpectedResponse):
+    """The servers have refused a proof, and not for its time."""
+
+
+class Proofs:
+    """The proofs of one login. No time outlasts it, so a clock that was wrong leaves no damage."""
+
+    def __init__(self, call: Callable[..., Answer], clock: Clock) -> None:
+        """``call`` sends a request without a token."""
+        self._call, self._clock = call, clock
+        self.clocks = ""  # names both clocks if they differ
+
+    def send(self, stored: StoredKey, join_token: str = "", *, age: int = 0) -> Answer:
+        """Return the answer with a token; UnknownHost or another ClientError. The first proof is ``age`` seconds old."""
+        at, left = epoch_seconds(self._clock) - age, _ATTEMPTS
+        guesses: list[int] | None = None
+        while True:
+            body = json.dumps({"Proof": make_proof(stored.key, at), "JoinToken": join_token}).encode()
+            try:
+                answer = self._call("POST", PATH, body=body)
+                break
+            except UnexpectedResponse as exc:
+                if _REFUSED not in exc.text:
+                    raise
+                if (wanted := wanted_time(exc.text)) is not None:
+                    at, left, guesses = wanted, left - 1, []
+                    if not (self._may_use(wanted, exc) and left):
+                        raise
+                elif guesses := self._guesses(exc, at) if guesses is None else guesses:
+                    at = guesses.pop(0)
+                else:
+                    raise UnknownHost(exc.status, "; ".join(filter(None, (exc.text, self.clocks)))) from None
+        if self.clocks:
+            _log.warning("logged in, but %s; set the wrong clock right", self.clocks)
+        return answer
+
+    def join(self, key_file: Path, join_token: str, entropy: Entropy, host: str = "") -> Joined | None:
+        """Use a join token with a new key, which the caller then adopts; None if the servers refuse it.
+
+        An earlier key is not offered again, because a copy of the disk may have it. ``host`` is as for ``resume``.
+        """
+        pending = pending_keys(key_file, join_token)
+        if found := self._accepted(pending, join_token, host):
+            return found
+        stored = new_key(key_file, join_token, entropy) if len(pending) < _PENDING_MAX else pending[0]
+        try:
+            return stored, self.send(stored, join_token, age=1)  # the next login needs a later proof
+        except UnknownHost:
+            if stored not in pending:
+                discard(stored.file)
+        return self.resume(key_file, join_token, host)  # a delayed request, or another process, may have used the token
+
+    def resume(self, key_file: Path, join_token: str, host: str) -> Joined | None:
+        """Find the key with which this machine has used a join token. ``host`` begins the ID of its host, or is empty."""
+        pending = pending_keys(key_file, join_token)  # first: another process may adopt one just now
+        present = [each for each in usable_keys(key_file) if host or each.is_for(join_token)]
+        return self._accepted([*pending, *present], join_token, host)
+
+    def _accepted(self, keys: Iterable[StoredKey], join_token: str, host: str) -> Joined | None:
+        for each in keys:
+            with suppress(UnknownHost):
+                answer = self.send(each)
+                if each.is_for(join_token) or answer.headers.get("X-Caserver-Host", "").startswith(host):
+                    return each, answer
+        return None
+
+    def _guesses(self, refusal: UnexpectedResponse, at: int) -> list[int]:
+        """Return the times to try after a refusal without a reason: former releases name none for a replay or a clock."""
+        theirs = refusal._date or at  # noqa: SLF001 - not offered to programs
+        is_other = abs(theirs - at) >= SKEW_MAX and self._may_use(theirs, refusal)
+        return [at + 1, theirs, theirs + 1] if is_other else [at + 1]
+
+    def _may_use(self, theirs: int, refusal: UnexpectedResponse) -> bool:
+        """Whether a proof may have the time of a server. One that is not verified could collect proofs for later."""
+        now = epoch_seconds(self._clock)
+        if abs(theirs - now) <= SKEW_MAX + 1:  # after a proof at the limit
+            return True
+        self.clocks = f"the clock of this host shows {format_time(now)}, that of the server {format_time(theirs)}"
+        return refusal._is_verified  # noqa: SLF001 - as above
