@@ -18,6 +18,7 @@ from caserver.pki.certificates import uri_sans
 TLS13 = ssl.TLSVersion.TLSv1_3
 TLS12 = ssl.TLSVersion.TLSv1_2
 _TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # forward secrecy and authenticated encryption only
+_CERTIFICATE_REQUEST = (22, 13)  # content type and handshake type
 
 
 def server_context(
@@ -136,3 +137,15 @@ def presented_chain(connection: ssl.SSLSocket) -> str:
     # Python 3.13 offers this as ``get_unverified_chain``.
     found = connection._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
     return "".join(each.public_bytes() for each in found or ())
+
+
+def certificate_requests(context: ssl.SSLContext) -> list[bytes]:
+    """Return a list that receives the message CertificateRequest of each later handshake of a client."""
+    found: list[bytes] = []
+
+    def note(_connection: object, _direction: str, _version: int, content: int, kind: int, data: bytes) -> None:
+        if (content, kind) == _CERTIFICATE_REQUEST:
+            found.append(data)
+
+    context._msg_callback = note  # type: ignore[attr-defined]  # noqa: SLF001 - Python has no public way
+    return found

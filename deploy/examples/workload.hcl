@@ -33,3 +33,18 @@ workload "payments" { # go; the program looks for new files by itself
 workload "orders" { # envoy; it takes everything from the socket
   user = "envoy"
 }
+
+workload "mqtt" { # mosquitto
+  user       = "mosquitto"
+  directory  = "/run/caserver/mqtt"
+  exec       = ["systemctl", "try-reload-or-restart", "mosquitto"]
+  exec_roots = ["systemctl", "try-restart", "mosquitto"]
+}
+
+workload "etcd" { # etcd; it reads a new certificate by itself
+  user              = "etcd"
+  directory         = "/run/caserver/etcd"
+  exec_roots        = ["systemctl", "try-restart", "etcd"]
+  exec_roots_spread = "3m"
+  exec_roots_offset = "0s" # "1m" and "2m" on the other two members, so that they never restart together
+}

@@ -33,6 +33,8 @@ _ROLE = b"user\0web\0\0"
 POSTGRESQL = Dialogue(
     struct.pack("!ii", 8 + len(_ROLE), 3 << 16) + _ROLE, b"R", before=struct.pack("!ii", 8, 80877103), ready=b"S"
 )
+MQTT = Dialogue(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0", b"\x20\x02\0\0")  # CONNECT, and CONNACK "accepted"
+ETCD = Dialogue(HTTP.ask.replace(b"/", b"/version", 1), HTTP.answer)
 
 
 def shake(port: int, files: Path | None, dialogue: Dialogue = HTTP) -> str:

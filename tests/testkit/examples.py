@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import pwd
 import re
 import shutil
 import signal
@@ -27,15 +28,20 @@ from tests.testkit.workload_agent import WorkloadAgent
 
 EXAMPLES = ROOT / "deploy" / "examples"
 JOINS = 'join_file = "/etc/caserver/join"\nstate_dir = "/var/lib/caserver-workload"'
-PORTS = (5432, 8443, 8444, 8445, 8446, 9000, 9001)  # in the examples
+PORTS = (2379, 2380, 5432, 8443, 8444, 8445, 8446, 8447, 8883, 9000, 9001)  # in the examples
 ENVOY = Path(sys.executable).with_name("envoy")
 POSTGRESQL = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path("/usr/lib/postgresql/bin"))
 # Users in the examples that this machine does not have
-STRANGERS = ("payments", "envoy") if POSTGRESQL.is_dir() else ("payments", "envoy", "postgres")
+STRANGERS = {"payments", "envoy"} | ({"postgres", "etcd", "mosquitto"} - {each.pw_name for each in pwd.getpwall()})
 ENDS_WITHIN = 20.0  # seconds that a program may take to stop
 LOG_TAIL = 30  # lines shown of each program when something fails
-# No systemd runs here, so this sends the signal that Debian's unit sends.
-SYSTEMCTL = '#!/bin/sh\nread signal pid < "{directory}/$2.unit" && kill "-$signal" "$pid"\n'
+# No systemd runs here, so this sends the signal that Debian's unit sends. A restart is the work of ``units.py``.
+SYSTEMCTL = """#!/bin/sh
+unit="{directory}/$2"
+case $1 in try-*) [ -p "$unit.restart" ] || exit 0 ;; esac
+[ "$1" = try-restart ] && exec grep -q started "$unit.restart"
+read signal pid < "$unit.unit" && kill "-$signal" "$pid"
+"""
 NGINX = """user root;
 worker_processes 1;
 pid {directory}/nginx.pid;
@@ -64,9 +70,13 @@ class Machine:
             **{f"ca{number}:8500": servers[number % len(servers)] for number in (1, 2, 3)},
             JOINS: f"servers = {json.dumps(list(servers))}",  # these servers have no ACLs
             **{str(old): str(new) for old, new in self._ports.items()},
+            "0.0.0.0": LOOPBACK,  # noqa: S104 - it is replaced
+            "listen 8443 ssl;\n\n": f"listen {LOOPBACK}:{self.port(8443)} ssl;\n\n",
+            '"tcp", ":': f'"tcp", "{LOOPBACK}:',
             **{f'= "{user}"': '= "root"' for user in STRANGERS},
             **(texts or {}),
         }
+        self.environ = dict[str, str]()  # more variables for its programs
         self._programs = list[subprocess.Popen[bytes]]()
         for name in ("bin", "conf.d", "run"):
             (self.directory / name).mkdir()
@@ -125,7 +135,7 @@ class Machine:
                 stderr=subprocess.STDOUT,
                 cwd=self.directory,
                 start_new_session=True,
-                env=environ,
+                env={**(os.environ if environ is None else environ), **self.environ},
             )
         self._programs.append(program)
         return program
@@ -149,9 +159,9 @@ class Machine:
         if not stays:
             process.wait()
 
-    def agent(self, configuration: Path) -> WorkloadAgent:
+    def agent(self, configuration: Path, **variables: str) -> WorkloadAgent:
         """Return the workload agent of this machine, which is not started yet."""
-        environ = {"PATH": f"{self.directory}/bin:{os.environ['PATH']}"}
+        environ = {"PATH": f"{self.directory}/bin:{os.environ['PATH']}", **variables}
         return WorkloadAgent(self.directory, f"-config-file={configuration}", environ=environ)
 
     def logs(self) -> str:

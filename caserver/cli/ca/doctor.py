@@ -41,13 +41,8 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
     if not bundle.roots or not any(map(parsed.text, ("tls", "cert", "csr"))):
         checks += [diagnosis.check_bundle(bundle, now), *_check_cluster(api)]
-    elif address := parsed.text("tls"):
-        chain, error = _connect(parsed, address, key)
-        if error is not None and not chain:
-            checks.append(diagnosis.check_connection(error, address))
-        else:
-            checks += diagnosis.check_certificate(chain, _with_distrusted(api, bundle), now)
-            checks += [diagnosis.check_acceptance(error, address, now)] if key else []
+    elif parsed.text("tls"):
+        checks += _check_service(parsed, key, _with_distrusted(api, bundle), now)
     elif parsed.text("cert"):
         checks += diagnosis.check_certificate(_read(parsed, "cert"), _with_distrusted(api, bundle), now, key=key)
     else:
@@ -140,16 +135,44 @@ def _read(parsed: Parsed, flag: str) -> str:
     return text_of(parsed.text(flag), f"-{flag}")
 
 
-def _connect(parsed: Parsed, address: str, key: Secret | None) -> tuple[str, OSError | None]:
-    """Return the certificates (PEM) that a TLS server presents, and why it ended the connection."""
-    from caserver.pki.tls import backend_context, presented_chain  # noqa: PLC0415 - as above
+def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now: datetime) -> list[Check]:
+    """Check the certificate and the roots of the service at -tls."""
+    from cryptography.hazmat.primitives.serialization import Encoding  # noqa: PLC0415 - as above
+
+    from caserver.pki import diagnosis, peer_roots  # noqa: PLC0415
 
     if bool(parsed.text("cert")) != (key is not None):
         raise UsageError("to present a certificate to -tls, give both -cert and -key")
+    address, own = parsed.text("tls"), _read(parsed, "cert") if key else ""
+    chain, request, error = _connect(parsed, own, key)
+    if error is not None and not chain:
+        return [diagnosis.check_connection(error, address)]
+    checks = diagnosis.check_certificate(chain, bundle, now)
+    checks += [diagnosis.check_acceptance(error, address, now)] if key else []
+
+    def accepts(other: peer_roots.Chain) -> bool:
+        again, _, refusal = _connect(parsed, "".join(each.public_bytes(Encoding.PEM).decode() for each in other), key)
+        if refusal is not None and not again:  # it has not seen our chain
+            raise refusal
+        return refusal is None
+
     try:
-        context = backend_context(cert_chain_pem=_read(parsed, "cert") if key else None, key_pem=key, verify=False)
+        return checks + peer_roots.check_peer_roots(
+            bundle, now, request=request, served_pem=chain, own_pem="" if error else own, accepts=accepts
+        )
+    except OSError as exc:
+        return [*checks, diagnosis.check_connection(exc, address)]
+
+
+def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, OSError | None]:
+    """Return the certificates (PEM) that a TLS server presents, its request for ours, and why it ended the connection."""
+    from caserver.pki.tls import backend_context, certificate_requests, presented_chain  # noqa: PLC0415 - as above
+
+    try:
+        context = backend_context(cert_chain_pem=own, key_pem=key, verify=False)
     except (OSError, ValueError) as exc:
         raise CommandFailed(f"Cannot use -cert with -key: {exc}\nCheck them first, without -tls") from exc
+    address, requests = parsed.text("tls"), certificate_requests(context)
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     try:
@@ -157,7 +180,7 @@ def _connect(parsed: Parsed, address: str, key: Secret | None) -> tuple[str, OSE
         name = parsed.text("server-name") or host
         connection = context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
     except OSError as exc:
-        return "", exc
+        return "", b"", exc
     except (ValueError, OverflowError) as exc:
         raise UsageError(f'cannot connect to "{address}": use -tls=host:port') from exc
     with connection:
@@ -168,8 +191,8 @@ def _connect(parsed: Parsed, address: str, key: Secret | None) -> tuple[str, OSE
                 with contextlib.suppress(TimeoutError):  # the server waits for our request
                     connection.recv(1)
         except OSError as exc:
-            return presented_chain(connection), exc
-        return presented_chain(connection), None
+            return presented_chain(connection), b"".join(requests), exc
+        return presented_chain(connection), b"".join(requests), None
 
 
 def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
@@ -206,7 +229,7 @@ COMMANDS = (
         flags=api_flags(
             Flag(
                 "tls",
-                "Check the certificate that a service presents. With -cert and -key, also check whether it accepts yours.",
+                "Check the certificate and the roots of a service. With -cert and -key, also check whether it accepts yours.",
                 placeholder="host:port",
             ),
             Flag(

@@ -1,0 +1,131 @@
+"""Find out which roots a TLS server trusts, before outdated ones make it reject its clients.
+
+A server shows them in two ways: it may name them when it asks for a client certificate, and it accepts or rejects a chain.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import datetime, timedelta
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from caserver.errors import InvalidConfig
+from caserver.pem import certificates
+from caserver.pki.certificates import load_certificate, uri_sans
+from caserver.pki.chain import leads_to
+from caserver.pki.diagnosis import Check, Root, TrustBundle
+
+Chain = Sequence[x509.Certificate]  # the leaf first
+
+_NAME = "peer roots"
+_WEEK = timedelta(days=7)
+_RESTART = (
+    "restart it with the present roots; if it reads them only at its start, as etcd and Mosquitto do, "
+    "set exec_roots: caserver help workload"
+)
+
+
+def check_peer_roots(
+    bundle: TrustBundle,
+    now: datetime,
+    *,
+    request: bytes,
+    served_pem: str,
+    own_pem: str,
+    accepts: Callable[[Chain], bool],
+) -> list[Check]:
+    """Compare the roots of a server with the trust bundle.
+
+    ``request`` is its TLS message CertificateRequest, and ``served_pem`` its chain. ``own_pem`` is a chain of ours that it has
+    accepted. ``accepts`` presents another chain with the same key. ``request`` and ``own_pem`` may be empty.
+    """
+    active = next((root for root in bundle.roots if root.active), None)
+    served, own = _read(served_pem), _read(own_pem)
+    if active is None or not served:
+        return []  # other checks report these
+    if not request:
+        return [Check(_NAME, "not checked: the service asks for no client certificate")]
+    leaf_ttl = served[0].not_valid_after_utc - served[0].not_valid_before_utc
+    found, remedy = (
+        _by_names(bundle, active, request, leaf_ttl, now),
+        "give -cert and -key with a leaf of the active root",
+    )
+    if own and accepts([_with_wrong_signature(own[0])]):
+        remedy = "its handshake also accepts an invalid certificate; check that it verifies its clients"
+    elif own:
+        found |= _by_handshakes(bundle, active, own, accepts, leaf_ttl, now)
+    unknown = Check(
+        _NAME, "not checked: the service does not show whether it has the active root", remedy, is_warning=True
+    )
+    return list({"active": unknown, **found}.values())
+
+
+def _read(pem: str) -> Chain:
+    try:
+        return [load_certificate(each) for each in certificates(pem)]
+    except (ValueError, InvalidConfig):
+        return []
+
+
+def _by_names(
+    bundle: TrustBundle, active: Root, request: bytes, leaf_ttl: timedelta, now: datetime
+) -> dict[str, Check]:
+    """Judge the names of CAs. Every version of TLS sends them in DER, so a search needs no parser."""
+    names = {root: load_certificate(root.pem).subject.public_bytes() for root in bundle.roots}
+    below = [load_certificate(pem) for root in bundle.roots for pem in root.intermediates or ()]
+    known = b"".join([*names.values(), *(each.subject.public_bytes() for each in below)])
+    generated = rf"pri-\w+\.\w+\.ca\.{re.escape(bundle.trust_domain[:8])}\.consul".encode()
+    removed = [each.decode() for each in re.findall(generated, request) if each not in known]
+    found = {"removed": _removed(", ".join(removed))} if removed else {}
+    chain = active.chain(now)
+    if names[active] in request:
+        if list(names.values()).count(names[active]) == 1:  # own roots may share their name
+            found["active"] = Check(_NAME, f"the service names the active {active}")
+    elif removed or any(each in request for each in names.values()):
+        length = next((number for number, each in enumerate(chain, 1) if each.issuer.public_bytes() in request), 0)
+        found["active"] = _outdated(active, chain[_length_to(active, chain) : length], leaf_ttl, now)
+    return found
+
+
+def _by_handshakes(
+    bundle: TrustBundle, active: Root, own: Chain, accepts: Callable[[Chain], bool], leaf_ttl: timedelta, now: datetime
+) -> dict[str, Check]:
+    """Judge by the shortest part of our chain that the server accepts."""
+    if shortest := _length_to(active, own):
+        length = next((each for each in range(shortest, len(own)) if accepts(own[:each])), len(own))
+        if length > shortest:
+            return {"active": _outdated(active, own[shortest:length], leaf_ttl, now)}
+        return {"active": Check(_NAME, f"the service trusts the active {active}")}
+    known = [each for root in bundle.roots for each in root.chain(now)]
+    is_ours = any(uri.startswith(f"spiffe://{bundle.trust_domain}/") for uri in uri_sans(own[0]))
+    if is_ours and not bundle.accepting(own[:1], [*own[1:], *known], now):
+        return {"removed": _removed("that of your certificate")}
+    return {}
+
+
+def _length_to(root: Root, chain: Chain) -> int:
+    """Return how many certificates of a chain lead to the root; 0 if it has signed none."""
+    return next((number for number, each in enumerate(chain, 1) if leads_to(each, load_certificate(root.pem))), 0)
+
+
+def _outdated(active: Root, needed: Chain, leaf_ttl: timedelta, now: datetime) -> Check:
+    """Report a server that needs these cross-signed certificates. New leaves carry one for a week, or while it outlives them."""
+    ends = [
+        min(each.not_valid_after_utc, max(each.not_valid_before_utc + _WEEK, each.not_valid_after_utc - leaf_ttl))
+        for each in needed
+    ]
+    problem = f"the service has not loaded the active {active}, and rejects leaves without a cross-signed certificate"
+    return Check(_NAME, problem, _RESTART, min(ends, default=now))
+
+
+def _removed(name: str) -> Check:
+    return Check(_NAME, f"the service still trusts a root that the CA has withdrawn or removed: {name}", _RESTART)
+
+
+def _with_wrong_signature(leaf: x509.Certificate) -> x509.Certificate:
+    """Return a leaf that every verifier rejects. Some servers, such as nginx, say so only after the handshake."""
+    der = leaf.public_bytes(Encoding.DER)
+    return x509.load_der_x509_certificate(der[:-1] + bytes([der[-1] ^ 1]))

@@ -1,0 +1,65 @@
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from caserver.pki.certificates import load_certificate
+from caserver.pki.diagnosis import Root, TrustBundle
+from caserver.pki.one_path import one_path
+from caserver.pki.peer_roots import check_peer_roots
+from tests.testkit import mesh
+
+NOW, DAY = mesh.NOW, timedelta(days=1)
+FIRST = mesh.root("ec-256", name="pri-00000001.consul.ca.11111111.consul")
+SECOND, ACTIVE = mesh.root("ec-384"), mesh.root("ec-521")
+LINKS = (
+    mesh.crossed(ACTIVE, old=SECOND, old_key="ec-384", days=10),
+    mesh.crossed(SECOND, old=FIRST, old_key="ec-256", start=NOW - 2 * DAY, days=7),
+)
+NEW, OLD = mesh.leaf(ACTIVE, "ec-521") + "".join(LINKS), mesh.leaf(FIRST, "ec-256")
+
+
+def checks(*trusted, own="", former=(FIRST, SECOND), verifies=True):
+    """Check a server that names its roots only if we have no certificate."""
+    roots = [load_certificate(each) for each in trusted]
+    listed = (*(Root("former", each, None, "", active=False) for each in former), Root("a", ACTIVE, LINKS, "", True))
+    return check_peer_roots(
+        TrustBundle(mesh.TRUST_DOMAIN, listed),
+        NOW,
+        request=b"\r" + b"".join(each.subject.public_bytes() for each in roots if not own),
+        served_pem=NEW,
+        own_pem=own,
+        accepts=lambda chain: not verifies or bool(one_path(chain, roots, ())),
+    )
+
+
+@pytest.mark.parametrize("own", ["", NEW], ids=["names", "handshakes"])
+@pytest.mark.parametrize(("trusted", "days"), [((FIRST,), 5), ((FIRST, SECOND), 7), ((SECOND, ACTIVE), None)])
+def test_a_service_breaks_when_leaves_lose_the_first_certificate_that_it_needs(own, trusted, days):
+    (found,) = checks(*trusted, own=own)
+
+    assert (found.fails_at and round((found.fails_at - NOW) / DAY)) == days
+    assert bool(found.remedy) == bool(days)
+
+
+@pytest.mark.parametrize("own", ["", OLD], ids=["names", "handshakes"])
+def test_a_withdrawn_root_is_found_beside_the_active_one(own):
+    assert "withdrawn" in checks(FIRST, ACTIVE, own=own, former=[SECOND])[-1].result
+
+
+def test_the_root_of_another_cluster_is_no_problem():
+    (found,) = checks(ACTIVE, mesh.root("ec-256", name="pri-00000001.consul.ca.99999999.consul"))
+
+    assert not found.remedy
+
+
+def test_without_evidence_nothing_counts_as_checked():
+    namesake = mesh.root("ec-256", name="root of ec-521")
+    for (found,) in (
+        checks(),
+        checks(FIRST, own=OLD),
+        checks(FIRST, own=NEW, verifies=False),
+        checks(namesake, former=[namesake]),
+    ):
+        assert (found.result[:11], found.is_warning) == ("not checked", True)
