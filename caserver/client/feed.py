@@ -1,32 +1,27 @@
 """Keep the trust bundle and the leaves of some services current, in two background threads.
 
 One thread waits for changes of the roots, the other one has leaves signed when they are due. Private keys are made here and
-never sent. A new trust bundle is always published before leaves that need it. The trust bundle of another CA is published
-together with its first leaves, if ``trust.py`` allows that CA at all.
+never sent. Every decision is made in ``model``; this file has only threads, requests and the log.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from email.utils import parsedate_to_datetime
 from functools import partial
 from http import HTTPStatus
 
 import msgspec
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.handover import STEP, with_lost_roots
-from caserver.client.leaf import Identities, Leaf, TrustBundle, is_accepted, read_leaf
-from caserver.client.renewal import Renewals
+from caserver.client.leaf import Identities, Leaf, read_leaf
+from caserver.client.model.answer import Shown, read_shown
+from caserver.client.model.clocks import Now
+from caserver.client.model.step import Event, Failed, Refused, Signed, Step, begin, check, step, time_problem
 from caserver.client.servers import Servers, is_outage
-from caserver.client.trust import Shown, Trust, fingerprint, followed
 from caserver.environment import Clock, Entropy, PrivateKey
-from caserver.errors import InvalidConfig
-from caserver.pki import diagnosis
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.spiffe import ServiceID
@@ -45,24 +40,6 @@ _PAUSE = 0.25  # seconds between two questions for the roots, in case something 
 _RETRY = (1.0, 5.0)  # seconds until the first and the last repetition of a failed question for the roots
 
 _log = logging.getLogger("caserver.client")
-
-
-class _Known(Struct, frozen=True):
-    """The roots as the servers show them, with the facts that CSRs need."""
-
-    bundle: diagnosis.TrustBundle
-    index: int
-    time: float  # epoch seconds
-    datacenter: str
-    window: float  # seconds over which new leaves are spread after a rotation
-    domains: tuple[str, ...]  # of the DNS names of leaves
-    roots: TrustBundle  # for services; in a handover it has more roots than ``bundle``
-    trust: Trust
-    is_other_ca: bool  # than that of the present leaves
-
-    def signs_like(self, other: _Known | None) -> bool:
-        """Whether new leaves have the same issuer and names as at another time."""
-        return other is not None and (self.bundle, self.domains) == (other.bundle, other.domains)
 
 
 class _Signed(Struct, frozen=True):
@@ -87,32 +64,24 @@ class Feed:
         subscribers: Iterable[Callable[[Identities], object]] = (),
         clock: Clock | None = None,
         entropy: Entropy | None = None,
+        step: Step = step,
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
         With ``renew``, their leaves are due at once. With ``trust_domain``, only servers of that trust domain are used, also
         if the earlier identities have another one.
         """
-        self._servers, self._trust_domain = servers, trust_domain
+        self._servers, self._step = servers, step
         self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
-        # Their clock counts, not that of this machine, which may be wrong or jump.
-        self._ahead = self._wall_ahead = self._clock.now().timestamp() - self._clock.monotonic()
-        self._renewals = Renewals(services, self._entropy)
-        self.identities = Identities()  # the newest snapshot
-        if start_with is not None:
-            now, names = self._now(), self._renewals.services
-            leaves = {name: leaf for name, leaf in start_with.leaves.items() if name in names and leaf.not_after > now}
-            for leaf in () if renew else leaves.values():
-                self._renewals.received(leaf, leaf.not_before)
-            self.identities = Identities(start_with.version + 1, start_with.bundle, leaves, start_with.trust)
-        # Monotonic. A restore in the first answer before this time may be old. Identities from files have version 0.
-        self._starts_until = 0.0 if start_with and start_with.version else self._clock.monotonic() + STEP
-        self._known: _Known | None = None
+        self._checked_at = now = self._now()
+        self._memory = begin(services, start_with, now, wanted=trust_domain, renew=renew)
+        self.identities = self._memory.identities  # the newest snapshot
+        self._untimely = False  # a clock rejects a leaf, and the log has said so
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
         self._changed = servers.runtime.condition()  # guards everything above
         self._closed = False
-        servers.check = self._read
+        servers.check = self._check
         for work in (self._follow_roots, self._renew):
             servers.runtime.start_thread(partial(self._keep, work), THREADS)
 
@@ -126,8 +95,7 @@ class Feed:
         """Wait until a server has shown its roots and no leaf is due, until that fails, or for ``timeout`` seconds."""
         with self._changed:
             self._changed.wait_for(
-                lambda: any(self._problems.values()) or (self._known and not self._renewals.due(self._now(), 1)),
-                timeout,
+                lambda: any(self._problems.values()) or (self._memory.shown and not self._due()), timeout
             )
 
     def subscribe(self, callback: Callable[[Identities], object]) -> None:
@@ -136,9 +104,10 @@ class Feed:
             self._subscribers.append(callback)
 
     def problem(self, service: str) -> str:
-        """Return why the last attempt to get a leaf for this service failed; empty if it did not."""
+        """Return why the last attempt to get a leaf for this service failed, or why it is invalid; empty if all is well."""
         with self._changed:
-            return next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN))), "")
+            failure = next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN))), "")
+            return failure or time_problem(self._memory, service, self._now())
 
     def close(self) -> None:
         """End the threads. The identities stay as they are."""
@@ -172,65 +141,72 @@ class Feed:
                 index = newest
                 backoff.reset()
 
-    def _read(self, answer: Answer) -> _Known:
-        """Return the roots in an answer; ClientError if they must not be used."""
-        is_starting = self._known is None and self._clock.monotonic() < self._starts_until
+    def _check(self, answer: Answer) -> None:
+        """Raise ClientError if the roots in an answer must not be used."""
         try:
-            return _read_roots(answer, self.identities, self._trust_domain, 0.0 if is_starting else self._now())
+            check(self._memory, read_shown(answer), self._now())
         except ClientError:
-            self._starts_until = 0.0  # the other clients refuse these roots, too
+            self._advance(Refused())
             raise
 
     def _learn(self, answer: Answer) -> int:
-        """Publish the trust bundle if it is new, plan the replacement of leaves, and return the index."""
+        """Take the roots in an answer, and return its index."""
+        shown = read_shown(answer)
         with self._changed:
-            known = self._read(answer)
-            self._ahead = known.time - self._clock.monotonic()
-            is_new = not known.signs_like(self._known)
-            # A process that has just started does not spread its leaves: it may end soon.
-            window = 0.0 if self._known is None and self._starts_until else known.window
-            self._known = known
+            had_lost_root = self._memory.has_lost_root
+            self._advance(shown)
             self._note({_BUNDLE: ""})
-            if is_new:
-                self._follow(self.identities.leaves.values(), replace(known, window=window))
-                if (handover := known.trust.handover) and known.time < handover.move_at:
-                    _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
-                    self._renewals.postpone(self.identities.leaves.values(), handover.move_at, handover.window)
-            if not known.is_other_ca:
-                self._publish(replace(self.identities, bundle=known.roots, trust=self.identities.trust and known.trust))
-            self._changed.notify_all()  # also because of the time
-            return known.index
+            if self._memory.has_lost_root and not had_lost_root:
+                _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
+        return shown.index
 
     # -- leaves
 
     def _renew(self) -> None:
         orders = 0
         while not self._closed:
-            self._notice_suspension()
+            self._check_clock()
             with self._changed:
-                known = None if self._problems.get(_BUNDLE) else self._known
-                services = self._renewals.due(self._now(), BATCH_MAX)
-            if known is not None and services:
-                self._order(known, services)
-                orders += 1
-                if self.identities.trust is None and orders > 1:  # perhaps this server belongs to another CA
-                    self._servers.move_on()
-            elif known is not None:
+                self._advance(None)
+                shown, services = self._shown(), self._due()[:BATCH_MAX]
+            if shown is not None and services:
+                is_signed, orders = self._order(shown, services), orders + 1
+                may_be_foreign = self.identities.trust is None and orders > 1
+                if may_be_foreign or (not is_signed and self._memory.clock.differs(self._now())):
+                    self._servers.move_on()  # this server may belong to another CA, or have a wrong clock
+            elif shown is not None:
                 self._keep_token()
             self._await_work()
+
+    def _shown(self) -> Shown | None:
+        """Return the last roots, unless the servers have failed since."""
+        return None if self._problems.get(_BUNDLE) else self._memory.shown
+
+    def _due(self) -> list[str]:
+        """Return the services that need a leaf now, the most urgent first."""
+        now = self._clock.monotonic()
+        return [name for _, name in sorted((at, name) for name, at in self._memory.due.items() if at <= now)]
 
     def _await_work(self) -> None:
         """Wait until a leaf is due, something has changed, or for one tick."""
         with self._changed:
-            has_server = self._known is not None and not self._problems.get(_BUNDLE)
+            now, due = self._clock.monotonic(), self._memory.due.values() if self._shown() else ()
             if not self._closed:
-                self._changed.wait(min(self._renewals.next_due() - self._now(), _TICK) if has_server else _TICK)
+                self._changed.wait(max(0.0, min([now + _TICK, *due]) - now))
 
-    def _notice_suspension(self) -> None:
+    def _check_clock(self) -> None:
         """Ask for the time of the servers after a jump of the wall clock. The monotonic one stops in a suspended machine."""
-        before, self._wall_ahead = self._wall_ahead, self._clock.now().timestamp() - self._clock.monotonic()
-        if abs(self._wall_ahead - before) > _JUMP:
+        before, now, memory = self._checked_at, self._now(), self._memory
+        self._checked_at = now
+        if abs((now.wall - before.wall) - (now.monotonic - before.monotonic)) > _JUMP:
             self._servers.move_on()
+            return
+        problems = {
+            name: text for name in memory.services if memory.shown and (text := time_problem(memory, name, now))
+        }
+        if problems and not self._untimely:
+            _log.warning("invalid certificates for %s: %s", _listed([*problems]), next(iter(problems.values())))
+        self._untimely = bool(problems)
 
     def _keep_token(self) -> None:
         """Log in between renewals, too, so that a refusal shows long before a leaf expires."""
@@ -241,21 +217,22 @@ class Feed:
         else:
             self._note({_TOKEN: ""})
 
-    def _order(self, known: _Known, services: Sequence[str]) -> None:
+    def _order(self, shown: Shown, services: Sequence[str]) -> bool:
+        """Order new leaves; return whether any has arrived."""
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
-        csrs = [make_csr(key, _spiffe_id(known, service)) for service, key in private_keys.items()]
+        csrs = [make_csr(key, _spiffe_id(shown, service)) for service, key in private_keys.items()]
         try:
             answer = self._servers.call("PUT", "/v1/connect/ca/sign", body=msgspec.json.encode({"CSRs": csrs}))
             results = _read_signed(answer, len(csrs))
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
             self._failed(dict.fromkeys(services, str(exc)), retry_after, is_outage=is_outage(exc))
-        else:
-            self._note({_TOKEN: ""})
-            self._receive(known, private_keys, results)
+            return False
+        self._note({_TOKEN: ""})
+        return self._receive(shown, private_keys, results)
 
-    def _receive(self, asked: _Known, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> None:
-        """Publish the leaves that are as ordered."""
+    def _receive(self, asked: Shown, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
+        """Take the leaves that are as ordered; return whether there is any."""
         new, problems = dict[str, Leaf](), dict[str, str]()
         for (service, key), result in zip(private_keys.items(), results, strict=True):
             try:
@@ -265,48 +242,34 @@ class Feed:
         with self._changed:
             # After a rotation, a leaf may arrive before its root.
             self._changed.wait_for(lambda: self._closed or all(map(self._accepts, new.values())), _ROOTS_TIME)
-            if self._closed:
-                return
-            for service, leaf in list(new.items()):
-                if self._accepts(leaf):
-                    self._renewals.received(leaf, self._now())
-                else:
-                    del new[service]
-                    problems[service] = "the leaf leads to no root of the trust bundle"
+            accepted = {service: leaf for service, leaf in new.items() if self._accepts(leaf)}
+            problems |= {each: "the leaf leads to no root of the trust bundle" for each in new if each not in accepted}
             self._failed(problems, is_outage=any(each.status >= HTTPStatus.INTERNAL_SERVER_ERROR for each in results))
-            self._note(dict.fromkeys(new, ""))
-            if new:
-                self._take(new, asked, self._known or asked)
-
-    def _take(self, new: Mapping[str, Leaf], asked: _Known, known: _Known) -> None:
-        if not asked.signs_like(known):  # perhaps the former root signed them
-            self._follow(new.values(), known)
-        kept = {
-            name: leaf for name, leaf in self.identities.leaves.items() if not known.is_other_ca or self._accepts(leaf)
-        }
-        self._publish(replace(self.identities, bundle=known.roots, leaves={**kept, **new}, trust=known.trust))
-
-    def _follow(self, leaves: Iterable[Leaf], known: _Known) -> None:
-        self._renewals.follow(leaves, known.bundle, known.domains, known.window, self._now())
+            self._note(dict.fromkeys(accepted, ""))
+            if accepted:
+                self._advance(Signed(tuple(accepted.values()), asked.signing))
+            return bool(accepted)
 
     def _accepts(self, leaf: Leaf) -> bool:
-        return self._known is not None and is_accepted(leaf, self._known.bundle)
+        return self._memory.listed.accepts(leaf)
 
     def _failed(self, problems: Mapping[str, str], retry_after: float | None = None, *, is_outage: bool) -> None:
         with self._changed:
-            for each in problems:
-                self._renewals.failed(each, self._now(), retry_after, is_outage=is_outage)
+            self._advance(Failed({each: self._entropy.uniform(0.0, 1.0) for each in problems}, retry_after, is_outage))
             self._note(problems)
 
     # -- both threads
 
-    def _publish(self, identities: Identities) -> None:
-        if self._closed or identities == self.identities:
-            return
-        self.identities = replace(identities, version=self.identities.version + 1)
-        self._changed.notify_all()
-        for callback in self._subscribers:
-            callback(self.identities)
+    def _advance(self, event: Event) -> None:
+        """Take one step of the model, and publish its identities."""
+        with self._changed:
+            if self._closed:
+                return
+            self._memory = self._step(self._memory, event, self._now())
+            before, self.identities = self.identities, self._memory.identities
+            self._changed.notify_all()
+            for callback in self._subscribers if self.identities.version > before.version else ():
+                callback(self.identities)
 
     def _note(self, problems: Mapping[str, str]) -> None:
         """Remember the last problem of some services. Log the changes in one line, with the problem of the first one."""
@@ -324,9 +287,8 @@ class Feed:
         with self._changed:
             self._changed.wait_for(lambda: self._closed, seconds)
 
-    def _now(self) -> float:
-        """Return the time of the servers."""
-        return self._clock.monotonic() + self._ahead
+    def _now(self) -> Now:
+        return Now(self._clock.monotonic(), self._clock.now().timestamp())
 
 
 def _listed(services: Sequence[str]) -> str:
@@ -334,8 +296,8 @@ def _listed(services: Sequence[str]) -> str:
     return ", ".join(services[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def _spiffe_id(known: _Known, service: str) -> str:
-    return ServiceID(known.bundle.trust_domain, known.datacenter, service).uri
+def _spiffe_id(shown: Shown, service: str) -> str:
+    return ServiceID(shown.trust_domain, shown.datacenter, service).uri
 
 
 def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:
@@ -345,37 +307,6 @@ def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:
     if leaf.spiffe_id != spiffe_id:
         raise ValueError(f"the server signed a leaf for {leaf.spiffe_id}")
     return leaf
-
-
-def _read_roots(answer: Answer, held: Identities, trust_domain: str, ran_until: float) -> _Known:
-    """Read an answer. ``ran_until`` is far behind the time of the servers after a start or a suspension."""
-    try:
-        headers, shown = answer.headers, msgspec.json.decode(answer.body, type=Shown)
-        shown = replace(shown, index=int(headers["X-Consul-Index"]), origin=headers.get("X-Caserver-Origin", ""))
-        if not any(each.active for each in shown.roots):
-            raise ClientError("the server has no active root")
-        if (withdrawn := headers["X-Caserver-Withdrawn"]) is not None:
-            shown = replace(shown, withdrawn=tuple(filter(None, withdrawn.split(","))))
-        if (restored := headers["X-Caserver-Restored"]) is not None:
-            shown = replace(shown, restored=int(restored))
-        time, window = parsedate_to_datetime(headers["Date"]).timestamp(), float(headers["X-Caserver-Reissue-Window"])
-        shown = replace(shown, time=time)
-        trust = followed(held.trust, shown, trust_domain)
-        roots = tuple(each for each in shown.roots if fingerprint(each.der) in trust.roots)
-        trusted, trust = with_lost_roots(held, shown, trust, window=window, is_late=time > ran_until + STEP)
-        return _Known(
-            bundle=diagnosis.TrustBundle(shown.trust_domain, roots),
-            index=shown.index,
-            time=time,
-            datacenter=headers["X-Caserver-Datacenter"],
-            window=window,
-            domains=tuple(filter(None, headers["X-Caserver-Leaf-Domains"].split(","))),
-            roots=trusted,
-            trust=trust,
-            is_other_ca=held.trust is not None and not held.trust.is_same_ca(shown),
-        )
-    except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None
-        raise ClientError("the server answered something else than roots; is it a caserver?") from exc
 
 
 def _read_signed(answer: Answer, count: int) -> list[_Signed]:

@@ -62,6 +62,7 @@ class Identities(Struct, frozen=True):
     bundle: TrustBundle | None = None  # None until a server has answered
     leaves: Mapping[str, Leaf] = {}  # by service; without those that no server has signed yet
     trust: Trust | None = None  # None until the first leaf
+    untouched: frozenset[str] = frozenset()  # services whose files may be newer than ``bundle``, until a server answers
 
 
 def is_accepted(leaf: Leaf, bundle: diagnosis.TrustBundle) -> bool:

@@ -7,7 +7,6 @@ import logging
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from caserver.client.files import read_regular, replacing
 from caserver.client.leaf import Identities
@@ -29,7 +28,8 @@ def read_state(path: Path) -> Identities:
 
 def write_state(path: Path, identities: Identities) -> None:
     """Save identities with their keys, unless the file has them; OSError if that fails."""
-    data = msgspec.json.encode(replace(identities, version=0), enc_hook=Secret.reveal)
+    stored = {"version": 0, "bundle": identities.bundle, "leaves": identities.leaves, "trust": identities.trust}
+    data = msgspec.json.encode(stored, enc_hook=Secret.reveal)
     with contextlib.suppress(OSError):
         if read_regular(path, own=True) == data:
             return

@@ -85,10 +85,11 @@ class Delivery:
     def missing(self) -> list[str]:
         """Return the services without their newest leaf."""
         leaves, held = self._source.identities.leaves, {each.service: self.held(each) for each in self.workloads}
+        outdated = {each.chain[0] for each in self.outdated}  # a shorter chain does not make a leaf new
         return [
             name
             for name, each in held.items()
-            if each.bundle is None or each.leaf != leaves.get(name) or each.leaf in self.outdated
+            if each.bundle is None or each.leaf != leaves.get(name) or (each.leaf and each.leaf.chain[0] in outdated)
         ]
 
     async def _deliver_all(self, workloads: Sequence[Workload], identities: Identities) -> None:
@@ -111,7 +112,7 @@ class Delivery:
             found = await self._workers.run(read_files, workload)
             if found and found[0].trust_domain == identities.trust.trust_domain:
                 leaf = found[0]  # a service that gets no new leaf still needs the new roots
-        if leaf is None or bundle is None:
+        if leaf is None or bundle is None or workload.service in identities.untouched:
             return await self._workers.run(_found, workload, identities, "")
         is_same = (before.leaf, before.bundle) == (leaf, bundle)
         if directory is not None and (error := await self._write(workload, directory, leaf, bundle, is_same=is_same)):

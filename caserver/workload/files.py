@@ -21,14 +21,12 @@ import shutil
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
-from statistics import mode
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, pkcs12
 
 from caserver.client.files import read_regular
-from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
-from caserver.client.trust import Trust, fingerprint
+from caserver.client.leaf import Leaf, TrustBundle, read_leaf
 from caserver.fields import Secret
 from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
@@ -49,21 +47,6 @@ _APPLIED = f"{_PREFIX}applied"  # a link to the version for which the command ha
 _ROOTS_CHANGED, _ROOTS_APPLIED = f"{_PREFIX}roots-changed", f"{_PREFIX}roots-applied"
 
 
-def read_identities(workloads: Iterable[Workload], newer: Identities) -> Identities:
-    """Return ``newer`` with the identities of other services from their files.
-
-    The trust bundle of the files counts only if all have the same. Otherwise one service could choose the roots of the others.
-    """
-    found = [*filter(None, (read_files(each) for each in workloads if each.service not in newer.leaves))]
-    bundles = {bundle for _, bundle in found}
-    bundle = newer.bundle or (bundles.pop() if len(bundles) == 1 else None)
-    trust = newer.trust
-    if trust is None and found:
-        roots = frozenset(fingerprint(root) for leaf, each in found if each.accepts(leaf) for root in each.roots)
-        trust = Trust(mode(leaf.trust_domain for leaf, _ in found), roots)
-    return Identities(newer.version, bundle, {**newer.leaves, **{leaf.service: leaf for leaf, _ in found}}, trust)
-
-
 def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
     """Return the identity in the files of a service; None if there is none, or if the files do not belong together."""
     if workload.directory is None:
@@ -79,6 +62,16 @@ def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
     if leaf.service != workload.service:
         return None
     return leaf, TrustBundle(leaf.trust_domain, tuple(each.public_bytes(Encoding.DER) for each in roots))
+
+
+def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> bool:
+    """Whether an identity from the files is the one that their version is named after. A service could forge that name."""
+    try:
+        texts, password = _content(workload, leaf, bundle)
+        version = Path(_version(workload, password, texts.values()))
+        return workload.directory is not None and (workload.directory / _CURRENT).readlink() == version
+    except OSError:
+        return False
 
 
 def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> bool:

@@ -7,30 +7,24 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from caserver.client.leaf import Identities
+from caserver.client.model.stored import Files, recalled
 from caserver.client.state_file import read_state, write_state
 from caserver.environment import Clock, Workers, within
 from caserver.workload.delivery import HANGS_AFTER
-from caserver.workload.files import opened, read_identities
-from caserver.workload.settings import Settings
+from caserver.workload.files import is_unchanged, opened, read_files
+from caserver.workload.settings import Settings, Workload
 
 
 def recall(settings: Settings, running: Identities) -> Identities:
     """Return the identities to start with; ``running`` are those before a reload."""
     saved = _kept(settings, read_state(settings.state_path))
-    found = read_identities(settings.workloads, replace(running, trust=running.trust or saved.trust))
-    if found.trust is None:
-        return found
-    # A full disk may have left either place behind.
-    domain, has_dropped = found.trust.trust_domain, found.trust.has_dropped
-    bundles = (each for each in (found.bundle, saved.bundle) if each and each.trust_domain == domain)
-    return replace(
-        found,
-        bundle=next((each for each in bundles if not any(map(has_dropped, each.roots))), None),
-        leaves={name: leaf for name, leaf in {**saved.leaves, **found.leaves}.items() if leaf.trust_domain == domain},
-    )
+    return recalled(running, saved, {each.service: _files(each) for each in settings.workloads})
+
+
+def _files(workload: Workload) -> Files | None:
+    found = read_files(workload)
+    return found and Files(*found, is_unchanged(workload, *found))
 
 
 async def recall_in_time(settings: Settings, running: Identities, clock: Clock, workers: Workers) -> Identities:

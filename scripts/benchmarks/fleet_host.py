@@ -20,7 +20,8 @@ from typing import Any
 from caserver.backoff import Backoff
 from caserver.client import authorities, feed, login, servers
 from caserver.client.client import CONNECT_TIMEOUT
-from caserver.client.renewal import Renewals
+from caserver.client.model.clocks import Now
+from caserver.client.model.leaves import Service, failed
 from caserver.environment import SystemEntropy
 from caserver.pki.csr import make_csr
 from caserver.pki.host_proof import make_proof
@@ -191,7 +192,7 @@ class Host:
         uri = ServiceID(shared.trust_domain, "dc1", self.service).uri
         self._orders = [(make_csr(key, uri), public_key_der(key.public_key())) for key in keys]
         self._ca = Servers(shared, self._source, hash(self.service), follows=True)
-        self._renewals, self._has_roots = Renewals([self.service], _entropy), asyncio.Event()
+        self._has_roots = asyncio.Event()
 
     async def run(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
         """Put each of the two leaves into ``received``, with its public key. Failed if the host cannot join."""
@@ -254,15 +255,17 @@ class Host:
             backoff.reset()
 
     async def _order(self, csr: str) -> str:
+        plan = Service()
         while True:
             await self._has_roots.wait()
             try:
                 (result,) = await self._ca.call("PUT", SIGN, {"CSRs": [csr]}, self._ca.token)
             except Refused as exc:
-                self._renewals.failed(self.service, 0.0, exc.retry_after, is_outage=exc.is_outage)
+                retry_after, is_outage = exc.retry_after, exc.is_outage
             else:
                 if "CertPEM" in result:
                     return str(result["CertPEM"])
                 self._shared.failures[f"{result['Status']} {result['Error'][:70]}"] += 1
-                self._renewals.failed(self.service, 0.0, is_outage=result["Status"] >= HTTPStatus.INTERNAL_SERVER_ERROR)
-            await asyncio.sleep(self._renewals.next_due())
+                retry_after, is_outage = None, result["Status"] >= HTTPStatus.INTERNAL_SERVER_ERROR
+            plan = failed(plan, Now(0.0, 0.0), _entropy.uniform(0, 1), retry_after, is_outage=is_outage)
+            await asyncio.sleep(plan.order_from)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from caserver.client.handover import LATE_STEP, STEP
+from caserver.client.model.roots import LATE_STEP, STEP
 from caserver.client.state_file import read_state, write_state
 from caserver.client.trust import fingerprint
 from tests.testkit.cluster import wait_for
@@ -131,12 +131,15 @@ def test_a_restore_during_a_rotation_without_cross_signing(ca):
 
 
 def test_a_resumed_machine_waits_only_briefly(ca):
-    with feeding(ca, "web", clock=ManualClock()) as feed:
+    here = ManualClock()
+    with feeding(ca, "web", clock=here) as feed:
         before = leaves(feed, "web")
         with ca.changed:
             ca.clock.jump(HOUR)
+            here.set_wall(HOUR)
             restore(ca)
         later(ca, feed)
+        here.jump(LATE_STEP)
         advance(ca, LATE_STEP)
         assert replaced(feed, before).bundle.accepts(before.leaves["web"])
 

@@ -206,6 +206,27 @@ async def test_a_service_without_a_new_leaf_still_gets_new_roots(tmp_path: Path)
         assert rig.delivery.missing() == ["web"]
 
 
+async def test_files_that_may_be_newer_stay_until_a_server_answers(tmp_path):
+    host = Host("web")
+    older = host.identities
+    host.add_root()
+    async with delivering(host, web(tmp_path)):
+        for untouched, roots in (({"web"}, 2), ((), 1)):
+            host.publish(replace(older, untouched=frozenset(untouched)))
+            await settle()
+
+            assert len(read_files(web(tmp_path))[1].roots) == roots
+
+
+async def test_an_outdated_leaf_with_a_shorter_chain_is_still_outdated(tmp_path):
+    host = Host("web")
+    leaf = host.identities.leaves["web"]
+    async with delivering(host, web(tmp_path)) as rig:
+        rig.delivery.outdated = [replace(leaf, chain=(*leaf.chain, b"a cross-signed certificate"))]
+
+        assert rig.delivery.missing() == ["web"]
+
+
 async def test_a_hanging_disk_is_reported_and_stops_only_its_own_service(tmp_path):
     host, db = Host("web", "db"), Workload("db", directory=tmp_path / "db")
     async with delivering(host, db, web(tmp_path)) as rig:

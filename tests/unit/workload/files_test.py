@@ -10,8 +10,8 @@ import pytest
 from cryptography.hazmat.primitives.serialization import pkcs12
 from msgspec.structs import replace
 
-from caserver.client.leaf import Identities, Leaf, TrustBundle
-from caserver.workload.files import is_applied, read_files, read_identities, set_applied, write_files
+from caserver.client.leaf import Leaf, TrustBundle
+from caserver.workload.files import is_applied, read_files, set_applied, write_files
 from caserver.workload.settings import Workload
 from tests.testkit.identities import Host
 
@@ -187,17 +187,3 @@ def test_services_create_their_common_parent_at_the_same_time(tmp_path: Path, ho
         for number in range(30):
             services = [Workload("web", directory=tmp_path / f"{number}/{each}") for each in range(8)]
             assert all(pool.map(lambda web: write(web, host).exists(), services))
-
-
-def test_a_service_cannot_choose_the_roots_of_others(tmp_path: Path) -> None:
-    honest, hostile = Host("web", "db"), Host("db")
-    hostile.add_root()
-    web, db = (Workload(each, directory=tmp_path / each) for each in ("web", "db"))
-    write(web, honest)
-    for host in (honest, hostile):
-        write_files(db, tmp_path / "db", *identity(host, "db"))
-        found = read_identities([web, db], Identities())
-
-        assert found.leaves.keys() == {"web", "db"}
-        assert found.bundle == (honest.identities.bundle if host is honest else None)
-    assert read_identities([web, db], honest.identities) == honest.identities

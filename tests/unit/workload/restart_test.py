@@ -13,11 +13,19 @@ from caserver.workload.delivery import HANGS_AFTER
 from caserver.workload.files import write_files
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings, read_settings
+from tests.testkit import mesh
 from tests.testkit.fakes import ManualClock
 from tests.testkit.identities import Host
 from tests.testkit.mesh import TRUST_DOMAIN
 
-KNOWN = replace(Host("web").identities, version=0, trust=Trust(TRUST_DOMAIN, origin="1"))
+
+def confirmed(host):
+    """Return the identities of a host whose server has shown its roots."""
+    roots = frozenset(map(fingerprint, host.identities.bundle.roots))
+    return replace(host.identities, version=0, trust=Trust(TRUST_DOMAIN, roots, 5, origin="1"))
+
+
+KNOWN = confirmed(Host("web"))
 
 
 def settings_of(kind: str, tmp_path: Path, **flags: str) -> Settings:
@@ -59,9 +67,74 @@ def test_without_a_usable_state_file_the_files_name_the_ca(tmp_path: Path, conte
 
 def test_stale_files_do_not_bring_a_withdrawn_root_back(tmp_path: Path) -> None:
     settings, root = with_files(tmp_path)
-    remember(settings, Identities(trust=Trust(TRUST_DOMAIN, removed={root: 9})))
+    remember(settings, Identities(trust=Trust(TRUST_DOMAIN, index=9, removed={root: 9})))
 
     assert recall(settings, Identities()).bundle is None
+
+
+def two_services(tmp_path, kind_of_db="socket", **flags):
+    workloads = {"web": {"directory": f"{tmp_path}/web"}, "db": {kind_of_db: f"{tmp_path}/db"}}
+    return read_settings([], client=ClientSettings(), flags=flags, workloads=workloads)
+
+
+def write(settings, identities, service="web", roots=slice(None)):
+    (workload,) = (each for each in settings.workloads if each.service == service)
+    bundle = replace(identities.bundle, roots=identities.bundle.roots[roots])
+    write_files(workload, workload.directory, identities.leaves[service], bundle)
+
+
+@pytest.mark.parametrize("mode", ["a", "w"], ids=["added", "replaced"])
+def test_a_service_that_edits_its_roots_changes_no_bundle(tmp_path, mode):
+    settings, known = two_services(tmp_path, state_file=f"{tmp_path}/state"), confirmed(Host("web", "db"))
+    write(settings, known)
+    remember(settings, known)
+    with (tmp_path / "web/roots.pem").open(mode) as file:
+        file.write(mesh.root("ec-521"))
+
+    assert recall(settings, Identities()) == known
+
+
+@pytest.mark.parametrize("kind_of_db", ["socket", "directory"])
+@pytest.mark.parametrize("has_state", [True, False])
+def test_a_service_that_forges_a_version_adds_no_root_also_after_two_starts(tmp_path, kind_of_db, has_state):
+    settings, host = two_services(tmp_path, kind_of_db), Host("web", "db")
+    known = confirmed(host)
+    if kind_of_db == "directory":
+        write(settings, known, "db")
+    if has_state:
+        remember(settings, known)
+    host.add_root()
+    write(settings, host.identities)
+    for _ in range(2):
+        found = recall(settings, Identities())
+        remember(settings, found)
+
+        assert found.bundle == (known.bundle if has_state else None)
+    assert recall(settings, known) == known
+
+
+def test_a_stale_state_file_does_not_bring_a_withdrawn_root_back(tmp_path):
+    settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+    host.add_root()
+    remember(settings, confirmed(host))
+    host.add_root()
+    write(settings, host.identities, roots=slice(1, None))
+    found = recall(settings, Identities())
+
+    assert (found.bundle.roots, found.untouched) == (host.identities.bundle.roots[1:2], {"web"})
+    assert recall(settings, found) == found
+
+
+def test_files_from_before_a_withdrawal_get_the_roots_of_the_state_file(tmp_path):
+    settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+    write(settings, host.identities)
+    host.add_root()
+    old, new = host.identities.bundle.roots
+    trust = Trust(TRUST_DOMAIN, frozenset({fingerprint(new)}), 9, withdrawn=(fingerprint(old)[:8],))
+    remember(settings, replace(host.identities, trust=trust))
+    found = recall(settings, Identities())
+
+    assert (found.bundle.roots, found.untouched) == ((new,), set())
 
 
 async def test_a_hanging_disk_delays_a_start_but_not_a_reload():

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 from msgspec.structs import replace
 
 from caserver.client.client import ClientError
-from caserver.client.trust import DEV, REMOVED_MAX, Root, Shown, Trust, fingerprint, followed
-from tests.testkit.mesh import root
+from caserver.client.model.answer import DEV, Root, Shown
+from caserver.client.model.clocks import Now
+from caserver.client.model.roots import REMOVED_MAX, STEP, Barred, KnownCA, Listed, Removed, ca_of, followed
+from caserver.client.model.stored import from_trust, to_trust
+from caserver.client.trust import fingerprint
+from tests.testkit.mesh import NOW, root
 
-PEMS = {name: root("ec-256", name=name) for name in "ABCD"}
+PEMS = {name: root("ec-256", name=name, start=NOW + timedelta(days=day)) for day, name in enumerate("ABCD")}
 LATE = 2.0**40  # a time after the creation of all roots
 FIRST = 3  # index of the first root of a CA
 
@@ -28,13 +34,19 @@ def restored(names, *, new="", withdrawn=""):
     return replace(found, restored=5, roots=(*found.roots[: len(names)], *made))
 
 
-def after(*answers: Shown) -> str:
-    """Return the roots that a client trusts after these answers."""
-    trust = None
+def taken(ca, answer, wanted=""):
+    return followed(ca_of(answer, ca, wanted), answer, Now(0.0, LATE), is_late=False)
+
+
+def after(*answers: Shown, restarts=False) -> str:
+    """Return the roots that a client takes from these answers."""
+    ca = None
     for each in answers:
-        trust = followed(trust, each)
-    assert trust is not None
-    return "".join(each.id for each in shown("ABCD").roots if fingerprint(each.der) in trust.roots)
+        if restarts and ca:
+            ca = from_trust(to_trust(ca, LATE), ca.bundle, Now(0.0, LATE))
+        ca = taken(ca, each)
+    assert ca is not None
+    return "".join(each.id for each in shown("ABCD").roots if each.der in ca.listed.roots)
 
 
 TAKEN = {
@@ -80,6 +92,10 @@ REFUSED = {
         [shown("C", 9, withdrawn="B"), restored("A")],
         "root A, which the CA has removed",
     ),
+    "the same after a withdrawal under a clock that was behind": (
+        [replace(shown("C", 9, withdrawn="B"), time=1.0), restored("A")],
+        "root A, which the CA has removed",
+    ),
     "lost root whose cross-signer was withdrawn": (
         [shown("AB", 4, withdrawn=""), restored("A"), shown("C", 9, withdrawn="A"), restored("AB")],
         "root B, which the CA has removed",
@@ -94,24 +110,40 @@ REFUSED = {
 
 @pytest.mark.parametrize(("answers", "roots"), TAKEN.values(), ids=TAKEN.keys())
 def test_a_client_follows_its_ca(answers: list[Shown], roots: str) -> None:
-    assert after(*answers) == roots
+    assert after(*answers) == after(*answers, restarts=True) == roots
 
 
 @pytest.mark.parametrize(("answers", "reason"), REFUSED.values(), ids=REFUSED.keys())
 def test_a_client_refuses_other_roots(answers: list[Shown], reason: str) -> None:
     after(*answers[:-1])
-    with pytest.raises(ClientError, match=reason):
-        after(*answers)
+    for restarts in (False, True):
+        with pytest.raises(ClientError, match=reason):
+            after(*answers, restarts=restarts)
 
 
 def test_a_named_trust_domain_admits_one_ca() -> None:
-    moved = followed(followed(None, shown("A")), shown("B", domain="new"), "new")
+    moved = taken(taken(None, shown("A")), shown("B", domain="new"), "new")
     for trust, answer in ((None, shown("A")), (moved, shown("A")), (moved, shown("C", domain="new"))):
         with pytest.raises(ClientError):
-            followed(trust, answer, "new")
+            taken(trust, answer, "new")
 
 
 def test_the_oldest_removed_root_is_forgotten() -> None:
-    full = Trust("ours", frozenset({"last"}), removed={str(each): 1 for each in range(REMOVED_MAX)})
+    removed = {f"root {each}": Removed(1) for each in range(REMOVED_MAX)}
+    full = KnownCA("ours", records={**removed, "last": Listed()})
 
-    assert followed(full, shown("A", 9)).removed.keys() == full.removed.keys() - {"0"} | {"last"}
+    assert taken(full, shown("A", 9)).having(Removed).keys() == removed.keys() - {"root 0"} | {"last"}
+
+
+def test_the_oldest_barred_root_is_forgotten():
+    barred = {f"root {each}": Barred(1.0) for each in range(REMOVED_MAX)}
+    answer = shown("B", 9, withdrawn="A")
+
+    assert [*taken(KnownCA("ours", records=barred), answer).having(Barred)] == [*barred, *answer.withdrawn][1:]
+
+
+def test_deadlines_that_were_stored_under_a_clock_ahead_end_in_time():
+    ca = taken(taken(None, replace(shown("B", 9, withdrawn=""), restored=0)), restored("A"))
+    lost = from_trust(to_trust(ca, LATE + 10**7), ca.bundle, Now(0.0, LATE)).lost
+
+    assert (lost.move_at, lost.drop_at) == (STEP, 2 * STEP)

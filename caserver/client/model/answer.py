@@ -1,0 +1,105 @@
+"""A server's answer with the roots, as a value."""
+
+from __future__ import annotations
+
+from email.utils import parsedate_to_datetime
+
+import msgspec
+from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from caserver.client.client import Answer, ClientError
+from caserver.client.trust import fingerprint
+from caserver.errors import InvalidConfig
+from caserver.pki import diagnosis
+from caserver.pki.certificates import load_certificate
+
+DEV = "dev"  # the origin of every server that runs with -dev
+
+
+class Root(diagnosis.Root, frozen=True):
+    """A root with the index of its last change."""
+
+    modify_index: int = field(name="ModifyIndex", default=0)
+
+    @property
+    def der(self) -> bytes:
+        """The certificate."""
+        return load_certificate(self.pem).public_bytes(Encoding.DER)
+
+    @property
+    def name(self) -> str:
+        """The fingerprint."""
+        return fingerprint(self.der)
+
+    @property
+    def not_before(self) -> float:
+        """Epoch seconds; for a generated root, five minutes before its creation."""
+        return load_certificate(self.pem).not_valid_before_utc.timestamp()
+
+
+class Signing(Struct, frozen=True):
+    """Issuer and names of new leaves."""
+
+    key_id: str
+    domains: tuple[str, ...]  # of the DNS names
+
+
+class Shown(Struct, frozen=True, rename="pascal"):
+    """The roots that one server shows, with the facts in its headers. One root is active."""
+
+    trust_domain: str
+    roots: tuple[Root, ...]
+    index: int = 0
+    origin: str = ""  # differs between two CAs with one trust domain; servers of 41916ca do not name it
+    withdrawn: tuple[str, ...] | None = None  # beginnings of fingerprints; None: the cluster does not remember them
+    restored: int | None = None  # index of the latest restore, or 0; None where ``withdrawn`` is
+    time: float = 0.0  # of the server, in epoch seconds
+    datacenter: str = ""
+    window: float = 0.0  # seconds over which new leaves are spread after a rotation
+    domains: tuple[str, ...] = ()
+
+    @property
+    def active(self) -> Root:
+        """The root of new leaves."""
+        return next(each for each in self.roots if each.active)
+
+    @property
+    def signing(self) -> Signing:
+        """Issuer and names of new leaves."""
+        return Signing(self.active.signing_key_id, self.domains)
+
+    @property
+    def intermediates(self) -> tuple[str, ...]:
+        """The certificates that follow leaves of any root, in PEM."""
+        return tuple(pem for each in self.roots for pem in each.intermediates or ())
+
+
+def read_shown(answer: Answer) -> Shown:
+    """Read the answer of ``/v1/connect/ca/roots``; ClientError if it is malformed or has no active root."""
+    headers = answer.headers
+    withdrawn, restored = headers["X-Caserver-Withdrawn"], headers["X-Caserver-Restored"]
+    try:
+        shown = msgspec.json.decode(answer.body, type=Shown)
+        if not any(each.active for each in shown.roots):
+            raise ClientError("the server has no active root")
+        for pem in (*(each.pem for each in shown.roots), *shown.intermediates):
+            load_certificate(pem)
+        return replace(
+            shown,
+            index=int(headers["X-Consul-Index"]),
+            origin=headers.get("X-Caserver-Origin", ""),
+            withdrawn=None if withdrawn is None else _items(withdrawn),
+            restored=None if restored is None else int(restored),
+            time=parsedate_to_datetime(headers["Date"]).timestamp(),
+            datacenter=headers["X-Caserver-Datacenter"],
+            window=float(headers["X-Caserver-Reissue-Window"]),
+            domains=_items(headers["X-Caserver-Leaf-Domains"]),
+        )
+    except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None
+        raise ClientError("the server answered something else than roots; is it a caserver?") from exc
+
+
+def _items(header: str) -> tuple[str, ...]:
+    return tuple(filter(None, header.split(",")))

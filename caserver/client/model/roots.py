@@ -1,0 +1,245 @@
+"""A client's memory of its CA: one record for each root. The trust bundle is the listed and the lost roots.
+
+A client stays with its CA, and does not go back to a root that this CA has removed. That guards against mistakes, such as an
+empty cluster at the usual address. Only HTTPS guards against a server that lies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Flag, auto
+from typing import TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.client.client import ClientError
+from caserver.client.leaf import TrustBundle
+from caserver.client.model.answer import DEV, Root, Shown
+from caserver.client.model.clocks import Now
+
+REMOVED_MAX = 256  # barred roots that a client remembers, as many as a cluster does; the same for removed ones
+STEP = 45.0  # seconds in which every client learns of a change, also one whose server hangs
+LATE_STEP = 8.0  # the same with healthy servers; a late client may be rejected while it waits
+_SETTLED = 600.0  # seconds after the NotBefore of a root, from which all running clients have moved to it
+
+
+class Listed(Struct, frozen=True):
+    """The servers list the root."""
+
+
+class Lost(Struct, frozen=True):
+    """A restore has lost the root, and leaves may still need it. Times are monotonic.
+
+    Every client first trusts the lost and the restored roots, and keeps its leaves. It replaces them when all clients have
+    both, and drops the lost root when all have new leaves.
+    """
+
+    move_at: float  # replace no leaf before
+    drop_at: float
+    window: float  # seconds after ``move_at`` over which new leaves are spread
+    is_final: bool  # otherwise the root stays as long as a leaf of this client needs it
+
+
+class Removed(Struct, frozen=True):
+    """The root has left a cluster that does not name its withdrawals. Only a later activation brings it back."""
+
+    index: int
+
+
+class Barred(Struct, frozen=True):
+    """The root never returns."""
+
+    at: float | None  # epoch seconds of its withdrawal; None if it only may have cross-signed a withdrawn root
+
+
+Record = Listed | Lost | Removed | Barred
+_R = TypeVar("_R", bound=Record)
+
+
+class News(Flag):
+    """Events since the last answer that concern roots which are not listed any more."""
+
+    RESTORE = auto()
+    WITHDRAWAL = auto()  # or a cluster that would not tell
+
+
+class KnownCA(Struct, frozen=True):
+    """One CA, as a client knows it."""
+
+    trust_domain: str
+    origin: str = ""
+    records: Mapping[str, Record] = {}  # by fingerprint, oldest first; servers name only the beginning of a barred one
+    certificates: Mapping[str, bytes] = {}  # DER of trusted roots; after a start, some may be missing
+    index: int = 0  # at which the listed roots were first seen; 0 if no server has shown them
+    restored: int | None = None  # as in ``Shown``
+
+    @property
+    def trusted(self) -> frozenset[str]:
+        """The fingerprints of the trust bundle."""
+        return frozenset((*self.having(Listed), *self.having(Lost)))
+
+    @property
+    def bundle(self) -> TrustBundle:
+        """The roots for services."""
+        return TrustBundle(self.trust_domain, tuple(self.certificates.values()))
+
+    @property
+    def listed(self) -> TrustBundle:
+        """The roots that all clients have, or soon will."""
+        names = self.having(Listed)
+        return TrustBundle(self.trust_domain, tuple(der for name, der in self.certificates.items() if name in names))
+
+    @property
+    def lost(self) -> Lost | None:
+        """The record of the lost roots; they share their deadlines."""
+        return next(iter(self.having(Lost).values()), None)
+
+    def having(self, kind: type[_R]) -> dict[str, _R]:
+        """Return the records of one kind."""
+        return {name: each for name, each in self.records.items() if isinstance(each, kind)}
+
+    def record(self, name: str) -> Record | None:
+        """Return the record of a fingerprint, or of its beginning."""
+        return next((each for key, each in self.records.items() if _is_same(key, name)), None)
+
+    def has_dropped(self, name: str) -> bool:
+        """Return whether the CA has withdrawn a root, or may have."""
+        return isinstance(self.records.get(name) or self.record(name), Removed | Barred)
+
+    def is_shown(self, shown: Shown) -> bool:
+        """Return whether an answer is of this CA, at any time of its life."""
+        if shown.trust_domain != self.trust_domain:
+            return False
+        if not self.trusted or not self.trusted.isdisjoint(each.name for each in shown.roots):
+            return True
+        if self.origin and shown.origin:
+            return self.origin == shown.origin
+        if any(self.has_dropped(each.name) for each in shown.roots):
+            return True
+        # A CA that removes our roots, or is restored, changes the index of every other root. A new CA has changed none.
+        return not all(0 < each.create_index == each.modify_index for each in shown.roots)
+
+
+def ca_of(shown: Shown, ours: KnownCA | None, wanted: str) -> KnownCA:
+    """Return ``ours``, or a new CA to which the client may move; otherwise ClientError. ``wanted`` is the user's trust domain."""
+    if wanted and shown.trust_domain != wanted:
+        raise ClientError(f'the server has the trust domain {shown.trust_domain}, but trust_domain is "{wanted}"')
+    if ours is not None and ours.is_shown(shown):
+        return ours
+    if ours is None or ours.origin == shown.origin == DEV or (wanted and wanted != ours.trust_domain):
+        return KnownCA(shown.trust_domain, shown.origin)
+    if shown.trust_domain == ours.trust_domain:
+        raise ClientError(f"the server has another CA for the trust domain {ours.trust_domain}; restore a backup there")
+    raise ClientError(
+        f"the server has the trust domain {shown.trust_domain} instead of {ours.trust_domain}; "
+        f'restore a backup there, or accept it with trust_domain = "{shown.trust_domain}"'
+    )
+
+
+def classify(ca: KnownCA, shown: Shown) -> News:
+    """Return the events between the last answer and this one."""
+    news = News(0)
+    if shown.index < ca.index or (None not in (ca.restored, shown.restored) and shown.restored != ca.restored):
+        news |= News.RESTORE
+    if shown.withdrawn is None or not all(map(ca.has_dropped, shown.withdrawn)):
+        news |= News.WITHDRAWAL
+    return news
+
+
+def followed(ca: KnownCA, shown: Shown, now: Now, *, is_late: bool) -> KnownCA:
+    """Return the CA after one of its answers; ClientError if it signs with a root that it has removed.
+
+    ``is_late`` means that the client did not run just before, so others may have known the news for long, or not at all.
+    """
+    news, barred = classify(ca, shown), _newly_barred(ca, shown, now)
+    kept = {name: each for name, each in ca.records.items() if not name.startswith(tuple(barred))}
+    marked = replace(ca, records=kept | barred)
+    listed = {each.name: each.der for each in shown.roots if _may_be_listed(marked.record(each.name), each)}
+    if shown.active.name not in listed:
+        raise ClientError(
+            f"the server signs with {shown.active}, which the CA has removed since; "
+            "after a restore, distrust and withdraw that root again"
+        )
+    gone: Lost | Removed | None = None  # the next record of a trusted root that the answer lacks
+    if shown.withdrawn is None:
+        gone = Removed(shown.index) if shown.index > ca.index else None  # an older state has removed nothing
+    elif News.WITHDRAWAL not in news or _repeats_withdrawal(ca, shown, is_late=is_late):
+        wait = 0.0 if listed.keys() <= ca.trusted else LATE_STEP if is_late else STEP
+        gone = _lost(now, wait, shown.window, news) if News.RESTORE in news else ca.lost
+    records: dict[str, Record] = {
+        **_latest(marked.having(Barred)),
+        **_latest({**marked.having(Removed), **{name: gone for name in sorted(marked.trusted - {*listed}) if gone}}),
+        **dict.fromkeys(listed, Listed()),
+    }
+    after = replace(
+        ca,
+        origin=ca.origin if shown.origin in ("", DEV) else shown.origin,  # a backup may be tried out with -dev
+        records=records,
+        index=min(ca.index, shown.index) if ca.index and listed.keys() == ca.trusted else shown.index,
+        restored=shown.restored,
+    )
+    certificates = listed | {name: der for name, der in ca.certificates.items() if name in after.trusted}
+    # The same roots keep their order; otherwise every service would reload.
+    return after if certificates == ca.certificates else replace(after, certificates=certificates)
+
+
+def handed_over(ca: KnownCA, now: Now, *, is_needed: bool) -> KnownCA:
+    """Drop the lost roots when their time is over. ``is_needed``: a valid leaf of this client leads to no listed root."""
+    lost, names = ca.lost, ca.having(Lost)
+    if lost is None:
+        return ca
+    if is_needed and not lost.is_final:  # the servers may be unable to sign
+        lost = replace(lost, drop_at=max(lost.drop_at, now.monotonic + STEP))
+    if now.monotonic < lost.drop_at:
+        return replace(ca, records={**ca.records, **dict.fromkeys(names, lost)})
+    return replace(
+        ca,
+        records={name: each for name, each in ca.records.items() if name not in names},
+        certificates={name: der for name, der in ca.certificates.items() if name not in names},
+    )
+
+
+def _lost(now: Now, wait: float, window: float, news: News) -> Lost:
+    spread = window if wait == STEP else 0.0  # only clients that wait together would all ask at once
+    return Lost(now.monotonic + wait, now.monotonic + 2 * STEP + window, spread, News.WITHDRAWAL in news)
+
+
+def _may_be_listed(record: Record | None, root: Root) -> bool:
+    if isinstance(record, Removed):
+        return root.active and root.modify_index > record.index
+    return not isinstance(record, Barred)
+
+
+def _newly_barred(ca: KnownCA, shown: Shown, now: Now) -> dict[str, Barred]:
+    """Return new withdrawals, and the roots that a backup from before one brings back: they may accept the stolen key."""
+    # Either clock may be wrong, but a withdrawal follows the creation of the root that replaces the withdrawn one.
+    at, forgotten = max(min(shown.time, now.wall), shown.active.not_before + 1), _forgotten_at(ca, shown)
+    saved = (each for each in shown.roots if each.create_index < (shown.restored or 0) and each.not_before < forgotten)
+    withdrawn = {name: Barred(at) for name in shown.withdrawn or () if name not in ca.records}
+    known = (*ca.trusted, *ca.having(Barred), *withdrawn)
+    return withdrawn | {each.name: Barred(None) for each in saved if not each.name.startswith(known)}
+
+
+def _forgotten_at(ca: KnownCA, shown: Shown) -> float:
+    """Return the time of the latest withdrawal that a new restore lacks; 0 if there is none."""
+    barred = ca.having(Barred) if News.RESTORE in classify(ca, shown) else {}
+    return max((each.at or 0.0 for name, each in barred.items() if name not in (shown.withdrawn or ())), default=0.0)
+
+
+def _repeats_withdrawal(ca: KnownCA, shown: Shown, *, is_late: bool) -> bool:
+    """Return whether a withdrawal may only repeat one that the backup lacks, while other clients still move.
+
+    Any other withdrawal ends the trust in lost roots at once: a cluster cannot name a root that it has lost.
+    """
+    if not _forgotten_at(ca, shown) or (is_late and shown.active.not_before + _SETTLED < shown.time):
+        return False
+    return not any(name.startswith(shown.withdrawn or ()) for name in ca.trusted)
+
+
+def _latest(records: Mapping[str, Record]) -> dict[str, Record]:
+    return dict([*records.items()][-REMOVED_MAX:])
+
+
+def _is_same(one: str, other: str) -> bool:
+    return one.startswith(other) or other.startswith(one)

@@ -1,0 +1,172 @@
+"""One step of a client: from its memory, an event and the time to its next memory, with trust bundle, leaves and due times."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.model import leaves
+from caserver.client.model.answer import Shown, Signing
+from caserver.client.model.chains import Anchors
+from caserver.client.model.clocks import SKEW, Now, ServerClock
+from caserver.client.model.leaves import Held, Service
+from caserver.client.model.roots import STEP, KnownCA, ca_of, followed, handed_over
+from caserver.client.model.stored import from_trust, to_trust
+from caserver.pki.certificates import format_time
+
+_NO_ROOTS = TrustBundle("", ())
+
+
+class Signed(Struct, frozen=True):
+    """New leaves have arrived, and the listed roots accept them."""
+
+    leaves: tuple[Leaf, ...]
+    asked: Signing  # at the time of the order
+
+
+class Failed(Struct, frozen=True):
+    """An order has failed."""
+
+    chances: Mapping[str, float]  # a random number from 0 to 1 for each service
+    retry_after: float | None = None  # seconds
+    is_outage: bool = False
+
+
+class Refused(Struct, frozen=True):
+    """A server has shown roots that must not be used. The other clients refuse them, too, so this one is not late."""
+
+
+Event = Shown | Signed | Failed | Refused | None  # None: only time has passed
+
+
+class Memory(Struct, frozen=True):
+    """Everything that a client knows."""
+
+    services: Mapping[str, Service]
+    wanted: str = ""  # the user's trust domain
+    ca: KnownCA | None = None  # of its leaves
+    next_ca: KnownCA | None = None  # of the servers, if that is another one; it takes over with its first leaf
+    shown: Shown | None = None  # the last answer
+    clock: ServerClock = ServerClock()
+    started_at: float | None = None  # monotonic; of a new process, until it knows as much as the other clients
+    due: Mapping[str, float] = {}  # monotonic time of the next order for each service
+    identities: Identities = Identities()  # for the services; the version rises with each change
+
+    @property
+    def listed(self) -> TrustBundle:
+        """The roots to which a new leaf must lead."""
+        ca = self.next_ca or self.ca
+        return _NO_ROOTS if ca is None else ca.listed
+
+    @property
+    def has_lost_root(self) -> bool:
+        """Whether the trust bundle has a root that a restore has lost."""
+        return self.ca is not None and self.ca.lost is not None
+
+
+Step = Callable[[Memory, Event, Now], Memory]
+
+
+def begin(
+    services: Iterable[str], before: Identities | None, now: Now, *, wanted: str = "", renew: bool = False
+) -> Memory:
+    """Return the first memory. ``before`` are the identities before a reload, or with version 0 those of a former process."""
+    found = before or Identities()
+    held = {name: Held.of(leaf, is_unwanted=renew) for name, leaf in found.leaves.items()}
+    memory = Memory(
+        services={name: Service(waiting=held.get(name), order_by=-inf if renew else inf) for name in services},
+        wanted=wanted,
+        ca=from_trust(found.trust, found.bundle, now) if found.trust else None,
+        started_at=None if found.version else now.monotonic,
+        identities=found,
+    )
+    memory = _decided(memory, now)
+    return replace(memory, identities=replace(memory.identities, version=found.version + (before is not None)))
+
+
+def step(memory: Memory, event: Event, now: Now) -> Memory:
+    """Return the memory after an event; ClientError for roots that must not be used."""
+    match event:
+        case Shown():
+            memory = _answered(memory, event, now)
+        case Signed():
+            memory = _signed(memory, event, now)
+        case Failed():
+            changed = {
+                name: leaves.failed(memory.services[name], now, chance, event.retry_after, is_outage=event.is_outage)
+                for name, chance in event.chances.items()
+            }
+            memory = replace(memory, services={**memory.services, **changed})
+        case Refused():
+            memory = replace(memory, started_at=None)
+    return _decided(memory, now)
+
+
+def check(memory: Memory, shown: Shown, now: Now) -> None:
+    """Raise the ClientError with which ``step`` would refuse these roots."""
+    followed(ca_of(shown, memory.ca, memory.wanted), shown, now, is_late=False)
+
+
+def time_problem(memory: Memory, name: str, now: Now) -> str:
+    """Return why a leaf of a service is invalid by the clock of the host or that of the servers; empty if none is."""
+    service, time = memory.services.get(name, Service()), memory.clock.at(now)
+    for each in filter(None, (service.used, service.waiting)):
+        if not (each.is_valid(now.wall) and each.is_valid(time, SKEW)):
+            begins, ends = format_time(each.issued.not_before), format_time(each.issued.not_after)
+            clocks = f"; this host has {format_time(int(now.wall))}, the servers {format_time(int(time))}"
+            remedy = f"{clocks}: set the wrong clock right" if abs(now.wall - time) > SKEW else ""
+            return f"the leaf is valid only from {begins} to {ends}{remedy}"
+    return ""
+
+
+def _answered(memory: Memory, shown: Shown, now: Now) -> Memory:
+    is_starting = memory.started_at is not None and now.monotonic < memory.started_at + STEP
+    before, clock = ca_of(shown, memory.ca, memory.wanted), memory.clock.answered(shown.time, now)
+    jump = memory.clock.jump(shown.time, now)
+    ca = followed(before, shown, now, is_late=is_starting or jump > STEP)
+    if ca.lost is not None:
+        used = (each.used.issued for each in memory.services.values() if each.used)
+        is_needed = any(each.not_after > min(now.wall, clock.at(now)) and not ca.listed.accepts(each) for each in used)
+        ca = handed_over(ca, now, is_needed=is_needed)
+    services = memory.services
+    if abs(jump) > SKEW:  # the machine has slept through each pause, or a wrong clock has caused it
+        services = {name: replace(each, order_from=-inf) for name, each in services.items()}
+    if memory.shown is None or (memory.shown.signing, memory.listed) != (shown.signing, ca.listed):
+        window = shown.window if memory.started_at is None else 0.0  # a new process may end soon
+        services = {name: leaves.following(each, shown.signing, window, now) for name, each in services.items()}
+    ours, other = (ca, None) if before is memory.ca else (memory.ca, ca)
+    return replace(memory, services=services, ca=ours, next_ca=other, shown=shown, clock=clock, started_at=None)
+
+
+def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
+    services, shown = dict(memory.services), memory.shown
+    if memory.next_ca is not None:
+        foreign = (name for name, each in services.items() if not (each.used and each.used.is_listed))
+        services |= {name: replace(services[name], used=None, waiting=None) for name in foreign}
+    for leaf in event.leaves:
+        service = leaves.received(services[leaf.service], leaf, now)
+        if shown is not None and shown.signing != event.asked:  # perhaps the former root has signed it
+            service = leaves.following(service, shown.signing, shown.window, now)
+        services[leaf.service] = service
+    clock = memory.clock.signed(event.leaves[0].not_before, now)
+    return replace(memory, services=services, ca=memory.next_ca or memory.ca, next_ca=None, clock=clock)
+
+
+def _decided(memory: Memory, now: Now) -> Memory:
+    """Derive trust bundle, leaves and due times."""
+    ca, time, identities = memory.ca or memory.next_ca, memory.clock.at(now), memory.identities
+    if ca is not None and memory.shown is not None and not (memory.ca and memory.next_ca):  # a server has confirmed it
+        trust = to_trust(memory.ca, memory.clock.ahead(now)) if memory.ca else None
+        identities = Identities(identities.version, ca.bundle, identities.leaves, trust)
+    offered = memory.shown.intermediates if memory.shown else None
+    anchors = Anchors(identities.bundle or _NO_ROOTS, memory.listed, offered)
+    services = {name: leaves.chosen(each, anchors, now, time) for name, each in memory.services.items()}
+    identities = replace(identities, leaves={name: each.used.presented for name, each in services.items() if each.used})
+    identities = replace(identities, version=identities.version + (identities != memory.identities))
+    lost = ca.lost if ca else None
+    due = {name: leaves.due_at(each, lost, now, time) for name, each in services.items()}
+    return replace(memory, services=services, due=due, identities=identities)

@@ -1,0 +1,89 @@
+"""The memory across a restart: its stored form, and the part that the files of services may supply.
+
+A service may be able to change its files. So they supply the bytes of known roots, and never add one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from statistics import mode
+
+from msgspec import Struct
+
+from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.model.clocks import Now
+from caserver.client.model.roots import STEP, Barred, KnownCA, Listed, Lost, Record, Removed
+from caserver.client.trust import Handover, Trust, fingerprint
+
+
+class Files(Struct, frozen=True):
+    """The identity in the files of a service."""
+
+    leaf: Leaf
+    bundle: TrustBundle
+    is_unchanged: bool  # since the agent wrote them, as far as it can tell
+
+
+def to_trust(ca: KnownCA, offset: float) -> Trust:
+    """Return the stored form of a CA. ``offset`` turns monotonic times into epoch seconds."""
+    barred, lost = ca.having(Barred), ca.lost
+    return Trust(
+        trust_domain=ca.trust_domain,
+        roots=ca.trusted,
+        index=ca.index,
+        origin=ca.origin,
+        removed={name: each.index for name, each in ca.having(Removed).items()},
+        withdrawn=tuple(barred),
+        named={name: each.at for name, each in barred.items() if each.at is not None},
+        restored=ca.restored,
+        handover=Handover(lost.move_at + offset, lost.drop_at + offset, lost.window, lost.is_final) if lost else None,
+    )
+
+
+def from_trust(trust: Trust, bundle: TrustBundle | None, now: Now) -> KnownCA:
+    """Return a stored CA. The form does not say which roots are lost, so all count as lost until a server lists them."""
+    trusted: Record = Listed()
+    if saved := trust.handover:
+        offset = max(now.wall, saved.move_at - STEP) - now.monotonic  # it began before now, whatever the clocks say
+        trusted = Lost(saved.move_at - offset, saved.drop_at - offset, saved.window, saved.is_final)
+    others = {name: Removed(at) for name, at in trust.removed.items()} | dict.fromkeys(sorted(trust.roots), trusted)
+    records: dict[str, Record] = {name: Barred(trust.named.get(name)) for name in trust.withdrawn}
+    records |= {name: each for name, each in others.items() if not name.startswith(trust.withdrawn)}
+    known = {fingerprint(der): der for der in (bundle.roots if bundle else ()) if fingerprint(der) in trust.roots}
+    return KnownCA(trust.trust_domain, trust.origin, records, known, trust.index, trust.restored)
+
+
+def recalled(running: Identities, saved: Identities, services: Mapping[str, Files | None]) -> Identities:
+    """Return the identities to begin with: from before a reload, from the state file, and from the files of all services."""
+    files = {name: each for name, each in services.items() if each}
+    trust = running.trust or saved.trust or _guessed(files)
+    if trust is None:
+        return running
+    files = {name: each for name, each in files.items() if each.leaf.trust_domain == trust.trust_domain}
+    found = {**saved.leaves, **{name: each.leaf for name, each in files.items()}, **running.leaves}
+    leaves = {name: leaf for name, leaf in found.items() if leaf.trust_domain == trust.trust_domain}
+    if not trust.index:  # no server has shown roots, so a service gets only those that it has already
+        bundles = {files[name].bundle if name in files else None for name in services}
+        return Identities(running.version, bundles.pop() if len(bundles) == 1 else None, leaves, trust)
+    if running.trust and running.bundle:
+        return Identities(running.version, running.bundle, leaves, trust, running.untouched)
+    # A full disk may have left the state file behind. A root that newer files lack may be withdrawn.
+    newer = {
+        name: {*each.bundle.roots}
+        for name, each in files.items()
+        if each.is_unchanged and not any(map(trust.has_dropped, each.bundle.roots))
+    }
+    sources = filter(None, (saved.bundle, *(each.bundle for each in files.values())))
+    given = (der for each in sources for der in each.roots)
+    known = (der for der in dict.fromkeys(given) if fingerprint(der) in trust.roots)
+    roots = tuple(der for der in known if all(der in each for each in newer.values()))
+    untouched = frozenset(name for name, each in newer.items() if each != {*roots})
+    bundle = TrustBundle(trust.trust_domain, roots) if roots else None
+    return Identities(running.version, bundle, leaves, trust, untouched)
+
+
+def _guessed(files: Mapping[str, Files]) -> Trust | None:
+    """Return the CA of the files. That only serves to refuse servers of another one."""
+    sound = (each.bundle for each in files.values() if each.bundle.accepts(each.leaf))
+    roots = frozenset(fingerprint(der) for each in sound for der in each.roots)
+    return Trust(mode(each.leaf.trust_domain for each in files.values()), roots) if files else None

@@ -1,0 +1,239 @@
+"""Leaves, chains and due times of a client, step by step."""
+
+from datetime import timedelta
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.client.leaf import read_leaf
+from caserver.client.model.answer import Root, Shown
+from caserver.client.model.chains import LEAD
+from caserver.client.model.clocks import Now
+from caserver.client.model.step import Failed, Signed, begin, step, time_problem
+from caserver.fields import Secret
+from caserver.pki.certificates import describe
+from tests.testkit.keys import key_pem
+from tests.testkit.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, leaf, order, root
+
+HOUR, DAY, YEAR = 3600, 86400, 365 * 86400
+OLD, NEW = (root(key, start=NOW - timedelta(days=800)) for key in ("ec-256", "ec-384"))
+KEYS = {OLD: "ec-256", NEW: "ec-384"}
+LINK = crossed(NEW, old=OLD, old_key="ec-256")
+MANY = [f"s{number}" for number in range(100)]
+
+
+class Client:
+    """A client with a leaf for each service. ``host``, ``follower`` and ``leader`` are the errors of their clocks."""
+
+    def __init__(self, services=("web",), *, roots=(OLD,), links=(), host=0):
+        self.elapsed, self.host, self.follower, self.leader = 0.0, host, 0, 0
+        self.roots, self.links, self.index = roots, links, 1
+        self.memory = begin(services, None, self.now)
+        self.after(0).sign()
+
+    @property
+    def now(self):
+        return Now(self.elapsed, NOW.timestamp() + self.elapsed + self.host)
+
+    @property
+    def leaf(self):
+        return self.memory.identities.leaves["web"]
+
+    @property
+    def due_in(self):
+        return max(0, self.memory.due["web"] - self.elapsed)
+
+    @property
+    def problem(self):
+        return time_problem(self.memory, "web", self.now)
+
+    def take(self, event):
+        self.memory = step(self.memory, event, self.now)
+        return self
+
+    def after(self, seconds, **changes):
+        """Let time pass, change attributes, and get an answer. The last root is active."""
+        vars(self).update(changes, elapsed=self.elapsed + seconds, index=self.index + 1)
+        roots = tuple(
+            Root("", each, self.links, describe(each).signing_key_id, each == self.roots[-1]) for each in self.roots
+        )
+        time = NOW.timestamp() + self.elapsed + self.follower
+        return self.take(Shown(TRUST_DOMAIN, roots, self.index, "ours", (), 0, time, window=600))
+
+    def issue(self, service="web", seconds=72 * HOUR):
+        wanted = order(service, start=NOW + timedelta(seconds=self.elapsed + self.leader))
+        pem = leaf(self.roots[-1], KEYS[self.roots[-1]], replace(wanted, not_after=wanted.not_before + seconds))
+        return read_leaf(pem + "".join(self.links), Secret(key_pem(LEAF_KEY)))
+
+    def sign(self, *leaves):
+        return self.take(Signed(leaves or tuple(map(self.issue, self.memory.services)), self.memory.shown.signing))
+
+    def restart(self, **options):
+        self.memory = begin(self.memory.services, replace(self.memory.identities, version=0), self.now, **options)
+        return self
+
+
+def test_renewals_are_spread_around_half_of_the_life():
+    due = Client(MANY).memory.due.values()
+
+    assert 32 * HOUR <= min(due) < 34 * HOUR
+    assert 38 * HOUR < max(due) <= 40 * HOUR
+
+
+def test_a_leaf_that_expires_soon_with_its_root_is_not_renewed_all_the_time():
+    client = Client()
+
+    assert client.sign(client.issue(seconds=61)).after(0).due_in == 5
+
+
+@pytest.mark.parametrize(("chance", "first", "last"), [(0, 1, 30), (1, 0.5, 15)])
+def test_failures_are_repeated_ever_more_rarely(chance, first, last):
+    client = Client()
+    pauses = [client.take(Failed({"web": chance})).due_in for _ in range(12)]
+
+    assert (pauses[0], pauses[1], set(pauses[6:])) == (first, 2 * first, {last})
+    assert client.take(Failed({"web": chance}, is_outage=True)).due_in <= 7
+    assert client.sign().take(Failed({"web": chance})).due_in == first
+
+
+def test_a_server_decides_when_to_ask_again():
+    assert [Client().take(Failed({"web": chance}, 100)).after(0).due_in for chance in (0, 1)] == [100, 150]
+
+
+def test_after_a_rotation_leaves_move_to_the_new_root_within_the_window():
+    due = Client(MANY).after(0, roots=(OLD, NEW)).after(300).memory.due.values()
+
+    assert 0 <= min(due) < 60
+    assert 540 < max(due) <= 600
+
+
+def test_a_leaf_that_was_under_way_during_a_rotation_moves_too():
+    client = Client()
+    late = Signed((client.issue(),), client.memory.shown.signing)
+
+    assert client.after(0, roots=(OLD, NEW)).take(late).due_in <= 600
+
+
+def test_a_withdrawal_replaces_only_the_leaves_of_its_root_at_once():
+    client = Client(["web", "db"]).after(0, roots=(OLD, NEW))
+    client.sign(client.issue("db")).take(Failed({"web": 0}, 100)).after(0, roots=(NEW,))
+
+    assert client.due_in == 0
+    assert client.memory.due["db"] > DAY
+
+
+def test_a_bundle_accepts_leaves_that_lead_to_any_of_its_roots():
+    old, new, linked = Client(), Client(roots=(NEW,)), Client(roots=(OLD, NEW), links=(LINK,))
+
+    assert [old.memory.listed.accepts(each.leaf) for each in (old, new, linked)] == [True, False, True]
+    assert [each.memory.listed.accepts(old.leaf) for each in (new, linked)] == [False, True]
+
+
+@pytest.mark.parametrize("change", [{"roots": (NEW,)}, {"links": ()}], ids=["root leaves", "link leaves"])
+def test_a_chain_is_shortened_at_once_and_without_a_new_leaf(change):
+    client = Client(roots=(OLD, NEW), links=(LINK,))
+    first, _ = client.restart().leaf.chain
+
+    assert client.after(0, **change).leaf.chain == (first,)
+    assert client.due_in > DAY
+
+
+def test_a_chain_stays_if_the_servers_replace_its_link_by_an_equivalent_one():
+    client = Client(roots=(OLD, NEW), links=(LINK,))
+
+    assert len(client.after(0, links=(crossed(NEW, old=OLD, old_key="ec-256", serial=6),)).leaf.chain) == 2
+
+
+def test_a_chain_keeps_the_link_to_a_restored_root():
+    client = Client(roots=(OLD, NEW), links=(LINK,)).after(0).after(0, roots=(NEW, OLD), links=())
+    client.index = 0
+    client.after(0, roots=(OLD,))
+
+    assert (len(client.leaf.chain), client.memory.has_lost_root) == (2, True)
+
+
+def test_a_link_leaves_the_chain_before_it_expires_also_without_servers():
+    client = Client(roots=(OLD, NEW), links=(LINK,)).after(6 * DAY).sign()
+    assert len(client.after(0, host=YEAR).leaf.chain) == len(client.after(0, host=0, follower=YEAR).leaf.chain) == 2
+    assert len(client.after(DAY - LEAD, follower=0).leaf.chain) == 2
+    client.elapsed += 1
+
+    assert len(client.take(None).leaf.chain) == 1
+
+
+@pytest.mark.parametrize("error", [2 * DAY, 10 * DAY, -2 * HOUR, -YEAR])
+def test_a_wrong_follower_costs_one_leaf_and_leaves_no_damage(error):
+    client = Client().after(HOUR, follower=error)
+    assert client.due_in == 0
+    assert client.sign().after(25).after(25, follower=error + 5).due_in > DAY
+    assert not client.problem
+
+    assert DAY < client.after(10, follower=0).due_in < 40 * HOUR
+
+
+def test_a_failure_under_a_wrong_clock_is_repeated_after_its_correction():
+    client = Client().after(HOUR, follower=YEAR).take(Failed({"web": 0}))
+
+    assert client.after(1, follower=0).due_in == 0
+
+
+def test_a_follower_that_falls_behind_does_not_delay_a_renewal():
+    assert Client().after(31 * HOUR, follower=-30 * HOUR).due_in < 9 * HOUR
+
+
+@pytest.mark.parametrize("error", [2 * DAY, 3 * DAY, YEAR, -4 * DAY])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_working_leaf_stays_while_all_servers_have_a_wrong_clock(error, restarts):
+    client = Client()
+    before = (client.restart() if restarts else client).leaf
+    client.after(HOUR, follower=error, leader=error).sign().after(60)
+    assert (client.leaf, client.due_in > DAY) == (before, True)
+    assert "set the wrong clock right" in client.problem
+
+    assert client.after(1, follower=0, leader=0).due_in == 0
+    assert client.sign().leaf != before
+    assert not client.problem
+
+
+def test_a_leaf_from_the_future_is_replaced_after_the_correction():
+    client = Client().after(0, host=YEAR, follower=YEAR, leader=YEAR).sign()
+    client.host = 0
+
+    assert client.restart().after(1, follower=0).due_in == 0
+    assert "valid only from 2031" in client.problem
+
+
+def test_a_host_that_is_behind_uses_a_new_leaf_when_its_programs_accept_it():
+    client = Client(host=-2 * HOUR)
+    before = client.leaf
+
+    assert client.after(40 * HOUR).sign().after(HOUR).leaf == before
+    assert client.after(HOUR).leaf != before
+
+
+def test_a_withdrawal_ends_the_wait_of_a_new_leaf():
+    client = Client(host=-2 * HOUR).after(DAY, roots=(OLD, NEW)).sign().after(1, roots=(NEW,))
+
+    assert client.memory.identities.bundle.accepts(client.leaf)
+
+
+def test_a_host_that_is_behind_reports_a_leaf_that_has_expired_for_the_servers():
+    assert "set the wrong clock right" in Client(host=-2 * HOUR).after(73 * HOUR).problem
+
+
+@pytest.mark.parametrize(("clocks", "is_taken"), [({"host": -HOUR}, True), ({"follower": YEAR, "leader": YEAR}, False)])
+def test_a_renewal_on_request_believes_the_servers_unless_they_reject_the_present_leaf(clocks, is_taken):
+    client = Client().restart(renew=True).after(DAY, **clocks)
+    before = client.leaf
+
+    assert client.due_in == 0
+    assert (client.sign().leaf != before) == is_taken
+
+
+def test_a_start_under_a_clock_ahead_loses_no_leaf():
+    client = Client()
+    before, client.host = client.leaf, YEAR
+    assert not client.restart().memory.identities.leaves
+    client.host = 0
+
+    assert client.take(None).leaf == before
