@@ -169,7 +169,7 @@ def _of_state(state: CAState, now: float) -> list[Reading]:
     ]
     root = state.active_root
     if root is not None:
-        signer_ends = issues_until(root) if root.intermediates else root.not_after
+        signer_ends = issues_until(root)
         found += [
             Reading(metrics.ROOT_EXPIRY, float(int(root.not_after - now))),
             Reading(metrics.SIGNING_EXPIRY, float(int(signer_ends - now))),

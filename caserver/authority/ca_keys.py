@@ -14,8 +14,9 @@ from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
 from caserver.providers.ports import Cleanup, Provider, Providers
-from caserver.state.chains import carried_until, issuer_of, issues_until
+from caserver.state.chains import issuer_of, issues_until
 from caserver.state.configuration import CAConfiguration, open_stored
+from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Effective, RootID, StoredConfiguration
 from caserver.state.sealing import PENDING_KEY_PURPOSE
 
@@ -60,12 +61,7 @@ class Issuer(Struct, frozen=True):
     pem: str
     not_before: int
     not_after: int
-    intermediates: tuple[tuple[str, int], ...]  # PEM and expiry of each
     signs_here: bool  # otherwise the provider signs only CSRs, and chooses serial numbers and validity
-
-    def chain(self, now: int) -> tuple[str, ...]:
-        """Return the certificates (PEM) that follow a leaf: all intermediates that have not expired."""
-        return tuple(pem for pem, not_after in self.intermediates if not_after > now)
 
 
 class CAKeys:
@@ -75,6 +71,7 @@ class CAKeys:
         self.keyring = keyring
         self.providers = providers
         self._cached: tuple[tuple[RootID, int, int], Issuer] | None = None
+        self._chains: tuple[tuple[int, int], NewChains] | None = None
 
     def issuer(self, state: CAState) -> Issuer:
         """Return the issuer in use. NotInitialized without a root; ProviderUnavailable if its key does not open."""
@@ -90,6 +87,14 @@ class CAKeys:
             raise ProviderUnavailable(f"the key of the active root {root.id} cannot be used: {exc}") from exc
         self._cached = (version, issuer)
         return issuer
+
+    def chain(self, state: CAState, issuer: Issuer, now: int) -> tuple[str, ...]:
+        """Return the certificates (PEM) that follow a leaf. A removed root changes them, but not the issuer."""
+        version = issuer.epoch, state.roots_index
+        if self._chains is None or self._chains[0] != version:
+            root = state.root(issuer.root.id)
+            self._chains = version, NewChains(state, root if root and root.epoch == issuer.root.epoch else issuer.root)
+        return self._chains[1].at(now)
 
     def forget(self) -> None:
         """Drop the open key."""
@@ -122,6 +127,5 @@ class CAKeys:
             pem=pem,
             not_before=facts.not_before,
             not_after=issues_until(root),
-            intermediates=tuple((f"{each.rstrip()}\n", until) for each, until in carried_until(root).items()),
             signs_here=configuration.settings.signs_here,
         )

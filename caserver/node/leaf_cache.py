@@ -5,7 +5,8 @@ Step 2 of a leaf: look into the cache.
 Only its caller gets a key, and no key is stored on disk. Concurrent requests for one service share one request to the
 leader. A leaf is renewed at a random point of its lifetime. In a new CA epoch, all leaves are renewed at random points of
 one window, and blocking queries return. The leaf of a denied service is dropped at once. A leaf is dropped instead of renewed
-if nobody read it for a whole lifetime, or if the token of its last reader has ended.
+if nobody read it for a whole lifetime, or if the token of its last reader has ended. When a chain is shortened, its
+leaf gets a higher index, so that blocking queries return.
 """
 
 from __future__ import annotations
@@ -13,25 +14,30 @@ from __future__ import annotations
 import asyncio
 import functools
 import heapq
+import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 import structlog
 from immutables import Map
+from msgspec.structs import replace
 
 from caserver.acl.permissions import SERVICE_WRITE, Caller, Permission
 from caserver.environment import Clock, Entropy, wait_at_most
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
 from caserver.node.gate import NodeGate
+from caserver.node.held_chains import HeldChains, cut_at
 from caserver.node.inventory import Inventory
 from caserver.node.leaf_requests import LeafRequests, NewLeaf, fail
 from caserver.node.receipts import Receipts
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.spiffe import check_service_name
 from caserver.raft.ports import Leadership
+from caserver.state.chains import issues_until
 from caserver.state.denial import denial
 from caserver.state.lifecycle import RENEW_WINDOW_MIN, epoch, renew_at, renew_window
+from caserver.state.links import early_end
 from caserver.state.log import Log
 from caserver.state.model import CAState
 
@@ -43,6 +49,7 @@ _RETRY = (5.0, 15.0)  # seconds until a failed renewal is repeated
 _SLEEP_MAX = 30.0  # seconds, so that a jump of the wall clock is noticed
 _DUE_SLACK = 64  # outdated items that the heap may have, in addition to one for each entry
 _EXPIRY_MARGIN = 1  # seconds before NotAfter at which a leaf counts as expired
+_SKEW = 30.0  # seconds by which right clocks may differ
 _log = structlog.get_logger("caserver.leaf_cache")
 
 
@@ -55,21 +62,29 @@ class CachedLeaf:
     age: float  # seconds since this server received it
     hit: bool  # it was in the cache
     renew_after: float  # seconds until this server renews it
+    index: int  # of the latest change of leaf or chain
     memo: dict[bool, object] = field(default_factory=dict, repr=False, compare=False)  # rendered answers, for the API
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class _Held:
     leaf: IssuedLeaf
     key_pem: str = field(repr=False)
     received: float  # monotonic
     last_tenth: float  # of its lifetime; wall clock, epoch seconds
+    index: int  # as in ``CachedLeaf``
+    came_early: bool  # it was not valid yet when it arrived
+    roots_index: int = -1  # for which the chain was checked
+    cut_at: float = math.inf  # wall clock; when the chain must be checked again
     memo: dict[bool, object] = field(default_factory=dict, repr=False)
 
     @classmethod
-    def of(cls, new: NewLeaf, received: float) -> _Held:
+    def of(cls, new: NewLeaf, before: _Held | None, clock: Clock) -> _Held:
         leaf = new.leaf
-        return cls(leaf, new.key_pem, received, leaf.not_before + LAST_TENTH * (leaf.not_after - leaf.not_before))
+        last_tenth = leaf.not_before + LAST_TENTH * (leaf.not_after - leaf.not_before)
+        index = max(leaf.index, before.index + 1 if before else 0)
+        came_early = clock.now().timestamp() < leaf.not_before - _SKEW
+        return cls(leaf, new.key_pem, clock.monotonic(), last_tenth, index, came_early)
 
 
 @dataclass(slots=True, eq=False)
@@ -83,7 +98,7 @@ class _Entry:
     last_read: float  # monotonic
     held: _Held | None = None
     renew_at: float = 0.0  # wall clock, epoch seconds
-    retry_at: float = 0.0  # wall clock; after a failure, no reader waits for another attempt before this
+    retry_at: float = -math.inf  # monotonic; after a failure, no reader waits for another attempt before this
     waiting: list[asyncio.Future[_Held]] | None = None  # for the request in progress; None if there is none
     readers: int = 0  # calls in progress
     renewed: asyncio.Event | None = None  # only while readers wait for a newer leaf
@@ -129,6 +144,8 @@ class LeafCache:
         self._entries: OrderedDict[str, _Entry] = OrderedDict()  # least recently read first
         self._due: list[tuple[float, int, _Entry]] = []  # heap by time; see _is_current_item
         self._window = RENEW_WINDOW_MIN  # seconds over which leaves move to the present CA epoch
+        self._chains = HeldChains()
+        self._planned_with = -math.inf  # highest lead of the wall clock over the monotonic one in any plan
         self._pushed = 0
         self._kick = asyncio.Event()
 
@@ -159,7 +176,7 @@ class LeafCache:
         current: bool = False,
         on_block: Callable[[], None] = lambda: None,
     ) -> CachedLeaf:
-        """Return the leaf of a service with its key, never an expired one.
+        """Return the leaf of a service with its key, never one that has expired or is not valid yet.
 
         With ``after``, wait up to ``wait`` seconds until the index of the leaf is greater; ``on_block`` is called before such
         a wait. PermissionDenied unless the caller may write the service; this is checked at every read. With ``current``,
@@ -227,14 +244,35 @@ class LeafCache:
                 raise
             except CaserverError:
                 break  # the old leaf is still valid
-        if after and held.leaf.index <= after:
+        if after:
+            self._shorten(entry, held, now)
+        if after and held.index <= after:
             on_block()
             held, hit = await self._wait_for_newer(entry, after, wait), False
         return self._served(entry, held, self._clock.now().timestamp(), hit=hit)
 
     def _served(self, entry: _Entry, held: _Held, now: float, *, hit: bool) -> CachedLeaf:
-        age = max(0.0, self._clock.monotonic() - held.received)
-        return CachedLeaf(held.leaf, held.key_pem, age, hit, max(0.0, entry.renew_at - now), held.memo)
+        if held.roots_index != self._log.state.roots_index or now >= held.cut_at:
+            self._shorten(entry, held, now)
+        leaf, age = held.leaf, self._clock.monotonic() - held.received
+        pause = entry.renew_at - now
+        if pause > leaf.not_after - leaf.not_before:  # the clock is behind, or has just come back
+            pause = _SLEEP_MAX
+        return CachedLeaf(leaf, held.key_pem, age, hit, max(0.0, pause), held.index, held.memo)
+
+    def _shorten(self, entry: _Entry, held: _Held, now: float) -> None:
+        """Keep the chain one valid path to a listed root."""
+        state, leaf = self._log.state, held.leaf
+        if leaf.index > state.index:  # this server lags behind
+            return
+        chain_pem = self._chains.shortened(
+            leaf, state, -math.inf if now >= cut_at(leaf) and self._clock_fault() else now
+        )
+        if chain_pem != leaf.chain_pem and not self._is_void(leaf):
+            held.leaf, held.memo = replace(leaf, chain_pem=chain_pem), {}
+            held.index = max(held.index + 1, state.roots_index)
+            _wake(entry)
+        held.roots_index, held.cut_at = state.roots_index, cut_at(held.leaf)
 
     async def _wait_for_newer(self, entry: _Entry, after: int, wait: float) -> _Held:
         await wait_at_most(self._clock, wait, self._newer_leaf_arrives(entry, after))
@@ -243,12 +281,16 @@ class LeafCache:
 
     async def _newer_leaf_arrives(self, entry: _Entry, after: int) -> None:
         """Wait for a newer leaf, or until the service is denied."""
-        while entry.held is not None and entry.held.leaf.index <= after:
+        while entry.held is not None and entry.held.index <= after:
             entry.renewed = entry.renewed or asyncio.Event()
             await entry.renewed.wait()
 
     def _is_invalid(self, held: _Held, now: float) -> bool:
-        return now >= held.leaf.not_after - _EXPIRY_MARGIN or self._is_void(held.leaf)
+        leaf = held.leaf
+        # If it came early, this clock is behind the leader's, and a leaf for each read would not help.
+        if now < leaf.not_before - _SKEW and not (held.came_early and self._clock.monotonic() < held.received + _SKEW):
+            return True
+        return now >= leaf.not_after - _EXPIRY_MARGIN or self._is_void(leaf)
 
     def _is_void(self, leaf: IssuedLeaf) -> bool:
         """Whether its service was denied, or its root withdrawn or removed by a restore, as far as this server knows."""
@@ -258,20 +300,21 @@ class LeafCache:
         return leaf.service in state.denied or state.root(leaf.root_id) is None
 
     def _is_nearly_expired(self, entry: _Entry, held: _Held, now: float) -> bool:
-        return now >= held.last_tenth and now >= entry.retry_at and not self._ends_with_issuer(held)
+        return now >= held.last_tenth and self._clock.monotonic() >= entry.retry_at and not self._ends_with_issuer(held)
 
     def _ends_with_issuer(self, held: _Held) -> bool:
-        """Whether the leaf expires with its root, so that a renewal would not help."""
+        """Whether the leaf expires with the issuing certificate or its chain, so that a renewal would not help."""
         root = self._log.state.active_root
-        return root is not None and root.id == held.leaf.root_id and root.not_after <= held.leaf.not_after
+        return root is not None and root.id == held.leaf.root_id and issues_until(root) <= held.leaf.not_after
 
     def _renewal_time(self, held: _Held) -> float:
         """Return when to renew a new leaf, unless a new CA epoch begins earlier."""
         leaf = held.leaf
-        if self._ends_with_issuer(held):
+        chain_ends = early_end(leaf.chain_pem, leaf.not_after)
+        if chain_ends is None and self._ends_with_issuer(held):
             return float(leaf.not_after)
         jitter, now = self._entropy.uniform(0.0, 1.0), self._clock.now().timestamp()
-        return float(renew_at(leaf.not_before, leaf.not_after, jitter, now=now))
+        return float(renew_at(leaf.not_before, leaf.not_after, jitter, now=now, chain_ends=chain_ends))
 
     def _is_current(self, held: _Held) -> bool:
         """Whether the leaf belongs to the current CA epoch, as far as this server knows."""
@@ -332,14 +375,16 @@ class LeafCache:
         waiting, entry.waiting = entry.waiting or (), None
         readers = [each for each in waiting if not each.done()]
         if isinstance(outcome, NewLeaf):
-            held = _Held.of(outcome, self._clock.monotonic())
+            held = _Held.of(outcome, entry.held, self._clock)
             self._store(entry, held)
             for reader in readers:
                 reader.set_result(held)
             return
         if before is not None and entry.held is before:
-            entry.retry_at = self._clock.now().timestamp() + self._entropy.uniform(*_RETRY)
-            self._schedule(entry, entry.retry_at)
+            now, pause = self._clock.now().timestamp(), self._entropy.uniform(*_RETRY)
+            entry.retry_at = self._clock.monotonic() + pause
+            self._schedule(entry, now + pause)
+            self._shorten(entry, before, now)
         if entry.held is None and not entry.readers:
             self._drop(entry)
         for reader in readers:
@@ -348,14 +393,29 @@ class LeafCache:
 
     def _store(self, entry: _Entry, held: _Held) -> None:
         self._hold(entry, held)
-        self._schedule(entry, self._renewal_time(held))
-        if not self._is_current(held):
-            self._renew_within_window(entry)  # a new epoch began while the leader signed
+        self._plan(entry, held)
         _wake(entry)
 
     # -- renewing
 
+    def _plan(self, entry: _Entry, held: _Held) -> None:
+        self._schedule(entry, self._renewal_time(held))
+        if not self._is_current(held):
+            self._renew_within_window(entry)  # a new epoch began while the leader signed
+
+    def _follow_clock(self, now: float) -> None:
+        """Plan all renewals anew if the wall clock went back."""
+        if now - self._clock.monotonic() >= self._planned_with - _SKEW:
+            return
+        self._planned_with = -math.inf
+        for entry in self._entries.values():
+            if entry.held is not None:
+                self._plan(entry, entry.held)
+                if self._is_invalid(entry.held, now):
+                    self._renew_within_window(entry)
+
     def _schedule(self, entry: _Entry, at: float) -> None:
+        self._planned_with = max(self._planned_with, self._clock.now().timestamp() - self._clock.monotonic())
         entry.renew_at = at
         self._pushed += 1
         heapq.heappush(self._due, (at, self._pushed, entry))
@@ -395,13 +455,16 @@ class LeafCache:
                     self._drop(entry)
 
     async def _follow_roots(self) -> None:
-        """Renew a leaf under a withdrawn root at once if a reader waits; other readers cause that themselves."""
-        seen: tuple[str, ...] = ()
+        """Shorten a chain, or renew a leaf under a withdrawn root, if a reader waits; other readers cause that themselves."""
+        seen: tuple[object, ...] = ()
         while True:
-            seen = await self._log.changed(_root_ids, seen)
+            seen = await self._log.changed(_roots, seen)
+            now = self._clock.now().timestamp()
             for entry in self._entries.values():
-                if entry.readers and entry.held is not None and self._is_void(entry.held.leaf):
-                    self._schedule(entry, self._clock.now().timestamp())
+                if entry.readers and entry.held is not None:
+                    self._shorten(entry, entry.held, now)
+                    if self._is_void(entry.held.leaf):
+                        self._schedule(entry, now)
 
     async def _renew_when_due(self) -> None:
         limit = asyncio.Semaphore(RENEWALS_MAX)
@@ -427,6 +490,7 @@ class LeafCache:
         """Wait for the next entry that is due."""
         while True:
             now, is_wrong = self._clock.now().timestamp(), self._clock_fault() is not None
+            self._follow_clock(now)
             while not is_wrong and self._due and self._due[0][0] <= now:
                 at, _, entry = heapq.heappop(self._due)
                 if not self._is_current_item(at, entry):
@@ -444,9 +508,9 @@ def _denied(state: CAState, _leadership: Leadership) -> Map[str, int]:
     return state.denied
 
 
-def _root_ids(state: CAState, _leadership: Leadership) -> tuple[str, ...]:
-    """Select the IDs of the trusted roots."""
-    return tuple(root.id for root in state.roots)
+def _roots(state: CAState, _leadership: Leadership) -> tuple[object, ...]:
+    """Select the index and the IDs of the trusted roots."""
+    return state.roots_index, *(root.id for root in state.roots)
 
 
 def _wake(entry: _Entry) -> None:

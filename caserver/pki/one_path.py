@@ -7,7 +7,7 @@ last one by a root of their trust bundle.
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import pairwise
 
 from cryptography import x509
@@ -15,6 +15,22 @@ from cryptography import x509
 from caserver.pki.chain import leads_to, same_authority
 
 _Path = tuple[x509.Certificate, ...]
+
+
+class Offered:
+    """Certificates that servers offer. One of them stands for all with its subject, key and issuer.
+
+    A return to a root replaces its cross-signed certificate, but its leaves still carry the earlier one.
+    """
+
+    def __init__(self, certificates: Iterable[x509.Certificate]) -> None:
+        self._certificates = tuple(certificates)
+
+    def __contains__(self, wanted: object) -> bool:
+        """Whether this certificate or its like is offered."""
+        return isinstance(wanted, x509.Certificate) and any(
+            each.issuer == wanted.issuer and same_authority(each, wanted) for each in self._certificates
+        )
 
 
 def one_path(

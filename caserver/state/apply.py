@@ -43,8 +43,8 @@ from caserver.state.commands import (
     SetOwnIntermediate,
     TrustCommand,
 )
-from caserver.state.ledger import expired, record, with_serials, without, without_roots
-from caserver.state.lifecycle import hour_is_over, kept_until, may_prune
+from caserver.state.ledger import expired, hour_is_over, record, with_serials, without, without_roots
+from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.model import (
     HOUR,
     CARoot,

@@ -6,10 +6,14 @@ root, and the certificates that lead to other roots. Each part may be absent.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from caserver.errors import NotInitialized
-from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import leads_to, path_between, same_authority
+from caserver.pki.certificates import describe
+from caserver.pki.chain import path_between
 from caserver.state.model import CARoot, RootID
+
+_path_between = lru_cache(maxsize=64)(path_between)
 
 
 def root_of(pem: str, *, name: str, provider: str, intermediates: tuple[str, ...]) -> CARoot:
@@ -45,7 +49,7 @@ def given_chain(root: CARoot) -> tuple[str, ...]:
     if not root.below:  # it would have the chain
         return ()
     issuer = issuer_of(root)
-    path = () if issuer == root.pem else path_between(issuer, root.pem, root.intermediates)
+    path = () if issuer == root.pem else _path_between(issuer, root.pem, root.intermediates)
     return path if root.own and not root.backend else path[1:]
 
 
@@ -65,18 +69,9 @@ def above_signer(root: CARoot) -> tuple[str, ...]:
     return (*given_chain(root), *cross_signed(root))
 
 
-def carried_until(root: CARoot) -> dict[str, int]:
-    """Return until when leaves carry each certificate: one on the way to another root is useless without those below it."""
-    found: dict[str, int] = {}
-    links, own = cross_signed(root), load_certificate(root.pem)
-    for pem in root.intermediates:
-        ends, certificate = describe(pem).not_after, load_certificate(pem)
-        is_first = pem not in links or same_authority(certificate, own)
-        below = (
-            until for each, until in found.items() if not is_first and leads_to(load_certificate(each), certificate)
-        )
-        found[pem] = min(ends, max(below, default=ends))
-    return found
+def usable_from(root: CARoot) -> int:
+    """Return when the root and all certificates of its given chain have begun."""
+    return max([root.not_before, *(describe(pem).not_before for pem in given_chain(root))])
 
 
 def usable_until(root: CARoot) -> int:
@@ -86,4 +81,4 @@ def usable_until(root: CARoot) -> int:
 
 def issues_until(root: CARoot) -> int:
     """Like ``usable_until``, but the intermediate of a provider counts, too."""
-    return min(describe(issuer_of(root)).not_after, usable_until(root))
+    return min(describe(issuer_of(root)).not_after, usable_until(root)) if root.intermediates else root.not_after

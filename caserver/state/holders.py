@@ -12,8 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 from msgspec import Struct, field
 
 from caserver.state.acl import ANONYMOUS_ID, Token
-from caserver.state.ledger import BACKDATED
-from caserver.state.lifecycle import hour_is_over
+from caserver.state.ledger import BACKDATED, hour_is_over
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import HOUR, CAState, Index, LeafBatch, RootID
 from caserver.state.value import Value

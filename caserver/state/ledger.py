@@ -8,7 +8,6 @@ from typing import TypeVar
 from immutables import Map
 from msgspec.structs import replace
 
-from caserver.state.lifecycle import hour_is_over
 from caserver.state.model import HOUR, CARoot, LeafBatch, LeafRecord, Ledger, LedgerHour
 
 K = TypeVar("K")
@@ -46,6 +45,11 @@ def with_serials(ledger: Ledger, serials: Iterable[tuple[Place, int]]) -> Ledger
         filled = replace(batch, serials=(*batch.serials[:position], serial, *batch.serials[position + 1 :]))
         hours = hours.set(hour, replace(within, batches=within.batches.set(number, filled)))
     return replace(ledger, hours=hours)
+
+
+def hour_is_over(hour: int, now: int) -> bool:
+    """Return whether every leaf in this hour of the ledger has expired."""
+    return (hour + 1) * HOUR <= now
 
 
 def expired(ledger: Ledger, now: int) -> Ledger:

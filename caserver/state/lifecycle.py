@@ -2,7 +2,8 @@
 
 Step 5 of a rotation: clean up.
 
-Instants are whole seconds since the epoch. ``apply`` checks the resulting command again with the same rules.
+Instants are whole seconds since the epoch. ``apply`` checks the resulting command again; of a root, it checks only
+``kept_until``.
 """
 
 from __future__ import annotations
@@ -10,8 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.raft.ports import Leadership
+from caserver.state.links import LAST_MINUTES, anchors_until
 from caserver.state.model import (
     HOUR,
     REQUEST_IDS_KEPT,
@@ -36,6 +39,7 @@ EXPIRED_KEPT = 60  # seconds; tokens that expire one after the other are removed
 EXPIRED_AT_ONCE = 1000  # tokens; the thread of Raft does nothing else while it removes them
 EXTERNAL_LEAD = 60 * 24 * HOUR  # seconds before the end of a chain below an external root; its owner may need weeks
 IDLE = float(HOUR)  # seconds; longest wait between two checks of the state
+_AHEAD = HOUR  # seconds; a stored instant that is further ahead than expected comes from a wrong clock
 _RENEW_FROM, _RENEW_UNTIL = 0.6, 0.9  # share of a leaf's life
 
 
@@ -69,9 +73,9 @@ def due(state: CAState, now: int) -> Due | None:
     if state.restoring is not None and is_idle(state.restoring, now):
         return GiveUpRestore(state.restoring.request_id)
     for cleanup in state.cleanups:
-        if now >= cleanup.not_before:
+        if now >= _cleanup_at(cleanup, now):
             return CleanUp(cleanup)
-    prunable = tuple(root.id for root in state.roots if (kept := listed_until(state, root)) is not None and now > kept)
+    prunable = tuple(root_id for root_id, last in listed_until(state, now).items() if now > last)
     if prunable and state.change is None:
         return Prune(prunable)
     return Expire() if any(instant <= now for instant in _expiries(state)) else None
@@ -79,13 +83,17 @@ def due(state: CAState, now: int) -> Due | None:
 
 def next_due(state: CAState, now: int) -> float:
     """Return the seconds until the next step may be due, at most ``IDLE``."""
-    instants = [cleanup.not_before for cleanup in state.cleanups]
+    instants = [_cleanup_at(cleanup, now) for cleanup in state.cleanups]
     if state.restoring is not None:
         instants.append(now if is_idle(state.restoring, now) else state.restoring.at + RESTORE_IDLE)
     if state.change is None:
-        instants += [kept + 1 for root in state.roots if (kept := listed_until(state, root)) is not None]
+        instants += [last + 1 for last in listed_until(state, now).values()]
     instants += _expiries(state)
     return max(0.0, min([float(instant - now) for instant in instants] + [IDLE]))
+
+
+def _cleanup_at(cleanup: PendingCleanup, now: int) -> int:
+    return now if cleanup.not_before > now + _AHEAD else cleanup.not_before
 
 
 def is_idle(restoring: Restoring, now: int) -> bool:
@@ -104,22 +112,59 @@ def kept_until(root: CARoot) -> int | None:
     return max(root.rotated_out_at + 2 * root.leaf_ttl_max, root.leaf_not_after_max)
 
 
-def listed_until(state: CAState, root: CARoot) -> int | None:
-    """Like ``kept_until``, but a distrusted root stays as long as any root that may have cross-signed it.
+def with_plausible_times(state: CAState, now: int) -> CAState:
+    """Return the state without the instants in its roots that only a clock ahead can have written."""
+    active = state.active_root
+    return replace(state, roots=tuple(_plausible(root, active, now) for root in state.roots)) if active else state
 
-    Proxies accept its leaves until then, so the warning must last, and ``withdraw`` must find it.
+
+def _plausible(root: CARoot, active: CARoot, now: int) -> CARoot:
+    if root.rotated_out_at is not None and root.rotated_out_at > now + _AHEAD:
+        root = replace(root, rotated_out_at=min(root.rotated_out_at, active.activated_at))
+    latest = now + root.leaf_ttl_max + _AHEAD
+    # A root of Consul has neither key nor leaves here, and waits for leaves that Consul has yet to sign.
+    if root.leaf_not_after_max > latest and (root.signs_here or root.leaf_not_after_max // HOUR in root.live_by_hour):
+        ends = ((hour + 1) * HOUR for hour in root.live_by_hour if hour * HOUR <= latest)
+        root = replace(root, leaf_not_after_max=max(ends, default=0))
+    return root
+
+
+def listed_until(state: CAState, now: int) -> dict[RootID, int]:
+    """Return the last instant of each former root in the trust bundle: ``kept_until``, or later if chains end at it.
+
+    A distrusted root also stays as long as any root that may have cross-signed it. Proxies accept its leaves until then, so
+    the warning must last, and ``withdraw`` must find it.
     """
-    if root.distrusted_at is None or root.active:
-        return kept_until(root)
-    earlier = (each for each in state.roots if each is root or (each.rotated_out_at or 0) <= root.distrusted_at)
-    return max(kept_until(each) or 0 for each in earlier)
+    state = with_plausible_times(state, now)
+    former = [root for root in state.roots if kept_until(root) is not None]
+    needed = {root.id: max(kept_until(root) or 0, anchors_until(state, root)) for root in former}
+    return needed | {
+        root.id: max(needed[each.id] for each in former if each is root or (each.rotated_out_at or 0) <= distrusted)
+        for root in former
+        if (distrusted := root.distrusted_at) is not None
+    }
 
 
-def kept_because(root: CARoot) -> str:
-    """Return why a rotated-out root is not removed before ``kept_until``; empty for the active root."""
-    last = kept_until(root)
+def pruning_instant(state: CAState, root_ids: tuple[RootID, ...], now: int) -> int:
+    """Return the instant for ``PruneRoots``: ``now``, or a later one, because ``apply`` believes implausible times, too."""
+    return max([now, *((kept_until(root) or 0) + 1 for root in state.roots if root.id in root_ids)])
+
+
+def linked_roots(state: CAState, now: int) -> tuple[CARoot, ...]:
+    """Return the roots to which a new root gets a path. The others are listed only for chains that end at them."""
+    roots = with_plausible_times(state, now).roots
+    return tuple(root for root in roots if root.not_before <= now and not may_prune(root, now))
+
+
+def kept_because(state: CAState, root: CARoot, now: int) -> str:
+    """Return why a rotated-out root is not removed before ``listed_until``; empty for the active root."""
+    last, state = listed_until(state, now).get(root.id), with_plausible_times(state, now)
+    root = state.root(root.id) or root
     if last is None:
         return ""
+    if last != kept_until(root):
+        is_anchor = last == anchors_until(state, root)
+        return "chains of newer leaves end at it" if is_anchor else "an older root may accept its leaves"
     if last == root.leaf_not_after_max:
         return "its last leaf expires then"
     return f"it stays for two leaf lifetimes: 2 x {root.leaf_ttl_max / HOUR:g}h"
@@ -137,10 +182,10 @@ def is_replaceable(state: CAState) -> bool:
     return active is not None and active.has_root_key and not active.own
 
 
-def rotation_at(state: CAState) -> int | None:
+def rotation_at(state: CAState, now: int) -> int | None:
     """Return when ``AutoRotate`` replaces the active root; None if it does not.
 
-    That is one ``RotationPeriod`` after its activation, but not before the former roots are removed: so leaves need no long
+    That is one ``RotationPeriod`` after its activation, but not before ``kept_until`` of former roots: so leaves need no long
     chains, however short the period is. It is always early enough to leave a third of the root's lifetime.
     """
     active, configuration = state.active_root, state.configuration
@@ -149,18 +194,13 @@ def rotation_at(state: CAState) -> int | None:
     effective = configuration.stored.effective
     if not effective.auto_rotate:
         return None
-    former = [kept + 1 for root in state.roots if (kept := kept_until(root)) is not None]
+    former = [kept + 1 for root in with_plausible_times(state, now).roots if (kept := kept_until(root)) is not None]
     return min(latest_rotation(active), max([active.activated_at + effective.rotation_period, *former]))
 
 
 def latest_rotation(root: CARoot) -> int:
     """Return when ``AutoRotate`` replaces a root at the latest: when a third of its lifetime is left."""
     return root.not_after - (root.not_after - root.not_before) // 3
-
-
-def hour_is_over(hour: int, now: int) -> bool:
-    """Return whether every leaf in this hour of the ledger has expired."""
-    return (hour + 1) * HOUR <= now
 
 
 def _expiries(state: CAState) -> Iterator[int]:
@@ -207,12 +247,16 @@ def reissue_time(leaves: int, limit: float) -> float:
     return max(RENEW_WINDOW_MIN, leaves / (RENEW_SHARE * min(limit or SIGNED_MAX, SIGNED_MAX)))
 
 
-def renew_at(not_before: int, not_after: int, jitter: float, *, now: float) -> float:
+def renew_at(not_before: int, not_after: int, jitter: float, *, now: float, chain_ends: int | None = None) -> float:
     """Return when to renew a leaf that was received at ``now``: after 60 % of its life for jitter 0, 90 % for jitter 1.
 
     Leaves are backdated, so that this instant may have passed. ``RENEW_PAUSE_MIN`` prevents a renewal loop.
+    ``chain_ends``: a link of the chain expires before the leaf. In its last minutes, new leaves come without it.
     """
     wanted = not_before + (not_after - not_before) * (_RENEW_FROM + (_RENEW_UNTIL - _RENEW_FROM) * jitter)
+    if chain_ends is not None:
+        is_late = now >= chain_ends - LAST_MINUTES  # a leader of a former release adds the link until it ends
+        wanted = min(wanted, chain_ends if is_late else chain_ends - LAST_MINUTES * (0.9 - 0.7 * jitter))
     return max(wanted, now + RENEW_PAUSE_MIN)
 
 

@@ -296,4 +296,7 @@ class CAState(Value, frozen=True):
 
     def root(self, root_id: str) -> CARoot | None:
         """Return the root with this ID."""
-        return next((root for root in self.roots if root.id == root_id), None)
+        for root in self.roots:
+            if root.id == root_id:
+                return root
+        return None

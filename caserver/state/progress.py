@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec import Struct
 
 from caserver.state.holders import Census
-from caserver.state.lifecycle import renew_at, renew_window
+from caserver.state.lifecycle import renew_at, renew_window, with_plausible_times
 from caserver.state.model import CARoot, CAState, LeafBatch
 
 _POINTS = 40  # of the past
@@ -39,6 +39,7 @@ def progress(state: CAState, services: Iterable[str], census: Census, now: int) 
     window for the reissue ends, the servers replace the leaves that they hold. Then only services are left that renew
     their leaves themselves, late in their life.
     """
+    state = with_plausible_times(state, now)
     former, active = state.former_root, state.active_root
     ends_at = max(_last_expiries(state, census), default=0)
     if former is None or active is None or former.rotated_out_at is None or ends_at <= now:

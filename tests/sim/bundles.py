@@ -1,7 +1,8 @@
 """Checks that every living leaf verifies under every trust bundle in use.
 
-A client may keep any former bundle while the root that was active then is still listed. Two limits end this: more
-rotations than a chain has room for, and a rotation that its operator wanted without cross-signing.
+A client may keep any former bundle while the root that was active then is still needed. Two limits end this: more
+rotations than a chain has room for, and a rotation that its operator wanted without cross-signing. Under the present bundle,
+the whole chain must also be one path.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from datetime import UTC, datetime
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.chain import CROSS_SIGNED_MAX
 from caserver.state.chains import given_chain
+from caserver.state.lifecycle import linked_roots
 from caserver.state.model import CAState
 from tests.testkit.nodes import split_chain
-from tests.testkit.paths import verify_chain
+from tests.testkit.paths import verify_chain, verify_whole_chain
 
 _BACKDATED = 60  # seconds by which a leaf may begin before it is issued
 
@@ -33,6 +35,7 @@ class Bundles:
     def __init__(self, fail: Callable[[str], None]) -> None:
         self._fail = fail
         self._listed: tuple[str, ...] = ()
+        self._present: tuple[str, ...] = ()  # PEM
         self._bundles: dict[tuple[str, ...], _Bundle] = {}
         self._leaves: list[IssuedLeaf] = []
         self._roots_index = self._restored = 0
@@ -54,13 +57,16 @@ class Bundles:
             self._activated.clear()
         self._roots_index = state.roots_index
         self._listed = tuple(root.id for root in state.roots)
+        before, self._present = self._present, tuple(root.pem for root in state.roots)
         for leaf in self._leaves:
+            if leaf.not_after >= at and not {*before} <= {*self._present}:
+                self._check_whole(leaf, max(at, leaf.not_before + _BACKDATED))
             if leaf.root_id not in self._listed and leaf.not_after >= at:
                 self._fail(f"the root of a leaf of {leaf.service} was pruned before the leaf expired")
         if not self._activated or self._activated[-1] != active.id:
             former = state.root(self._activated[-1]) if self._activated else None
             self._activated += [*(given_chain(former) if former else ()), active.id]  # its chain takes places, too
-        within_reach = {each for each in self._listed if each in self._activated}
+        within_reach = {each.id for each in linked_roots(state, at) if each.id in self._activated}
         self._bundles = {key: each for key, each in self._bundles.items() if each.active in within_reach}
         key = (active.id, *self._listed)
         if key in self._bundles:
@@ -82,8 +88,13 @@ class Bundles:
         if leaf.index <= self._restored:
             return  # it was under way when the state was restored
         self._leaves.append(leaf)
+        self._check_whole(leaf, leaf.not_before + _BACKDATED)
         for bundle in reversed(self._bundles.values()):
             self._check(leaf, bundle, leaf.not_before + _BACKDATED)
+
+    def _check_whole(self, leaf: IssuedLeaf, at: int) -> None:
+        if reason := verify_whole_chain(split_chain(leaf.chain_pem), self._present, datetime.fromtimestamp(at, UTC)):
+            self._fail(f"the chain of a leaf of {leaf.service} is not one path to a listed root: {reason}")
 
     def _check(self, leaf: IssuedLeaf, bundle: _Bundle, at: int) -> None:
         own, *travelling = split_chain(leaf.chain_pem)

@@ -2,7 +2,8 @@
 
 The real authority runs on a clock that moves by about a day. Each day a service gets a leaf before the maintenance, and
 another one if the root was replaced. In the end each leaf is verified under each bundle that a client could still have, at
-every instant at which a certificate between them ends. So there is no gap between the days.
+every instant at which a certificate between them ends. So there is no gap between the days. While a bundle is served,
+the whole chain must also be one path to it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from caserver.pki.certificates import describe
 from caserver.state.ledger import BACKDATED
 from tests.testkit.fakes import FakeLog, ManualClock
 from tests.testkit.nodes import DAY, Node, build_node, initial_configuration, running, split_chain
-from tests.testkit.paths import verify_chain
+from tests.testkit.paths import verify_chain, verify_whole_chain
 
 _FAILS_ON = 0.02  # share of the days on which the provider begins to fail
 _FAILS_MAX = 20  # days
@@ -114,6 +115,8 @@ def _check(leaf: IssuedLeaf, bundles: list[Bundle], leaf_ttl: int, life: Life) -
         for at in (begin, *(each for each in ends if begin < each < end), end):
             life.handshakes += 1
             reason = verify_chain(own, chain, bundle.pems, datetime.fromtimestamp(at, UTC))
+            if at <= bundle.end:
+                reason = reason or verify_whole_chain([own, *chain], bundle.pems, datetime.fromtimestamp(at, UTC))
             if reason is not None:
                 life.faults.append(
                     f"the leaf {leaf.serial} does not verify under the bundle of {bundle.begin}: {reason}"

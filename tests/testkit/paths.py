@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from functools import lru_cache
 
@@ -28,3 +28,13 @@ def _is_valid(pem: str, at: datetime) -> bool:
 @lru_cache(maxsize=4096)
 def _is_signed_by(pem: str, issuer: str) -> bool:
     return is_issued_by(load_certificate(pem), load_certificate(issuer))
+
+
+def verify_whole_chain(chain: Sequence[str], roots: Sequence[str], at: datetime) -> str | None:
+    """Return why a verifier that takes the chain (leaf first) as one path rejects it, as java-spiffe does."""
+    for number, each in enumerate(chain, 1):
+        if not _is_valid(each, at):
+            return f"certificate {number} of {len(chain)} is not valid at {at}"
+        if not any(_is_signed_by(each, issuer) for issuer in chain[number : number + 1] or roots):
+            return f"certificate {number} of {len(chain)} is not signed by the next one, or as the last one by a root"
+    return None

@@ -29,6 +29,7 @@ from caserver.pki.certificates import serial_text
 from caserver.providers.registry import config_formats
 from caserver.providers.vault import config_keys as vault_keys
 from caserver.state.chains import given_chain, issuer_of
+from caserver.state.links import offered
 from caserver.state.model import CARoot, CAState
 from caserver.state.model import Configuration as StoredConfiguration
 
@@ -158,18 +159,18 @@ class Root(Document, frozen=True):
     modify_index: Count
 
     @classmethod
-    def of(cls, root: CARoot, cluster_id: str) -> Root:
+    def of(cls, state: CAState, root: CARoot) -> Root:
         """Build the document of one root."""
         return cls(
             id=root.id,
             name=root.name,
             serial_number=root.serial & _LOW_64_BITS,
             signing_key_id=root.signing_key_id,
-            external_trust_domain=cluster_id,
+            external_trust_domain=state.cluster_id or "",
             not_before=instant(root.not_before),
             not_after=instant(root.not_after),
             root_cert=root.pem,
-            intermediate_certs=root.intermediates or None,
+            intermediate_certs=offered(state, root) or None,
             active=root.active,
             private_key_type=root.key_type,
             private_key_bits=root.key_bits,
@@ -191,7 +192,7 @@ class Roots(Document, frozen=True):
         return cls(
             active_root_id="" if state.active_root is None else state.active_root.id,
             trust_domain=state.trust_domain or "",
-            roots=tuple(Root.of(root, state.cluster_id or "") for root in state.roots),
+            roots=tuple(Root.of(state, root) for root in state.roots),
         )
 
 
@@ -285,7 +286,7 @@ class Leaf(Document, frozen=True, kw_only=True, omit_defaults=True):
     modify_index: Count
 
     @classmethod
-    def of(cls, leaf: IssuedLeaf, key_pem: str = "") -> Leaf:
+    def of(cls, leaf: IssuedLeaf, key_pem: str = "", *, index: int = 0) -> Leaf:
         """Build the document; ``key_pem`` is the private key if the server made it."""
         return cls(
             serial_number=serial_text(leaf.serial),
@@ -296,7 +297,7 @@ class Leaf(Document, frozen=True, kw_only=True, omit_defaults=True):
             valid_after=instant(leaf.not_before),
             valid_before=instant(leaf.not_after),
             create_index=leaf.index,
-            modify_index=leaf.index,
+            modify_index=index or leaf.index,
         )
 
 

@@ -149,7 +149,7 @@ def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
     def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
         node.receipts.note(cached.leaf, holder if is_sent else "", cached=True)
 
-    headers = _cache_headers(hit=cached.hit, age=cached.age) | {"X-Consul-Index": str(cached.leaf.index)}
+    headers = _cache_headers(hit=cached.hit, age=cached.age) | {"X-Consul-Index": str(cached.index)}
     headers |= renew_after(cached.renew_after + _RENEWAL)
     return Reply(_leaf_body(cached, pretty=call.is_pretty(node)), headers, on_end=note)
 
@@ -157,7 +157,7 @@ def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
 def _leaf_body(cached: CachedLeaf, *, pretty: bool) -> Body:
     body = cached.memo.get(pretty)
     if not isinstance(body, Body):
-        body = Body(documents.render(documents.Leaf.of(cached.leaf, cached.key_pem), pretty=pretty))
+        body = Body(documents.render(documents.Leaf.of(cached.leaf, cached.key_pem, index=cached.index), pretty=pretty))
         cached.memo[pretty] = body
     return body
 

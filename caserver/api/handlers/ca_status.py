@@ -26,7 +26,8 @@ from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
 from caserver.state.chains import issuer_of, usable_until
 from caserver.state.holders import Census
-from caserver.state.lifecycle import kept_because, kept_until, listed_until, renew_at, urgent_facts
+from caserver.state.lifecycle import kept_because, listed_until, renew_at, urgent_facts
+from caserver.state.links import NewChains
 from caserver.state.live_services import ServiceLeaves
 from caserver.state.model import CARoot, CAState, LeafBatch
 from caserver.state.progress import Progress, progress
@@ -54,9 +55,9 @@ class RootStatus(Document, frozen=True):
     chain_ends_at: Annotated[datetime | None, Meta(description="When the chain below an external root expires.")]
 
     @classmethod
-    def of(cls, state: CAState, root: CARoot) -> RootStatus:
+    def of(cls, state: CAState, root: CARoot, now: int) -> RootStatus:
         """Build the document of one root."""
-        kept = listed_until(state, root)
+        kept = listed_until(state, now).get(root.id)
         return cls(
             id=root.id,
             active=root.active,
@@ -67,7 +68,7 @@ class RootStatus(Document, frozen=True):
             last_leaf_expires_at=instant(root.leaf_not_after_max) if root.leaf_not_after_max else None,
             distrusted_at=None if root.distrusted_at is None else instant(root.distrusted_at),
             removed_at=None if kept is None else instant(kept),
-            kept_because=kept_because(root) if kept == kept_until(root) else "an older root may accept its leaves",
+            kept_because=kept_because(state, root, now),
             chain_ends_at=instant(usable_until(root)) if root.below else None,
         )
 
@@ -120,14 +121,14 @@ class RotationStatus(Document, frozen=True):
     unknown: Doubt
 
     @classmethod
-    def of(cls, found: Progress, census: Census, leadership: Leadership, now: int) -> RotationStatus:
+    def of(cls, state: CAState, found: Progress, census: Census, leadership: Leadership, now: int) -> RotationStatus:
         """Build the document."""
-        former, active, kept = found.former, found.active, kept_until(found.former)
+        former, active, kept = found.former, found.active, listed_until(state, now).get(found.former.id)
         is_stalled = leadership.leader is None and found.moved < found.services
         return cls(
             from_root_id=former.id,
             to_root_id=active.id,
-            cross_signed=accepts(former.pem, issuer_of(active), active.intermediates, instant(now)),
+            cross_signed=accepts(former.pem, issuer_of(active), NewChains(state, active).at(now), instant(now)),
             started_at=instant(found.started_at),
             services=found.services,
             moved=found.moved,
@@ -260,8 +261,8 @@ def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], 
         truncated=_is_truncated(state),
         csr_waits=bool(state.pending_key),
         denied_services=tuple(sorted(state.denied)),
-        roots=tuple(RootStatus.of(state, root) for root in sorted(state.roots, key=lambda each: not each.active)),
-        rotation=None if found is None else RotationStatus.of(found, census, leadership, now),
+        roots=tuple(RootStatus.of(state, root, now) for root in sorted(state.roots, key=lambda each: not each.active)),
+        rotation=None if found is None else RotationStatus.of(state, found, census, leadership, now),
         indexes=Indexes(roots=state.roots_index, leaves=state.leaves_index),
     )
 

@@ -53,6 +53,7 @@ from caserver.operations.ca import (
 from caserver.operations.request import Failure
 from caserver.pki.certificates import load_certificate
 from caserver.state.lifecycle import reissued_leaves, renew_at, renew_window, roots_index
+from caserver.state.links import early_end
 from caserver.state.model import BarredRoot, CAState
 from caserver.state.removals import REMOVALS_LEVEL, removals_of
 from caserver.text_files import decode, der_as_pem
@@ -321,8 +322,14 @@ def _signed_reply(node: NodeView, call: Call, document: object, leaves: Sequence
 def _renewal(node: NodeView, leaves: Sequence[IssuedLeaf]) -> dict[str, str]:
     """Return the header of the leaf that is renewed first."""
     now, jitter = node.clock.now().timestamp(), node.entropy.uniform(0.0, 1.0)
-    renewals = [renew_at(leaf.not_before, leaf.not_after, jitter, now=now) for leaf in leaves]
-    return renew_after(min(renewals) - now) if renewals else {}
+    pauses = []
+    for leaf in leaves:
+        received, ends = (
+            max(now, leaf.not_before),
+            early_end(leaf.chain_pem, leaf.not_after),
+        )  # this clock may be behind
+        pauses.append(renew_at(leaf.not_before, leaf.not_after, jitter, now=received, chain_ends=ends) - received)
+    return renew_after(min(pauses)) if pauses else {}
 
 
 def renew_after(seconds: float) -> dict[str, str]:

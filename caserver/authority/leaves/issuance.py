@@ -336,7 +336,7 @@ class Issuance:
                 if last_attempt or result.reason not in _STALE:
                     raise Unavailable(f"the leaf was not recorded: {result.reason}; try again")
             elif result.batch is not None:
-                chain_pem = "".join(issuer.chain(command.at))
+                chain_pem = "".join(self._keys.chain(self._log.state, issuer, command.at))
                 return requests, _Recorded(issuer, result.batch, result.number, chain_pem, deadline)
         raise AssertionError("unreachable: the last attempt returns or raises")
 
@@ -349,7 +349,7 @@ class Issuance:
         if issuer.not_before > now:
             raise Unavailable(
                 f"the issuing certificate of root {issuer.root.id} is not valid before {format_time(issuer.not_before)}; "
-                "correct the clock of this server, or set a configuration with another root"
+                "correct the clock of this server; if it is right, run: caserver connect ca rotate"
             )
         random = self._entropy.bytes(SERIAL_BYTES * len(wanted)) if issuer.signs_here else b""
         batch = LeafBatch(

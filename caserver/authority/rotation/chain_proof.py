@@ -1,4 +1,4 @@
-"""Step 3 of a rotation: prepare the new root. This part chooses the chain of new leaves and proves that all proxies accept it.
+"""Step 3 of a rotation: prepare the new root. This part proves that all proxies accept the chain of new leaves.
 
 The old and the new issuer each sign a probe leaf, which is valid for five minutes. In TLS handshakes these leaves meet the
 trust bundles in use. New leaves must verify with every old bundle, and old leaves with the new bundle.
@@ -11,13 +11,14 @@ from datetime import datetime
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.authority.ca_keys import Issuer
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError
 from caserver.fields import Secret
 from caserver.pki.certificates import describe, load_certificate, serial_from
-from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
+from caserver.pki.chain import beyond_reach, unexpired
 from caserver.pki.csr import make_csr
 from caserver.pki.dns_names import dns_names
 from caserver.pki.keys import pkcs8_pem, public_key_der
@@ -25,6 +26,8 @@ from caserver.pki.paths import refusal
 from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.providers.ports import Prepared, Provider, SigningOrder
 from caserver.state.chains import above_signer, given_chain, issuer_of
+from caserver.state.lifecycle import linked_roots
+from caserver.state.links import NewChains, in_one_path
 from caserver.state.model import CARoot, CAState
 
 PROBE_TTL = 300  # seconds
@@ -68,17 +71,22 @@ class _Probe(Struct, frozen=True):
 
 
 class _Handshakes(Struct, frozen=True):
-    """All handshakes of a proof, except for the chain of the new leaf."""
+    """All handshakes of a proof, except for the links of the new leaf."""
 
     new: _Probe
+    own: tuple[str, ...]  # the certificates between the new leaf and its root
+    listed: Sequence[str]
     new_root: str
     active_root: str | None
     old: Endpoint | None  # None without cross-signing: old bundles are not tested then
     earlier: Sequence[CARoot]  # rotated-out roots that old leaves still verify with
     openssl_only: bool  # Go rejects the present leaves, so the mesh has no such verifier
 
-    def cells(self, intermediates: Iterable[str], unreachable: Sequence[str]) -> list[Cell]:
-        new, active = self.new.with_chain(intermediates), self.active_root
+    def cells(self, links: Sequence[str], unreachable: Sequence[str]) -> list[Cell]:
+        new, active = (
+            self.new.with_chain((*self.own, *in_one_path(self.new_root, links, self.listed))),
+            self.active_root,
+        )
         # A fault of the active root must not keep the cluster from renewing its intermediate, or from leaving that root.
         cell = partial(Cell, openssl_only=self.openssl_only)
         stays_lenient = self.openssl_only and active == self.new_root
@@ -106,46 +114,22 @@ class ChainProof:
         self._workers = workers
 
     async def of_renewal(
-        self, state: CAState, old: Issuer | None, new: NewIssuer, chain: tuple[str, ...]
+        self, state: CAState, old: Issuer | None, new: NewIssuer, links: tuple[str, ...]
     ) -> tuple[str, ...]:
         """Return which leaves of a renewed intermediate would not verify, and why."""
         now = self._clock.now()
         handshakes = await self._handshakes(state, old, new, now)
-        return await self._failures(handshakes.cells(chain, ()), now)
+        return await self._failures(handshakes.cells(links, ()), now)
 
     async def of_rotation(
         self, state: CAState, old: Issuer | None, new: NewIssuer, links: tuple[str, ...]
     ) -> ProvenChain:
-        """Find a short chain with which all leaves verify; without one, return the shortest chain and its failures.
-
-        ``old`` is None without cross-signing. Otherwise ``links`` lead from the new root to its highest certificate.
-        """
+        """Test new leaves that carry ``links``. ``old`` is None without cross-signing."""
         now = self._clock.now()
+        state = replace(state, roots=linked_roots(state, int(now.timestamp())))
         handshakes = await self._handshakes(state, old, new, now)
-        own, root_pem = new.chain, new.prepared.root_pem
-
-        async def prove_chain(chain: tuple[str, ...], unreachable: tuple[str, ...]) -> ProvenChain:
-            failures = await self._failures(handshakes.cells((*own, *chain), unreachable), now)
-            return ProvenChain(chain, failures, unreachable)
-
-        shortest, complete = _candidates(state, root_pem, links, now)
-        proven = await prove_chain(shortest, _unreachable(state, root_pem, links, shortest, now))
-        if not proven.failures or complete == shortest:
-            return proven
-        longer = await prove_chain(complete, _unreachable(state, root_pem, links, complete, now))
-        if longer.failures:
-            return proven
-        for pem in reversed(complete[1:]):  # drop what no verifier needs: the chain must not grow with every rotation
-            shorter = tuple(each for each in longer.cross_signed if each != pem)
-            if await self._all_succeed(handshakes.cells((*own, *shorter), longer.unreachable), now):
-                longer = ProvenChain(shorter, (), longer.unreachable)
-        return longer
-
-    async def _all_succeed(self, cells: list[Cell], now: datetime) -> bool:
-        for cell in reversed(cells):  # those with earlier roots fail most often
-            if await self._failures([cell], now):
-                return False
-        return True
+        unreachable = _unreachable(state, new.prepared.root_pem, links, now)
+        return ProvenChain(links, await self._failures(handshakes.cells(links, unreachable), now), unreachable)
 
     async def _failures(self, cells: list[Cell], now: datetime) -> tuple[str, ...]:
         return tuple(await self._workers.run(prove, cells, now))
@@ -156,12 +140,15 @@ class ChainProof:
         present, earlier = None, list[CARoot]()
         if old is not None:
             leaf = await self._probe(state, old, old.pem, now, old.effective.leaf_domains)
-            present = leaf.with_chain(old.chain(int(now.timestamp())))
+            present = leaf.with_chain(NewChains(state, active or old.root).at(int(now.timestamp())))
             former = [root for root in state.roots if not root.active and root.pem != root_pem]
             refused = await self._failures([Cell(root.id, present, (root.pem,)) for root in former], now)
             earlier = [root for root in former if not any(each.startswith(root.id) for each in refused)]
         openssl_only = active is not None and _is_refused(active, state.trust_domain or "")
-        return _Handshakes(probe, root_pem, None if active is None else active.pem, present, earlier, openssl_only)
+        listed = [root.pem for root in state.roots]
+        return _Handshakes(
+            probe, new.chain, listed, root_pem, None if active is None else active.pem, present, earlier, openssl_only
+        )
 
     async def _probe(
         self, state: CAState, signer: NewIssuer | Issuer, issuer_pem: str, now: datetime, domains: tuple[str, ...]
@@ -193,27 +180,7 @@ def _is_refused(root: CARoot, trust_domain: str) -> bool:
     )
 
 
-def _candidates(
-    state: CAState, root_pem: str, links: tuple[str, ...], now: datetime
-) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return two chains of cross-signed certificates: the shortest paths to all roots, and the old chain extended.
-
-    After rotations back and forth, a root has several cross-signed certificates. OpenSSL takes the first one that fits
-    and never tries another, so it may reject the shortest paths. It accepts the old chain behind the new certificate if it
-    accepted the old chain.
-    """
-    roots = sorted(state.roots, key=lambda root: (not root.active, -(root.rotated_out_at or 0)))
-    paths = tuple((root.pem, (*links, *above_signer(root))) for root in roots)
-    shortest = intermediates_for(root_pem, paths, now)
-    active = state.active_root
-    if active is None or not links:
-        return shortest, shortest
-    return shortest, tuple(dict.fromkeys((*links, *unexpired(above_signer(active), now))))[:CROSS_SIGNED_MAX]
-
-
-def _unreachable(
-    state: CAState, root_pem: str, links: tuple[str, ...], chain: tuple[str, ...], now: datetime
-) -> tuple[str, ...]:
+def _unreachable(state: CAState, root_pem: str, chain: tuple[str, ...], now: datetime) -> tuple[str, ...]:
     """Return the roots that only cross-signed certificates outside ``chain`` lead to."""
-    known = dict.fromkeys((*(pem for root in state.roots for pem in above_signer(root)), *links))
+    known = dict.fromkeys((*(pem for root in state.roots for pem in above_signer(root)), *chain))
     return beyond_reach(root_pem, chain, unexpired(known, now), unexpired((root.pem for root in state.roots), now))

@@ -18,10 +18,10 @@ from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 from caserver.operations.ca import DistrustRoot, Effect, Plan, WithdrawRoot
-from caserver.pki.certificates import load_certificate, public_key_der
+from caserver.pki.certificates import format_time, load_certificate, public_key_der
 from caserver.pki.chain import accepts, named
 from caserver.state import commands
-from caserver.state.chains import given_chain
+from caserver.state.chains import given_chain, usable_from
 from caserver.state.commands import Applied, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
 from caserver.state.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
@@ -39,9 +39,17 @@ TakeCensus = Callable[[CAState], Awaitable[Census]]
 _log = structlog.get_logger("caserver.authority.former_roots")
 
 
-def latest_former(state: CAState) -> CARoot:
+def way_back(state: CAState, now: int) -> CARoot | None:
+    """Return the latest former root that has begun. A clock that was ahead may have made later ones."""
+    return replace(state, roots=tuple(root for root in state.roots if usable_from(root) <= now)).former_root
+
+
+def latest_former(state: CAState, now: int) -> CARoot:
     """Return the root that was active before the present one; InvalidConfig if its key cannot be used again."""
-    former = state.former_root
+    former = way_back(state, now)
+    if former is None and (early := state.former_root):
+        begins = format_time(usable_from(early))
+        raise InvalidConfig(f"the former root {early.id} is not valid before {begins}; keep this root, or rotate")
     if former is None:
         raise InvalidConfig("there is no former root: none was replaced, or it was removed when no leaf needed it")
     if former.distrusted_at is not None:

@@ -6,15 +6,16 @@ The handshakes of step 3 find them, too, but only after the provider has created
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
 
 from caserver.authority.rotation.root_change import cross_signs, planned_path, planned_signer
 from caserver.pki.certificates import load_certificate, path_length_limit
-from caserver.pki.chain import named, unexpired
+from caserver.pki.chain import named
 from caserver.pki.given_chain import names_issuer_serial
 from caserver.providers.ports import Inspection
-from caserver.state.chains import cross_signed, given_chain
+from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
+from caserver.state.lifecycle import linked_roots
+from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState
 
 
@@ -47,7 +48,7 @@ def path_refusal(state: CAState, wanted: CAConfiguration, inspection: Inspection
     if active is None or wanted.force_without_cross_signing:
         return None
     is_crossed = cross_signs(active, inspection.root_id, wanted, now)
-    needs_copy = is_crossed or unexpired(cross_signed(active), datetime.fromtimestamp(now, UTC))
+    needs_copy = is_crossed or NewChains(state, active).carried_until(now)
     if needs_copy and inspection.chain and names_issuer_serial(inspection.chain[-1]):
         return (
             f"{named(load_certificate(inspection.chain[-1]))} names the serial number of its issuer, so proxies that know "
@@ -56,7 +57,7 @@ def path_refusal(state: CAState, wanted: CAConfiguration, inspection: Inspection
         )
     signer = planned_signer(active, wanted, inspection, now)
     below = len(inspection.chain) + wanted.settings.has_intermediate
-    for root in sorted(state.roots, key=lambda each: not each.active) if is_crossed else ():
+    for root in sorted(linked_roots(state, now), key=lambda each: not each.active) if is_crossed else ():
         path = planned_path(root, state, inspection, signer, now)
         if path and (found := too_short((*path, root.pem), below)):
             return _refusal(root, inspection, found)

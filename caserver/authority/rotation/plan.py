@@ -27,9 +27,9 @@ from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
-from caserver.state.chains import above_signer, given_chain, usable_until
+from caserver.state.chains import above_signer, given_chain, usable_from, usable_until
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
-from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
+from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, linked_roots, rotation_at
 from caserver.state.model import CARoot, CAState, Index
 from caserver.state.settings import changes
 
@@ -64,13 +64,14 @@ def plan_change(
     if is_new:
         key = root_public_key(wanted, inspection.root_pem)
         require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain)
+        _require_begun(state, wanted, inspection, now)
         intent = _with_paths(state, intent, inspection, now)
         wanted = intent.configuration
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
     rotation = expected_root_change(state, wanted, inspection, now) if effect is Effect.ROTATE else None
     changed, distrusted = changes(stored, wanted), state.root(intent.distrusts)
-    next_rotation = rotation_at(with_effective(state, wanted)) if effect is Effect.STORE else None
+    next_rotation = rotation_at(with_effective(state, wanted), now) if effect is Effect.STORE else None
     plan = Plan(
         effect=effect,
         modify_index=index,
@@ -91,11 +92,27 @@ def plan_change(
     return PlannedChange(plan=plan, intent=intent, expect_index=index, expect_epoch=state.ca_epoch)
 
 
+def _require_begun(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:
+    """Refuse a new root that the active one cannot cross-sign yet, while proxies may depend on a former one."""
+    active = state.active_root
+    if active is None or usable_from(active) <= now or wanted.force_without_cross_signing:
+        return
+    if not state.root(inspection.root_id or "") and any(not each.active for each in linked_roots(state, now)):
+        raise InvalidConfig(
+            f"{_not_begun(active)}; if the clocks are right, run `caserver connect ca undo` first, "
+            "or rotate with ForceWithoutCrossSigning = true (-force-without-cross-signing)"
+        )
+
+
+def _not_begun(root: CARoot) -> str:
+    return f"root {root.id} is not valid before {format_time(usable_from(root))} and cannot cross-sign the new root"
+
+
 def _with_paths(state: CAState, intent: Intent, inspection: Inspection, now: int) -> Intent:
     """Return the intent if the listed roots allow its chain, or if it can do without a cross-signature."""
     refusal = path_refusal(state, intent.configuration, inspection, now)
     # OpenSSL follows only the first link of a root. A new one would hide the way to a third root, or make it too long.
-    has_third = any(not root.active and root.id != inspection.root_id for root in state.roots)
+    has_third = any(not root.active and root.id != inspection.root_id for root in linked_roots(state, now))
     if is_return(state, inspection.root_id) and (refusal or has_third):
         return replace(intent, configuration=replace(intent.configuration, force_without_cross_signing=True))
     if refusal is None:
@@ -247,6 +264,8 @@ def _warnings(
         found.append(return_warning(inspection.root_id))
     elif wanted.force_without_cross_signing:
         found.append("without cross-signing, proxies reject new leaves until they have fetched the new root")
+    elif usable_from(active) > now:
+        found.append(_not_begun(active))
     elif usable_until(active) <= now:
         what = "root" if active.not_after <= now else "the intermediate below root"
         found.append(f"{what} {active.id} has expired and cannot cross-sign the new root")

@@ -60,7 +60,7 @@ def _rotations(wanted: CAConfiguration, next_rotation: int | None, now: int) -> 
         return "The root is not replaced automatically."
     if wanted.settings.keeps_root_key or wanted.private_key is not None:
         return "AutoRotate has no effect: only a root that caserver generated and keeps itself is replaced."
-    period = max(wanted.effective.rotation_period, 2 * wanted.effective.leaf_ttl)  # the former root is removed before
+    period = max(wanted.effective.rotation_period, 2 * wanted.effective.leaf_ttl)  # see ``rotation_at``
     text = f"The root is replaced automatically every {short_duration(period)}"
     if next_rotation is None:
         return f"{text}."

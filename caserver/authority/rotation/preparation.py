@@ -16,14 +16,14 @@ from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_ke
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
 from caserver.authority.rotation.path_limits import is_return, return_warning
-from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, given_links
+from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, given_links, new_links
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.internode.keyring import Sealed
 from caserver.pki.certificates import describe, serial_from
-from caserver.pki.chain import CROSS_SIGNED_MAX, unexpired
+from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.providers.ports import Prepared
-from caserver.state.chains import cross_signed, root_of, usable_until
+from caserver.state.chains import cross_signed, cross_signer, root_of, usable_until
 from caserver.state.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, CAState, Change, RootID
@@ -69,19 +69,24 @@ class Preparation:
     ) -> PreparedChange:
         prepared = new.prepared
         old = self._cross_signer(state, configuration, prepared.root_pem)
-        links = given_links(state.active_root, prepared.root_pem, prepared.others, epoch_seconds(self._clock))
-        if links is None and old is not None:
-            links = (await self._cross_sign(state, old, prepared, configuration),)
-        chain = await self._proof.of_rotation(state, old, new, links or ())
+        now, signer = epoch_seconds(self._clock), None
+        first = given_links(state.active_root, prepared.root_pem, prepared.others, now)
+        if first is None and old is not None:
+            first, signer = (await self._cross_sign(state, old, prepared, configuration),), cross_signer(old.root)
+        chain = await self._proof.of_rotation(
+            state, old, new, new_links(state, prepared.root_pem, first or (), signer, now)
+        )
         notes = _unreachable_warning(state, chain.unreachable)
         if chain.failures and is_return(state, root_id := describe(prepared.root_pem).id):
-            chain, notes = await self._proof.of_rotation(state, None, new, ()), (return_warning(root_id),)
+            links = new_links(state, prepared.root_pem, (), None, now)
+            chain, notes = await self._proof.of_rotation(state, None, new, links), (return_warning(root_id),)
         _require_proof(change, chain.failures)
+        earlier = _earlier_links(state, prepared.root_pem, chain.cross_signed, self._clock.now())
         command = ActivateRoot(
             request_id=change.request_id,
             at=epoch_seconds(self._clock),
             expect_epoch=state.ca_epoch,
-            root=self._new_root(configuration, new, (*new.chain, *chain.cross_signed)),
+            root=self._new_root(configuration, new, (*new.chain, *chain.cross_signed, *earlier)),
             cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
         return PreparedChange(command, (*prepared.warnings, *chain.failures, *notes))
@@ -98,21 +103,21 @@ class Preparation:
             )
         if root.signs_here and not is_given and describe(new.pem).signing_key_id != root.signing_key_id:
             raise ProviderRefused("the new intermediate has another key than the one in the cluster")
-        chain = (*new.chain, *unexpired(cross_signed(root), self._clock.now()))
+        links = unexpired(cross_signed(root), self._clock.now())
         # A given chain may have other limits than the present one, so it must prove itself under the former roots, too.
         is_tested = (
             is_given
             and not configuration.force_without_cross_signing
             and usable_until(root) > epoch_seconds(self._clock)
         )
-        failures = await self._proof.of_renewal(state, self._keys.issuer(state) if is_tested else None, new, chain)
+        failures = await self._proof.of_renewal(state, self._keys.issuer(state) if is_tested else None, new, links)
         _require_proof(change, failures)
         command = SetIntermediate(
             request_id=change.request_id,
             at=epoch_seconds(self._clock),
             expect_epoch=state.ca_epoch,
             root_id=root.id,
-            intermediates=chain,
+            intermediates=(*new.chain, *links),
             signing_key_id=describe(new.pem).signing_key_id,
             cleanup_not_before=epoch_seconds(self._clock) + CLEANUP_AFTER,
             backend=tuple(sorted(prepared.backend.items())),
@@ -165,6 +170,15 @@ class Preparation:
         )
 
 
+def _earlier_links(state: CAState, root_pem: str, links: tuple[str, ...], now: datetime) -> tuple[str, ...]:
+    """Return the paths of a returning root that ``links`` lack. Its leaves still carry them, so their roots must stay."""
+    root = state.root(describe(root_pem).id)
+    earlier = () if root is None else cross_signed(root)
+    lost = beyond_reach(root_pem, links, earlier, (each.pem for each in state.roots))
+    paths = intermediates_for(root_pem, [(pem, earlier) for pem in lost], now, at_most=CROSS_SIGNED_MAX - len(links))
+    return tuple(pem for pem in paths if pem not in links)
+
+
 def _require_abilities(settings: ProviderSettings, prepared: Prepared) -> None:
     """Refuse a result that contradicts the provider's abilities: servers read them from the stored root."""
     found = prepared.signing_key is not None, bool(prepared.backend), bool(prepared.intermediates)
@@ -194,7 +208,7 @@ def _unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[
     if not ids:
         return ()
     warning = (
-        f"new leaves carry at most {CROSS_SIGNED_MAX} cross-signed certificates and none for these roots: {ids}; "
+        f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates and none for these roots: {ids}; "
         "proxies that trust only these roots reject new leaves until they have fetched the new root"
     )
     return (warning,)

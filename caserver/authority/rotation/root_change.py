@@ -12,17 +12,31 @@ from msgspec.structs import replace
 
 from caserver.operations.ca import RootChange
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, intermediates_for, same_authority, unexpired
+from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, intermediates_for, path_between, same_authority, unexpired
 from caserver.pki.keys import key_info, load_private_key
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes
 from caserver.providers.ports import Inspection
-from caserver.state.chains import above_signer, cross_signed, cross_signer, given_chain, issuer_of, usable_until
+from caserver.state.chains import (
+    above_signer,
+    cross_signed,
+    cross_signer,
+    given_chain,
+    issuer_of,
+    usable_from,
+    usable_until,
+)
 from caserver.state.configuration import CAConfiguration
-from caserver.state.lifecycle import kept_until, reissue_time, reissued_leaves, renew_window
+from caserver.state.lifecycle import (
+    kept_until,
+    linked_roots,
+    listed_until,
+    reissue_time,
+    reissued_leaves,
+    renew_window,
+    with_plausible_times,
+)
+from caserver.state.links import NewChains, anchors_until, in_one_path, link_ttl
 from caserver.state.model import CARoot, CAState
-
-CROSS_SIGNED_TTL_MIN = 7 * 24 * 3600  # seconds; minimum lifetime of a cross-signed certificate (Consul: always)
-CROSS_SIGNED_LEAF_LIVES = 2  # minimum lifetime in leaf lifetimes
 
 
 def cross_signs(active: CARoot | None, root_id: str | None, wanted: CAConfiguration, now: int) -> bool:
@@ -31,7 +45,7 @@ def cross_signs(active: CARoot | None, root_id: str | None, wanted: CAConfigurat
         active is not None
         and active.id != root_id
         and not wanted.force_without_cross_signing
-        and usable_until(active) > now
+        and usable_from(active) <= now < usable_until(active)
     )
 
 
@@ -51,18 +65,13 @@ def planned_signer(active: CARoot | None, wanted: CAConfiguration, inspection: I
     return cross_signer(active) if given_links(active, inspection.root_pem, inspection.others, now) is None else None
 
 
-def cross_signed_ttl(leaf_ttl: int) -> int:
-    """Return the lifetime of cross-signed certificates in seconds: two leaf lifetimes, at least a week."""
-    return max(CROSS_SIGNED_TTL_MIN, CROSS_SIGNED_LEAF_LIVES * leaf_ttl)
-
-
 def cross_signed_until(state: CAState, active: CARoot, wanted: CAConfiguration, now: int) -> int:
     """Return NotAfter of the cross-signed certificate, which never outlives the old root.
 
     The longest leaf lifetime of all listed roots counts: the paths from older roots lead through this certificate.
     """
     leaf_ttl = max(wanted.effective.leaf_ttl, *(root.leaf_ttl_max for root in state.roots))
-    return min(now + cross_signed_ttl(leaf_ttl), usable_until(active))
+    return min(now + link_ttl(leaf_ttl), usable_until(active))
 
 
 def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> RootChange:
@@ -71,7 +80,9 @@ def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: In
     crossed = cross_signs(active, inspection.root_id, wanted, now)
     public_key = root_public_key(wanted, root_pem)
     root_key = _key_type(wanted) if public_key is None else key_info(public_key)
-    carried = _carried(state, inspection, planned_signer(active, wanted, inspection, now), at)
+    old_signer = planned_signer(active, wanted, inspection, now)
+    first = ("",) if old_signer else given_links(active, root_pem, inspection.others, now) or ()
+    carried = new_links(state, root_pem, first, old_signer, now)
     cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in carried]
     signer, leaves = root_key, reissued_leaves(state)
@@ -89,10 +100,27 @@ def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: In
         chain_bytes=leaf_bytes(signer) + sum(sizes),
         leaves=leaves,
         reissue_seconds=int(reissue_time(leaves, wanted.effective.csr_max_per_second)),
-        old_root_removed_at=None
-        if active is None or active.id == inspection.root_id
-        else kept_until(replace(active, active=False, rotated_out_at=now)),
+        old_root_removed_at=_removed_at(state, wanted, inspection, carried, now),
     )
+
+
+def _removed_at(
+    state: CAState, wanted: CAConfiguration, inspection: Inspection, carried: Sequence[str], now: int
+) -> int | None:
+    """Forecast ``listed_until`` of the active root."""
+    state = with_plausible_times(state, now)
+    active = state.active_root
+    if active is None or active.id == inspection.root_id:
+        return None
+    linked = 0
+    if "" in carried:
+        linked = cross_signed_until(state, active, wanted, now)
+    elif inspection.root_pem is not None:
+        path = path_between(inspection.root_pem, active.pem, carried)
+        linked = min((describe(pem).not_after for pem in path), default=0)
+    ends = (describe(pem).not_after for pem in (active.pem, inspection.root_pem) if pem)
+    kept = kept_until(replace(active, active=False, rotated_out_at=now)) or 0
+    return max(kept, anchors_until(state, active), min(linked, *ends))
 
 
 def completed_root_change(state: CAState, planned: RootChange | None, now: int) -> RootChange | None:
@@ -104,7 +132,7 @@ def completed_root_change(state: CAState, planned: RootChange | None, now: int) 
     if planned is not None:
         former = state.root(planned.from_root_id)  # the same root if only its provider changed
     at = datetime.fromtimestamp(now, UTC)
-    intermediates = unexpired(active.intermediates, at)
+    intermediates = NewChains(state, active).at(now)
     signer = describe(issuer_of(active))
     return RootChange(
         from_root_id="" if former is None else former.id,
@@ -114,7 +142,7 @@ def completed_root_change(state: CAState, planned: RootChange | None, now: int) 
         chain_bytes=leaf_bytes((signer.key_type, signer.key_bits)) + sum(map(der_bytes, intermediates)),
         leaves=leaves,
         reissue_seconds=int(renew_window(state, leaves)),
-        old_root_removed_at=None if former is None else kept_until(former),
+        old_root_removed_at=None if former is None else listed_until(state, now).get(former.id),
     )
 
 
@@ -151,16 +179,28 @@ def _key_type(wanted: CAConfiguration) -> KeyType:
     return wanted.effective.private_key_type, wanted.effective.private_key_bits
 
 
-def _carried(state: CAState, inspection: Inspection, signer: str | None, at: datetime) -> tuple[str, ...]:
-    """Return the cross-signed certificates that leaves will carry; the one that does not exist yet is blank."""
-    active, paths = state.active_root, [(root.pem, (*inspection.others, *above_signer(root))) for root in state.roots]
-    if inspection.root_pem is not None:
-        return intermediates_for(inspection.root_pem, paths, at, planned_issuer=signer)
-    if active is None or signer is None:
+def new_links(
+    state: CAState, root_pem: str | None, first: tuple[str, ...], signer: str | None, now: int
+) -> tuple[str, ...]:
+    """Return the links of leaves under a new root: ``first``, then the path of the active root.
+
+    ``first`` is the certificate of ``signer``, which is blank in a plan. Without a signer, these are the operator's links.
+    """
+    active, returning = state.active_root, state.root(describe(root_pem).id if root_pem else "")
+    start = signer or (active.pem if active and first else root_pem)
+    if start is None:
         return ()
-    # All paths from a root that is still to be generated begin at the active one.
-    first = ("", *given_chain(active))
-    return (*first, *intermediates_for(active.pem, paths, at, at_most=CROSS_SIGNED_MAX - len(first)))
+    if signer and root_pem and _is_twin(root_pem, signer):
+        first = ()  # OpenSSL would take it for a root, and stop there
+    known = (*(above_signer(active) if active else ()), *(cross_signed(returning) if returning else ()))
+    listed = [root.pem for root in linked_roots(state, now) if returning is None or root.id != returning.id]
+    rest = in_one_path(start, unexpired(known, datetime.fromtimestamp(now, UTC)), listed)
+    return (*first, *in_one_path(start, rest[: CROSS_SIGNED_MAX - len(first)], listed))
+
+
+def _is_twin(one: str, other: str) -> bool:
+    same_id = describe(one).signing_key_id == describe(other).signing_key_id
+    return same_id and same_authority(load_certificate(one), load_certificate(other))
 
 
 def _leads_to(former: CARoot | None, root_pem: str | None, carried: Sequence[str], at: datetime) -> bool:

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from caserver.authority.rotation.root_change import cross_signed_ttl
 from caserver.authority.upkeep.maintenance import Failures, renewal_at
 from caserver.fields import ROOT_ID_SHOWN
 from caserver.internode import https_ca
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
-from caserver.state.chains import carried_until, cross_signed, given_chain, issuer_of, issues_until, usable_until
+from caserver.state.chains import given_chain, issuer_of, issues_until, usable_until
 from caserver.state.lifecycle import EXTERNAL_LEAD, is_replaceable, listed_until, rotation_at
+from caserver.state.links import NewChains, link_ttl
 from caserver.state.model import CARoot, CAState
 
 _DAY = 24 * 3600
@@ -36,9 +36,12 @@ def forecast(state: CAState, now: int, *, health: Health, failures: Failures) ->
     # An intermediate that cannot be renewed ends with its root, perhaps a little earlier.
     ends = usable_until(active) if renewal else issues_until(active)
     found = (
-        [*_external(active, ends)] if given_chain(active) else [_active_root(state, active, ends, failures.rotation)]
+        [*_external(active, ends)]
+        if given_chain(active)
+        else [_active_root(state, active, ends, failures.rotation, now)]
     )
-    found += [_former_root(root, kept) for root in state.roots if (kept := listed_until(state, root)) is not None]
+    listed = listed_until(state, now)
+    found += [_former_root(root, listed[root.id]) for root in state.roots if root.id in listed]
     found += _cross_signed(state, active, now)
     if renewal is not None:
         subject, problem = "Intermediate certificate", failures.renewal
@@ -88,8 +91,8 @@ def is_urgent(expiry: Expiry, now: int) -> bool:
     return found is not None and found <= NOTICES[1]
 
 
-def _active_root(state: CAState, root: CARoot, expires: int, problem: str) -> Expiry:
-    subject, at = f"Root {_shown(root)}", rotation_at(state)
+def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: int) -> Expiry:
+    subject, at = f"Root {_shown(root)}", rotation_at(state, now)
     if at is not None:
         return Expiry(subject, "Replace it by a new root", at, expires, automatic=True, problem=problem)
     if is_replaceable(state):
@@ -100,7 +103,7 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str) -> Ex
     else:
         action = "Replace your root: caserver connect ca update PrivateKey=@FILE RootCert=@FILE"
     # Later, the old root could not cross-sign the new one for long enough.
-    latest = expires - min(cross_signed_ttl(root.leaf_ttl_max), (root.not_after - root.not_before) // 3)
+    latest = expires - min(link_ttl(root.leaf_ttl_max), (root.not_after - root.not_before) // 3)
     notice_from = _last_third(root.not_before, root.not_after)
     return Expiry(subject, action, latest, expires, automatic=False, notice_from=notice_from)
 
@@ -113,7 +116,7 @@ def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
         if root.backend:
             command = "rotate" if below else "renew-intermediate"
             action = f"Have a new default issuer at RootPKIPath signed{below}, then run: caserver connect ca {command}"
-        act_at = ends - min(max(EXTERNAL_LEAD, cross_signed_ttl(root.leaf_ttl_max)), (ends - starts) // 4)
+        act_at = ends - min(max(EXTERNAL_LEAD, link_ttl(root.leaf_ttl_max)), (ends - starts) // 4)
         return Expiry(subject, action, act_at, ends, automatic=False, notice_from=starts + (ends - starts) // 2)
 
     if usable_until(root) < root.not_after:
@@ -132,12 +135,12 @@ def _former_root(root: CARoot, kept: int) -> Expiry:
 def _cross_signed(state: CAState, active: CARoot, now: int) -> Iterator[Expiry]:
     names = {describe(root.pem).subject: _shown(root) for root in state.roots}
     above = {pem for root in state.roots for pem in root.below or ()}
-    for pem, until in carried_until(active).items():
-        if until > now and pem in cross_signed(active) and pem not in above:
+    for pem, until in NewChains(state, active).carried_until(now).items():
+        if pem not in above:
             facts = describe(pem)
             root, issuer = (names.get(name, name) for name in (facts.subject, facts.issuer))
             subject, action = f"Root {root}, cross-signed by {issuer}", "Leave it out of new leaves"
-            yield Expiry(subject, action, until, until, automatic=True)
+            yield Expiry(subject, action, until, facts.not_after, automatic=True)
 
 
 def _token(provider: str, health: Health, now: int) -> Iterator[Expiry]:

@@ -29,7 +29,18 @@ from caserver.pki.certificates import describe, format_time
 from caserver.raft.ports import Leadership
 from caserver.state.chains import cross_signer, issuer_of, usable_until
 from caserver.state.commands import ExpireLeaves, PruneRoots, RestoreAbort
-from caserver.state.lifecycle import CleanUp, Due, Expire, GiveUpRestore, Prune, due, expiry_step, next_due, rotation_at
+from caserver.state.lifecycle import (
+    CleanUp,
+    Due,
+    Expire,
+    GiveUpRestore,
+    Prune,
+    due,
+    expiry_step,
+    next_due,
+    pruning_instant,
+    rotation_at,
+)
 from caserver.state.log import Log, commit
 from caserver.state.model import CARoot, CAState, Index, PendingCleanup
 
@@ -177,7 +188,8 @@ class Maintenance:
             case Prune(root_ids=root_ids):
                 for root_id in root_ids:
                     _log.info("pruning old unused root CA", id=root_id)
-                await commit(self._log, PruneRoots(at=now, expect_epoch=state.ca_epoch, root_ids=root_ids))
+                at = pruning_instant(state, root_ids, now)
+                await commit(self._log, PruneRoots(at=at, expect_epoch=state.ca_epoch, root_ids=root_ids))
             case Expire():
                 await commit(self._log, ExpireLeaves(at=expiry_step(state, now)))
             case GiveUpRestore(request_id=request_id):
@@ -223,7 +235,7 @@ class Maintenance:
             expires = "" if state.active_root is None else f" expires at {format_time(state.active_root.not_after)} and"
             return f"the root{expires} could not be rotated"
 
-        return await self._attempt(RotateRoot, rotation_at(state), self._rotating, fate)
+        return await self._attempt(RotateRoot, rotation_at(state, epoch_seconds(self._clock)), self._rotating, fate)
 
     async def _attempt(
         self,
@@ -270,7 +282,7 @@ class Maintenance:
         pauses += self._cleanups.pauses(state).values()
         if (renewal := self._renewal_at(state)) is not None:
             pauses.append(max(renewal - now, self._renewing.remaining))
-        if (rotation := rotation_at(state)) is not None:
+        if (rotation := rotation_at(state, now)) is not None:
             pauses.append(max(rotation - now, self._rotating.remaining))
         events: list[Awaitable[object]] = [self._log.changed(agenda, agenda(state, self._log.leadership))]
         events += [each.wait() for each in (self._issuer_missing, self._guard.was_wrong) if not each.is_set()]

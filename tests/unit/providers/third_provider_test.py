@@ -79,7 +79,7 @@ async def test_it_signs_here_without_a_csr_and_without_the_device():
 async def test_the_cluster_never_acts_as_if_it_had_the_key_of_the_root():
     async with with_device(AutoRotate=True) as (node, _, _):
         root = active(node)
-        assert rotation_at(node.state) is None
+        assert rotation_at(node.state, 0) is None
         assert any("default issuer in Device" in each.action for each in node.authority.expiries)
         with pytest.raises(InvalidConfig, match="Slot: one has no other root"):
             await node.change(RotateRoot())

@@ -115,7 +115,7 @@ def test_automatic_rotations(period: int, former_ttl: int | None, expected: int)
         former = replace(new_root(OLD), active=False, rotated_out_at=NOW, leaf_ttl_max=former_ttl)
         state = replace(state, roots=(former, *state.roots))
 
-    assert rotation_at(state) == NOW + expected
+    assert rotation_at(state, NOW) == NOW + expected
 
 
 def test_only_a_generated_root_is_rotated_automatically():
@@ -123,10 +123,10 @@ def test_only_a_generated_root_is_rotated_automatically():
     generated = rotated(bootstrapped(automatic), NEW)
     own = replace(generated, roots=tuple(replace(root, own=True) for root in generated.roots))
 
-    assert rotation_at(CAState()) is None
-    assert rotation_at(initialized()) is None
-    assert rotation_at(rotated(bootstrapped(automatic), NEW, sealed_key=None)) is None  # in Vault
-    assert (rotation_at(generated) is None, rotation_at(own)) == (False, None)
+    assert rotation_at(CAState(), NOW) is None
+    assert rotation_at(initialized(), NOW) is None
+    assert rotation_at(rotated(bootstrapped(automatic), NEW, sealed_key=None), NOW) is None  # in Vault
+    assert (rotation_at(generated, NOW) is None, rotation_at(own, NOW)) == (False, None)
 
 
 def test_leaves_expire_by_the_hour():

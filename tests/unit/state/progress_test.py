@@ -125,7 +125,10 @@ def test_a_root_says_why_it_is_kept():
     assert former is not None
     assert active is not None
 
-    assert kept_because(active) == ""
-    assert kept_because(former) == "it stays for two leaf lifetimes: 2 x 72h"
+    assert kept_because(CAState(roots=(active,)), active, NOW) == ""
+    assert kept_because(CAState(roots=(former,)), former, NOW) == "it stays for two leaf lifetimes: 2 x 72h"
     long_lived = replace(former, leaf_not_after_max=NOW + 1000 * HOUR)
-    assert (kept_until(long_lived), kept_because(long_lived)) == (NOW + 1000 * HOUR, "its last leaf expires then")
+    assert (kept_until(long_lived), kept_because(CAState(roots=(long_lived,)), long_lived, NOW)) == (
+        NOW + 1000 * HOUR,
+        "its last leaf expires then",
+    )

@@ -5,7 +5,6 @@ from typing import Any
 import msgspec
 import pytest
 from immutables import Map
-from msgspec import structs
 
 from caserver.api.documents import ca as documents
 from caserver.api.documents.acl import decode_token
@@ -66,12 +65,6 @@ def test_roots_have_consuls_names_in_consuls_order() -> None:
     )
 
     assert documents.render(Roots.of(STATE)).decode() == expected
-
-
-def test_intermediates_are_a_list() -> None:
-    state = structs.replace(STATE, roots=(structs.replace(ROOT, intermediates=("CROSS",)),))
-
-    assert Roots.of(state).roots[0].intermediate_certs == ("CROSS",)
 
 
 async def test_the_pem_bundle_begins_with_the_active_root_and_has_no_cross_signed_certificates() -> None:

@@ -363,7 +363,7 @@ async def test_a_chain_that_ends_soon_or_earlier_gets_a_warning(node, company):
 async def test_leaves_drop_the_company_chain_with_the_cross_signature(node, company):
     await install(node, company.below(), company.pem)
     await node.change(RotateRoot())
-    await passes(node, 8 * DAY)
+    await passes(node, 11 * DAY)
 
     (leaf,) = await node.sign("web")
     assert len(split_chain(leaf.chain_pem)) == 1

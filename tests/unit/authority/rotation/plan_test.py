@@ -226,9 +226,9 @@ def test_the_plan_has_the_warnings_and_permissions_of_the_provider() -> None:
 @pytest.mark.parametrize(
     ("leaf_ttl", "former_leaf_ttl", "old_ends_in", "expected"),
     [
-        (DAY, DAY, 1000 * DAY, 7 * DAY),
-        (10 * DAY, DAY, 1000 * DAY, 20 * DAY),
-        (DAY, 10 * DAY, 1000 * DAY, 20 * DAY),
+        (DAY, DAY, 1000 * DAY, 10 * DAY),
+        (10 * DAY, DAY, 1000 * DAY, 30 * DAY),
+        (DAY, 10 * DAY, 1000 * DAY, 30 * DAY),
         (10 * DAY, DAY, 15 * DAY, 15 * DAY),
         (DAY, DAY, DAY, DAY),
     ],

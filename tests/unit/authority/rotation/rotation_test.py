@@ -8,7 +8,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.authority.rotation.root_change import CROSS_SIGNED_TTL_MIN
 from caserver.errors import (
     CaserverError,
     CommitFailed,
@@ -25,6 +24,7 @@ from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX
 from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
+from caserver.state.links import OVERLAP_MIN
 from tests.testkit.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem
 from tests.testkit.nodes import (
@@ -84,13 +84,13 @@ async def test_no_secret_is_logged_during_a_rotation() -> None:
             assert key_pem(name).splitlines()[1] not in repr(logs)
 
 
-async def test_a_cross_signed_certificate_lives_for_two_leaf_lifetimes() -> None:
+async def test_a_cross_signed_certificate_outlives_the_overlap_by_one_leaf() -> None:
     async with leading_node() as node:
         now = int(node.clock.now().timestamp())
         await node.configure({**operator_root("ec-256"), "LeafCertTTL": "24h"})
-        assert describe(active(node).intermediates[0]).not_after == now + CROSS_SIGNED_TTL_MIN
+        assert describe(active(node).intermediates[0]).not_after == now + OVERLAP_MIN + 72 * 3600
         await node.configure({**operator_root("ec-384"), "LeafCertTTL": "240h"})
-        assert describe(active(node).intermediates[0]).not_after == now + 2 * 240 * 3600
+        assert describe(active(node).intermediates[0]).not_after == now + 3 * 240 * 3600
 
 
 async def test_a_cross_signed_certificate_never_outlives_the_old_root() -> None:

@@ -40,7 +40,7 @@ async def later(node: Node, seconds: float) -> None:
 
 async def test_an_operator_must_replace_his_own_root() -> None:
     async with leading_node(initial_configuration(auto_rotate=True, **operator_root("ec-256", days=365))) as node:
-        assert shown(node) == [("Root", "Replace your root", "2027-01-25T00:00:00Z", False)]
+        assert shown(node) == [("Root", "Replace your root", "2027-01-22T00:00:00Z", False)]
         assert fails_at(node.authority.expiries) == node.authority.expiries[0].expires_at
 
 
@@ -48,15 +48,15 @@ async def test_a_rotation_leaves_a_former_root_and_a_cross_signed_certificate() 
     async with leading_node() as node:
         await node.configure({"PrivateKeyBits": 384, "CSRMaxPerSecond": 0})
         assert shown(node) == [
-            ("Former", "Remove it", "2026-03-07T12:00:01Z", True),
             ("Root", "Leave it out of new leaves", "2026-03-08T12:00:00Z", True),
-            ("Root", "Rotate the root", "2036-02-20T11:55:00Z", False),
+            ("Former", "Remove it", "2026-03-11T12:00:01Z", True),
+            ("Root", "Rotate the root", "2036-02-17T11:55:00Z", False),
         ]
-        former, crossed, active = node.authority.expiries
+        crossed, former, active = node.authority.expiries
         old, new = former.subject.removeprefix("Former root "), active.subject.removeprefix("Root ")
         assert crossed.subject == f"Root {new}, cross-signed by {old}"
-        await later(node, 6 * DAY + 10)
-        assert [event for event, *_ in shown(node)] == ["Root", "Root"]
+        await later(node, 7 * DAY + 10)
+        assert [event for event, *_ in shown(node)] == ["Former", "Root"]
 
 
 async def test_the_intermediate_is_renewed_when_the_forecast_says() -> None:
@@ -64,7 +64,7 @@ async def test_the_intermediate_is_renewed_when_the_forecast_says() -> None:
     server = FakeVault(clock)
     async with running(build_node(FakeLog(), clock=clock, server=server, initial=initial_configuration())) as node:
         await node.configure(VAULT, provider="vault")
-        await later(node, 7 * DAY)
+        await later(node, 11 * DAY)
         intermediate, root = node.authority.expiries
         assert (intermediate.subject, intermediate.automatic) == ("Intermediate certificate", True)
         assert ("default issuer in Vault" in root.action, root.automatic) == (True, False)

@@ -109,7 +109,9 @@ async def test_a_failing_cleanup_does_not_delay_other_maintenance() -> None:
     async with leading_node(initial_configuration(leaf_cert_ttl="1h")) as node:
         await node.sign("web")
         node.control.failures["cleanup"] = ProviderUnavailable("asleep")
-        await node.configure({**operator_root("ec-256"), "LeafCertTTL": "1h", **UNLIMITED})
+        await node.configure(
+            {**operator_root("ec-256"), "LeafCertTTL": "1h", **UNLIMITED}, ForceWithoutCrossSigning=True
+        )
         await node.clock.advance(4 * HOUR)
         assert pending(node) == 1
         assert node.state.ledger.leaf_count == 0
@@ -131,14 +133,14 @@ async def test_a_cleanup_also_follows_a_rotation_back() -> None:
         assert node.control.cleaned_up == [1, 2]
 
 
-async def test_an_old_root_is_pruned_two_leaf_lifetimes_after_the_rotation() -> None:
+async def test_an_old_root_is_pruned_when_its_cross_signed_certificate_ends() -> None:
     async with leading_node(initial_configuration(leaf_cert_ttl="24h")) as node:
         first = node.state.active_root
         assert first is not None
         await node.sign("web")
         await node.configure({**operator_root("ec-256", days=3650), "LeafCertTTL": "24h", **UNLIMITED})
         with capture_logs() as logs:
-            await node.clock.advance(2 * 24 * HOUR - 10)
+            await node.clock.advance(8 * DAY - 10)
             assert first.id in listed(node)
             await node.clock.advance(HOUR)
         assert first.id not in listed(node)
@@ -154,7 +156,9 @@ async def test_an_old_root_stays_until_its_last_leaf_has_expired() -> None:
     async with leading_node(initial_configuration(leaf_cert_ttl="72h")) as node:
         (leaf,) = await node.sign("web")
         await node.configure({"LeafCertTTL": "1h", **UNLIMITED})
-        await node.configure({**operator_root("ec-256"), "LeafCertTTL": "1h", **UNLIMITED})
+        await node.configure(
+            {**operator_root("ec-256"), "LeafCertTTL": "1h", **UNLIMITED}, ForceWithoutCrossSigning=True
+        )
         await node.clock.advance(DAY)
         assert leaf.root_id in listed(node)
         await node.clock.advance(6 * DAY)
@@ -166,7 +170,9 @@ async def test_the_key_of_a_pruned_root_is_removed() -> None:
         first = node.state.active_root
         assert first is not None
         sealed = first.sealed_key
-        await node.configure({**operator_root("ec-256"), "LeafCertTTL": "1h", **UNLIMITED})
+        await node.configure(
+            {**operator_root("ec-256"), "LeafCertTTL": "1h", **UNLIMITED}, ForceWithoutCrossSigning=True
+        )
         await node.clock.advance(4 * HOUR)
         assert listed(node) != {first.id}
         assert repr(sealed) not in repr(node.state)
