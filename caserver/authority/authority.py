@@ -71,6 +71,7 @@ from caserver.operations.ca import (
     Removed,
     RenewIntermediate,
     RotateRoot,
+    ShortenChains,
     SignForClients,
     SignLeaves,
     UndoRotation,
@@ -195,6 +196,7 @@ class Authority:
             RenewIntermediate: self._change,
             UndoRotation: self._change,
             DistrustRoot: self._change_root,
+            ShortenChains: self._change_root,
             WithdrawRoot: self._change_root,
             ReadCleanups: self._cleanups.read,
             ReadForecast: self._read_forecast,
@@ -384,7 +386,7 @@ class Authority:
             self._retry_now.set()
         return await self._rotation.change(request, caller.request_id, admit=admit_again)
 
-    async def _change_root(self, caller: Caller, request: DistrustRoot | WithdrawRoot) -> Plan:
+    async def _change_root(self, caller: Caller, request: DistrustRoot | ShortenChains | WithdrawRoot) -> Plan:
         await self._log.barrier()
         state = self._log.state
         request = structs.replace(request, root_id=complete_id(state, request.root_id))

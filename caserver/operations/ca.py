@@ -214,6 +214,14 @@ class WithdrawRoot(Request[Plan], frozen=True):
     dry_run: bool = False  # only plan
 
 
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=3)
+class ShortenChains(Request[Plan], frozen=True):
+    """Take the certificates out of all chains that the withdrawal of a root makes useless. The root stays."""
+
+    root_id: str
+    dry_run: bool = False  # only plan
+
+
 class DenialChanged(Answer, frozen=True):
     """The service is denied, or allowed, at ``index``; a plan has the index of the state that it describes."""
 

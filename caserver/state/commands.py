@@ -160,6 +160,17 @@ class DistrustRoot(_Command, frozen=True):
     root_id: RootID
 
 
+class DropLinks(_Command, frozen=True):
+    """Move certificates from the intermediates of roots into the memory of removals: they stay valid."""
+
+    level: ClassVar[int] = 3
+
+    request_id: str
+    at: int
+    expect_index: Index  # of the roots
+    links: tuple[tuple[RootID, str], ...]  # a root, and one of its intermediates
+
+
 class IssueLeaves(_Command, frozen=True):
     """Record a batch of leaves under the active root. No leaf is signed before this is committed."""
 
@@ -351,7 +362,7 @@ class DeleteHost(_Command, frozen=True):
     host_id: str
 
 
-TrustCommand = SetDenied | DistrustRoot | SetPendingKey
+TrustCommand = SetDenied | DistrustRoot | DropLinks | SetPendingKey
 LoginCommand = SetAuthMethod | DeleteAuthMethod | SetBindingRule | DeleteBindingRule | SetHost | DeleteHost
 ACLCommand = (
     ACLInitialize | ACLBootstrap | SetACLMode | SetToken | DeleteToken | SetPolicy | DeletePolicy | LoginCommand

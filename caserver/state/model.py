@@ -222,7 +222,7 @@ class Removals(Value, frozen=True):
     hosts_since: int = 0  # deletions of hosts that were created earlier may be forgotten
     used_join_tokens: Map[str, int] = Map()  # like ``hosts``, for joined hosts that a restore removed
     initial_tokens: tuple[bytes, ...] | None = None  # secret hashes of ``initial_management``; None: not known yet
-    intermediates: tuple[str, ...] = ()  # that a restore dropped; a cross-signed one still links two roots
+    intermediates: tuple[str, ...] = ()  # that a restore or ``DropLinks`` dropped; they still link two roots
     discarded_keys: tuple[bytes, ...] = ()  # ``PendingKey.public_key`` of CSRs
     host_keys: tuple[bytes, ...] | UnsetType = UNSET  # ``Host.credential`` of deleted hosts, latest last; level 3
 

@@ -1,4 +1,4 @@
-"""``apply`` for the commands about trust: denied services, compromised keys, and the key of a CSR."""
+"""``apply`` for the commands about trust: denied services, compromised keys, dropped links, and the key of a CSR."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caserver.state.commands import (
     Applied,
     DistrustRoot,
+    DropLinks,
     Reason,
     Refused,
     Result,
@@ -34,6 +35,8 @@ def apply_trust(state: CAState, command: TrustCommand) -> Step:
             return set_denied(state, command)
         case DistrustRoot():
             return distrust_root(state, command)
+        case DropLinks():
+            return drop_links(state, command)
         case SetPendingKey():
             return set_pending_key(state, command)
         case _:
@@ -68,6 +71,28 @@ def distrust_root(state: CAState, command: DistrustRoot) -> Step:
         roots=tuple(distrusted(each, command.at) if each is root else each for each in state.roots),
         cleanups=tuple(each for each in state.cleanups if each.root_id != root.id or each.backend),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "distrusted")),
+    ), Applied(index)
+
+
+def drop_links(state: CAState, command: DropLinks) -> Step:
+    """Shorten chains before a withdrawal. The epoch stays, because no leaf is replaced."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if state.change is not None:  # its chain may have these links
+        return state, Refused(Reason.CHANGE_IN_PROGRESS, f"request {state.change.request_id} is in progress")
+    if command.expect_index != state.roots_index:
+        return state, Refused(Reason.STALE_INDEX, f"roots or configuration changed at {state.roots_index}")
+    index, removals, roots = state.next_index, removals_of(state), []
+    for root in state.roots:
+        kept = tuple(pem for pem in root.intermediates if (root.id, pem) not in command.links)
+        roots.append(replace(root, intermediates=kept, modify_index=index))
+    known = dict.fromkeys((*removals.intermediates, *(pem for _, pem in command.links)))
+    return replace(
+        with_removals(state, replace(removals, intermediates=tuple(known))),
+        index=index,
+        roots=tuple(roots),
+        roots_index=index,
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "shortened")),
     ), Applied(index)
 
 

@@ -82,7 +82,7 @@ def follows(cluster, *directories):
     node = cluster.answering[0]
     stolen = node.get("/v1/connect/ca/roots").json()["ActiveRootID"]
     admin(cluster, "connect", "ca", "distrust", stolen)
-    admin(cluster, "connect", "ca", "withdraw", stolen)
+    admin(cluster, "connect", "ca", "withdraw", "-now", stolen)
     (root,) = (each["RootCert"] for each in node.get("/v1/connect/ca/roots").json()["Roots"])
     for each in directories:
         wait_for(f"a new leaf in {each}", lambda: verifies((each / "web/cert.pem").read_text(), {root}) or None)  # noqa: B023

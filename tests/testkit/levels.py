@@ -168,6 +168,9 @@ def _endings(state: CAState, name: str, at: int) -> list[commands.Command]:
     later, roots = at + 30 * states.DAY, [root.id for root in state.roots if not root.active]
     return [
         commands.ExpireLeaves(later),
+        commands.DropLinks(
+            name, at, state.roots_index, tuple((r.id, pem) for r in state.roots for pem in r.intermediates)
+        ),
         *(commands.EndCleanup(at, each.root_id, each.epoch, by) for each in state.cleanups for by in ("", name)),
         *(commands.PruneRoots(later, state.ca_epoch, (each,), by) for each in roots for by in ("", name)),
         *(commands.DistrustRoot(name, at, each) for each in roots),

@@ -19,6 +19,7 @@ from caserver.state.commands import (
     BeginChange,
     Command,
     DistrustRoot,
+    DropLinks,
     EndCleanup,
     ExpireLeaves,
     Initialize,
@@ -222,6 +223,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     ),
     st.builds(AbortChange, request_ids, instants, texts, texts, st.one_of(st.none(), instants)),
     st.builds(EndCleanup, instants, root_ids, epochs, st.sampled_from(["", "r1", "r2"])),
+    st.builds(DropLinks, request_ids, instants, indexes, tuples(st.tuples(root_ids, texts))),
     st.builds(PruneRoots, instants, epochs, tuples(root_ids)),
     st.builds(IssueLeaves, instants, epochs, batches),
     st.builds(

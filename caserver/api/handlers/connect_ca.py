@@ -46,6 +46,7 @@ from caserver.operations.ca import (
     ReadForecast,
     RenewIntermediate,
     RotateRoot,
+    ShortenChains,
     SignLeaves,
     UndoRotation,
     WithdrawRoot,
@@ -237,11 +238,12 @@ async def distrust_root(node: NodeView, call: Call) -> Reply:
 
 async def withdraw_root(node: NodeView, call: Call) -> Reply:
     """Remove the root in ``?root=`` from the trust bundle, although leaves may need it; it must not be active."""
-    call.options.only("plan", "root")
+    call.options.only("plan", "root", "shorten")
     root_id = call.options.flags.get("root", "")
     if not root_id:
         raise InvalidRequest("Must specify the root with ?root=; GET /v1/connect/ca/roots lists them")
-    return await _planned(node, call, WithdrawRoot(root_id, dry_run=call.options.flag("plan")))
+    step = ShortenChains if call.options.flag("shorten") else WithdrawRoot
+    return await _planned(node, call, step(root_id, dry_run=call.options.flag("plan")))
 
 
 def _options(call: Call, *others: str) -> dict[str, Any]:
@@ -260,7 +262,7 @@ def _common_options(call: Call) -> dict[str, Any]:
     return {"cas": _cas(call), "force": flag("force"), "dry_run": flag("plan")}
 
 
-async def _planned(node: NodeView, call: Call, request: PlannedRequest | WithdrawRoot) -> Reply:
+async def _planned(node: NodeView, call: Call, request: PlannedRequest | ShortenChains | WithdrawRoot) -> Reply:
     """Execute a planned change and answer with its plan."""
     check_ca(node, call)
     caller, options = call.caller(node), call.options

@@ -88,6 +88,7 @@ _ROOT = Parameter("root", "ID of the root.")
 _SERVICE = Parameter("service", "Name of the service.")
 _CLEANUP = Parameter("id", "ID of the cleanup.")
 _PLAN = Parameter("plan", "Answers what would happen, and changes nothing.", _Flag)
+_SHORTEN = Parameter("shorten", "Only shortens the chains that end at the root; withdraw it some seconds later.", _Flag)
 _PATCH = Parameter("patch", "Only the named settings would change.", _Flag)
 _WITHOUT_CROSS_SIGNING = Parameter(
     "without-cross-signing", "Proxies reject new leaves until they know the new root.", _Flag
@@ -158,7 +159,7 @@ ROUTES: tuple[Route, ...] = (
     _change("renew-intermediate", connect_ca.renew_intermediate, ca.RenewIntermediate, *_CHANGE, _PLAN),
     _change("undo", connect_ca.undo_rotation, ca.UndoRotation, *_CHANGE, _PLAN),
     _change("distrust", connect_ca.distrust_root, ca.DistrustRoot, *_CHANGE, _PLAN, _ROOT),
-    _change("withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, _PLAN, _ROOT),
+    _change("withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, _PLAN, _ROOT, _SHORTEN),
     Route(
         "PUT",
         "/v1/connect/ca/sign",

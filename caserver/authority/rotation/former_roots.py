@@ -17,23 +17,26 @@ from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
-from caserver.operations.ca import DistrustRoot, Effect, Plan, WithdrawRoot
-from caserver.pki.certificates import format_time, load_certificate, public_key_der
+from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
+from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
 from caserver.pki.chain import accepts, named
 from caserver.state import commands
 from caserver.state.chains import given_chain, usable_from
-from caserver.state.commands import Applied, PruneRoots, Refused
+from caserver.state.commands import Applied, DropLinks, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
 from caserver.state.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
+from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState
 from caserver.state.provider_settings import ProviderSettings
 from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, removals_of
 
+_DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
 _NAMED_MAX = 5  # services or holders in a warning
 
+RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
 TakeCensus = Callable[[CAState], Awaitable[Census]]
 
 _log = structlog.get_logger("caserver.authority.former_roots")
@@ -109,8 +112,10 @@ def without_own_root(stored: CAConfiguration, *, without_cross_signing: bool) ->
 def vouching(state: CAState, root: CARoot, now: int) -> tuple[CARoot, ...]:
     """Return the other roots whose cross-signed certificates make proxies accept leaves of ``root``."""
     pool = known_intermediates(state)
-    at = datetime.fromtimestamp(now, UTC)
-    return tuple(each for each in state.roots if each.id != root.id and accepts(each.pem, root.pem, pool, at))
+    # A certificate from a clock that was ahead will become valid.
+    instants = {datetime.fromtimestamp(max(now, describe(pem).not_before), UTC) for pem in pool}
+    others = (each for each in state.roots if each.id != root.id)
+    return tuple(each for each in others if any(accepts(each.pem, root.pem, pool, at) for at in instants))
 
 
 def complete_id(state: CAState, root_id: str) -> str:
@@ -128,14 +133,14 @@ class FormerRoots:
         self._census = census
         self._clock = clock
 
-    async def change(self, caller: Caller, request: DistrustRoot | WithdrawRoot, *, admit: Callable[[], None]) -> Plan:
+    async def change(self, caller: Caller, request: RootRequest, *, admit: Callable[[], None]) -> Plan:
         """Distrust or withdraw a root, or with ``dry_run`` only return the plan; InvalidConfig if that is not possible.
 
         ``admit`` checks the caller's permission again after the wait for other tasks.
         """
         return await self._tasks.run(partial(self._change, caller, request, admit))
 
-    async def _change(self, caller: Caller, request: DistrustRoot | WithdrawRoot, admit: Callable[[], None]) -> Plan:
+    async def _change(self, caller: Caller, request: RootRequest, admit: Callable[[], None]) -> Plan:
         state = self._log.state
         if (done := state.requests.get(caller.request_id)) is not None:
             return Plan(Effect.STORE, 0, "an earlier attempt of this request made the change", index=done.index)
@@ -146,26 +151,25 @@ class FormerRoots:
             if request.dry_run:
                 return Plan.refused(exc)
             raise
-        if not request.dry_run:  # before the census, which may wait for a server
+        if not request.dry_run and plan.effect is not Effect.NOTHING:  # before the census, which may wait for a server
             plan = replace(plan, index=await self._commit(caller, request, command))
         if isinstance(command, PruneRoots):
             losses = _losses(state, await self._census(state), command.root_ids, command.at)
             plan = replace(plan, warnings=(*losses, *plan.warnings))
         return plan
 
-    async def _commit(self, caller: Caller, request: DistrustRoot | WithdrawRoot, command: commands.Command) -> int:
+    async def _commit(self, caller: Caller, request: RootRequest, command: commands.Command) -> int:
         match await submit(self._log, command):
             case Applied(index=index):
-                what = "root withdrawn" if isinstance(request, WithdrawRoot) else "root distrusted"
-                _log.warning(what, root_id=request.root_id, source=caller.source, index=index)
+                _log.warning(_DONE[type(request)], root_id=request.root_id, source=caller.source, index=index)
                 return index
             case Refused(reason=reason, detail=detail):
                 raise Conflict(f"{reason}: {detail}; try again in a moment")
 
 
 def _decide(
-    state: CAState, request: DistrustRoot | WithdrawRoot, request_id: str, now: int
-) -> tuple[Plan, commands.DistrustRoot | PruneRoots]:
+    state: CAState, request: RootRequest, request_id: str, now: int
+) -> tuple[Plan, commands.DistrustRoot | DropLinks | PruneRoots]:
     """Return the plan for a root that is not active, and the command that carries it out."""
     root = _inactive(state, request.root_id)
     gone = _leaving_with(state, root, now, is_compromised=isinstance(request, DistrustRoot))
@@ -173,10 +177,24 @@ def _decide(
     if isinstance(request, DistrustRoot):
         plan = Plan(Effect.STORE, index, steps=distrust_steps(state, root), warnings=distrust_warnings(state, root))
         return plan, commands.DistrustRoot(request_id, now, root.id)
+    if isinstance(request, ShortenChains):
+        return _shortening(state, gone, request_id, now)
     steps = tuple(f"Remove the root {each.id} from the trust bundle." for each in gone)
     is_compromised = any(each.distrusted_at is not None for each in gone)
     plan = Plan(Effect.STORE, index, steps=steps, warnings=(_backup_advice(state),) if is_compromised else ())
     return plan, PruneRoots(now, state.ca_epoch, tuple(each.id for each in gone), request_id)
+
+
+def _shortening(state: CAState, gone: Sequence[CARoot], request_id: str, now: int) -> tuple[Plan, DropLinks]:
+    """Plan the first step of a withdrawal. A verifier of whole chains must not lose a root while chains end at it."""
+    after = replace(state, roots=tuple(root for root in state.roots if root not in gone))
+    links = tuple(
+        (root.id, pem) for root in state.roots for pem in offered(state, root) if pem not in offered(after, root)
+    )
+    in_use = dict.fromkeys(pem for root_id, pem in links if after.root(root_id) and describe(pem).not_after >= now)
+    steps = tuple(f"Take the {named(load_certificate(pem))} out of all chains." for pem in in_use)
+    plan = Plan(Effect.STORE if steps else Effect.NOTHING, state.configuration_index, steps=steps)
+    return plan, DropLinks(request_id, now, state.roots_index, links)
 
 
 def _leaving_with(state: CAState, root: CARoot, now: int, *, is_compromised: bool) -> list[CARoot]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -13,9 +14,10 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
-from caserver.client import Answer
+from caserver.client import Answer, ClientError
 from caserver.fields import fold, nearest
 
+_SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _PLAN = "/v1/connect/ca/plan"
 _FAILURE = "Error setting CA configuration"
 _NUMBER = re.compile(r"(0|[1-9][0-9]*)(\.[0-9]+)?")
@@ -87,7 +89,20 @@ def _distrust(parsed: Parsed, environ: Mapping[str, str]) -> int:
 def _withdraw(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if len(parsed.arguments) != 1:
         raise UsageError("name one root: caserver connect ca withdraw <root>")
+    if not (parsed.switch(DRY_RUN.name) or parsed.switch(_NOW.name)) and _shorten(parsed, environ):
+        complain(f"Chains shortened. The root is withdrawn in {_SHORTEN_WAIT} s, when services have loaded them.")
+        time.sleep(_SHORTEN_WAIT)
     return _change(parsed, environ, "withdraw", "Root withdrawn!")
+
+
+def _shorten(parsed: Parsed, environ: Mapping[str, str]) -> bool:
+    """Take the first step of a withdrawal; return whether chains have changed."""
+    query = {"root": parsed.arguments[0], "shorten": "true"}
+    try:
+        answer = API(parsed, environ).call("", "PUT", "/v1/connect/ca/withdraw", query=query)
+        return bool(answer.body) and answer.json().get("Effect") == "store"
+    except (CommandFailed, ClientError):  # an older cluster refuses it; the withdrawal reports any other fault
+        return False
 
 
 def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, body: bytes | None = None) -> int:
@@ -195,6 +210,11 @@ def _root_lines(plan: Mapping[str, Any], *, dry_run: bool) -> list[str]:
 
 _FORMAT = format_flag("text", "json")
 _FILE = Flag("config-file", "File with the new configuration, in JSON.", placeholder="file")
+_NOW = Flag(
+    "now",
+    f"Do not shorten chains {_SHORTEN_WAIT} s before. Java services may then reject peers for a moment.",
+    takes=Takes.NOTHING,
+)
 _FORCE_FLAG = Flag(
     "force-without-cross-signing",
     "Rotate the root without a cross-signed certificate. Clients reject new leaves until they have fetched the new root.",
@@ -283,7 +303,7 @@ COMMANDS = (
         description="Remove a former root from the trust bundle before its last leaf has expired. -dry-run shows which "
         "services break.",
         example="caserver connect ca withdraw -dry-run 5a:1f:09:b2",
-        flags=api_flags(DRY_RUN, _FORMAT),
+        flags=api_flags(DRY_RUN, _NOW, _FORMAT),
         run=_withdraw,
     ),
 )

@@ -225,6 +225,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "DistrustRoot",
         "EndCleanup",
         "PruneRoots",
+        "DropLinks",
         "RaiseLevel",
         "Reseal",
         "RestoreCommit",

@@ -66,6 +66,7 @@ REQUESTS: list[Request[Any]] = [
     ca.MakeCSR(discard=True),
     ca.InstallChain("pem"),
     ca.DistrustRoot(root_id="aa"),
+    ca.ShortenChains("aa", dry_run=True),
     ca.WithdrawRoot("aa", dry_run=True),
     ca.ChangeDenial("web", denied=True),
     ca.ReadCleanups(),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
 import pytest
@@ -102,7 +103,7 @@ PLAN: dict[str, Any] = {
 @pytest.mark.parametrize(
     ("words", "target", "head"),
     [
-        (["withdraw", "aa"], "withdraw?root=aa", "Root withdrawn!"),
+        (["withdraw", "-now", "aa"], "withdraw?root=aa", "Root withdrawn!"),
         (["withdraw", "-dry-run", "aa"], "withdraw?plan=true&root=aa", "Nothing has changed yet. The plan:"),
         (["distrust", "aa"], "distrust?root=aa", "Root distrusted!"),
         (["undo"], "undo", "Returned to the former root!"),
@@ -126,3 +127,29 @@ def test_a_command_shows_steps_and_warnings(
 def test_a_wrong_number_of_roots_is_refused(capsys: pytest.CaptureFixture[str], words: list[str]) -> None:
     assert main(["connect", "ca", *words], {}) == 1
     assert "name one root" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "waits"),
+    [(200, '{"Effect": "store"}', True), (200, '{"Effect": "nothing"}', False), (400, "", False), (409, "", False)],
+)
+def test_withdraw_waits_only_if_chains_were_shortened(status: int, body: str, waits: bool) -> None:
+    with scripted_server() as server:
+        server.answers_in_turn(body, status=status)
+        began = time.monotonic()
+        assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "aa"], {}) == 0
+    assert (time.monotonic() - began > 6) == waits
+    assert [each.target for each in server.asked] == [f"{CA}/withdraw?root=aa&shorten=true", f"{CA}/withdraw?root=aa"]
+
+
+async def test_a_shortened_chain_has_a_higher_index_and_the_same_key() -> None:
+    async with running(leader="n2") as world:
+        (first,), path = await roots(world), "/v1/agent/connect/ca/leaf/web"
+        await put(world, "rotate")
+        before = json.loads((await world.fetch("GET", path, advance=5)).text)
+        assert (await put(world, f"withdraw?root={first}&shorten"))["Effect"] == "store"
+        after = json.loads((await world.fetch("GET", f"{path}?index={before['ModifyIndex']}")).text)
+        assert [each["CertPEM"].count("BEGIN") for each in (before, after)] == [2, 1]
+        assert after["ModifyIndex"] > before["ModifyIndex"]
+        assert after["PrivateKeyPEM"] == before["PrivateKeyPEM"]
+        assert first in await roots(world)

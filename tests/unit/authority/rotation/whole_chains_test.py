@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from datetime import timedelta
 
 import pytest
 
+from caserver.acl.permissions import Caller
 from caserver.api.documents.ca import Roots
 from caserver.environment import epoch_seconds
-from caserver.operations.ca import DistrustRoot, IssuedLeaf, Plan, RotateRoot, UndoRotation, WithdrawRoot
+from caserver.errors import InvalidConfig, ProviderUnavailable
+from caserver.node.leaf_cache import LeafCache
+from caserver.operations.ca import (
+    DistrustRoot,
+    Effect,
+    IssuedLeaf,
+    Plan,
+    RotateRoot,
+    ShortenChains,
+    UndoRotation,
+    WithdrawRoot,
+)
+from caserver.state.lifecycle import rotation_at
 from caserver.state.model import HOUR
+from tests.testkit.fakes import settle
+from tests.testkit.leaf_rig import new_cache
 from tests.testkit.nodes import DAY, Node, active, leading_node, operator_root, split_chain, why_not
 from tests.testkit.paths import verify_whole_chain
 
@@ -114,3 +130,125 @@ async def test_a_withdrawn_root_leaves_chains_and_the_list_of_roots(mesh: Mesh) 
     await mesh.node.change(WithdrawRoot(stolen.id))
     _, link = split_chain((await mesh.leaf()).chain_pem)
     assert {each.intermediate_certs for each in Roots.of(mesh.node.state).roots} == {None, (link,)}
+
+
+@pytest.fixture
+async def cache(mesh: Mesh) -> AsyncIterator[LeafCache]:
+    cache = new_cache(mesh.node.log, mesh.node, mesh.node.clock)
+    runner = asyncio.create_task(cache.run())
+    yield cache
+    runner.cancel()
+    await asyncio.gather(runner, return_exceptions=True)
+
+
+@pytest.mark.parametrize("step", [ShortenChains, WithdrawRoot])
+async def test_a_cache_shortens_its_chains_at_once(mesh: Mesh, cache: LeafCache, step: type) -> None:
+    stolen = active(mesh.node)
+    await mesh.do("distrust")
+    web, db = [await cache.leaf(Caller(), name) for name in ("web", "db")]
+    waiting = asyncio.create_task(cache.leaf(Caller(), "web", after=web.index))
+    await settle()
+    await mesh.node.change(step(stolen.id))
+    await settle()
+    for before, after in ((web, waiting.result()), (db, cache.cached(Caller(), "db"))):
+        assert after is not None
+        assert split_chain(after.leaf.chain_pem) == split_chain(before.leaf.chain_pem)[:-1]
+        assert after.index > before.index
+        assert after.memo is not before.memo
+
+
+async def test_after_the_first_step_the_roots_stay_until_they_are_withdrawn_together(mesh: Mesh) -> None:
+    await mesh.do("rotate")
+    stolen = active(mesh.node)
+    await mesh.do("distrust")
+    await mesh.live(156)
+    effects = [(await mesh.node.change(ShortenChains(stolen.id, dry))).effect for dry in (True, False, False)]
+    assert effects == [Effect.STORE, Effect.STORE, Effect.NOTHING]
+    assert len(split_chain((await mesh.leaf()).chain_pem)) == 1
+    await mesh.live(24)
+    assert [each.intermediate_certs for each in Roots.of(mesh.node.state).roots] == [None] * 3
+    await mesh.node.change(WithdrawRoot(stolen.id))
+    assert len(mesh.node.state.roots) == 1
+
+
+@pytest.mark.parametrize("signs", [True, False])
+async def test_a_cache_drops_a_link_that_ends_before_its_leaf(mesh: Mesh, cache: LeafCache, signs: bool) -> None:
+    await mesh.do("rotate")
+    await mesh.do("720h")
+    held = await cache.leaf(Caller(), "web")
+    assert 10 * DAY - 600 < held.renew_after < 10 * DAY - 60
+    await mesh.wait(10 * DAY - 700)
+    waiting = asyncio.create_task(cache.leaf(Caller(), "web", after=held.index, wait=HOUR))
+    await settle()
+    assert not waiting.done()
+    if not signs:
+        mesh.node.control.failures["sign_leaves"] = ProviderUnavailable("asleep")
+    await mesh.node.clock.advance(640)
+    assert len(split_chain(waiting.result().leaf.chain_pem)) == 1
+    assert (waiting.result().leaf.serial != held.leaf.serial) == signs
+
+
+async def test_a_link_of_an_expiring_root_is_carried_until_its_last_minutes(mesh: Mesh) -> None:
+    await mesh.node.configure(operator_root("ec-256", days=33), ForceWithoutCrossSigning=True)
+    old = active(mesh.node)
+    await mesh.do("rotate")
+    await mesh.wait(old.not_after - mesh.now - 601)
+    assert why_not(await mesh.leaf(), old.pem, mesh.node.clock.now()) is None
+    await mesh.wait(1)
+    assert len(split_chain((await mesh.leaf()).chain_pem)) == 1
+
+
+async def set_clock(mesh: Mesh, days: int) -> None:
+    mesh.node.clock.set_wall(days * DAY)
+    await mesh.node.clock.advance(HOUR + 100)
+
+
+@pytest.mark.parametrize("story", ["undo", "rotate", "force"])
+@pytest.mark.parametrize("meanwhile", ["72h", "rotate"])
+async def test_one_command_repairs_a_year_ahead(mesh: Mesh, story: str, meanwhile: str) -> None:
+    first = active(mesh.node)
+    await mesh.leaf()
+    await set_clock(mesh, 365)
+    for step in ("rotate", meanwhile):
+        await mesh.node.sign("db")
+        await mesh.do(step)
+    await mesh.node.configure({"AutoRotate": True})
+    await set_clock(mesh, -365)
+    assert not (await mesh.node.change(RotateRoot(dry_run=True))).faults
+
+    await mesh.do(story)
+    assert (active(mesh.node).id == first.id) == (story == "undo")
+    assert (why_not(await mesh.leaf(), first.pem, mesh.node.clock.now()) is None) == (story != "force")
+    assert rotation_at(mesh.node.state, mesh.now) == mesh.now + 90 * DAY
+    await mesh.live(11 * 24)
+    assert (len(mesh.node.state.roots), mesh.node.state.cleanups) == (1, ())
+
+
+async def test_a_root_from_the_future_neither_returns_nor_leaves_without_its_cross_signer(mesh: Mesh) -> None:
+    await set_clock(mesh, 365)
+    await mesh.do("rotate")
+    early = active(mesh.node)
+    await set_clock(mesh, -365)
+    with pytest.raises(InvalidConfig, match="connect ca undo"):
+        await mesh.do("distrust")
+    await mesh.do("undo")
+    with pytest.raises(InvalidConfig, match="is not valid before"):
+        await mesh.do("undo")
+    with pytest.raises(InvalidConfig, match="has cross-signed"):
+        await mesh.node.change(WithdrawRoot(early.id))
+
+
+async def test_a_link_from_the_future_is_not_delivered(mesh: Mesh) -> None:
+    await mesh.do("rotate")
+    await set_clock(mesh, 2)
+    await mesh.do("undo")
+    await mesh.node.sign("db")
+    await set_clock(mesh, -2)
+    await mesh.live(72)
+
+
+async def test_a_clock_behind_removes_no_root(mesh: Mesh) -> None:
+    await mesh.do("rotate")
+    await set_clock(mesh, -365)
+    await mesh.wait(11 * DAY)
+    assert len(mesh.node.state.roots) == 2
