@@ -11,13 +11,19 @@ need_packages() { # PACKAGE...
         say "missing: $*. Install with:  sudo apt-get update && sudo apt-get install -y --no-install-recommends $*"
         exit 1
     fi
+    local service absent=()
+    for service in prometheus nginx haproxy postgresql mosquitto etcd; do
+        [ -e "/etc/init.d/$service" ] || absent+=("$service")
+    done
     say "installing Debian packages: $*"
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
-    if [[ " $* " == *" prometheus "* ]]; then # tests start their own on loopback; Debian's service listens everywhere
-        invoke-rc.d --quiet prometheus stop
-        update-rc.d prometheus disable
-    fi
+    for service in "${absent[@]}"; do # tests start their own on loopback; most of Debian's services listen everywhere
+        if [ -e "/etc/init.d/$service" ]; then
+            invoke-rc.d --quiet "$service" stop
+            update-rc.d "$service" disable
+        fi
+    done
 }
 
 is_suitable() { # PYTHON: the lock files have hashes for its version

@@ -30,6 +30,7 @@ LONGEST = (
     "fault/vault_kill",
     "cluster/workload",
     "cluster/join",
+    "e2e/fortnight",
     "e2e/from_consul",
     "fault/company_root",
     "fault/soak",
