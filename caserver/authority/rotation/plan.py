@@ -34,6 +34,11 @@ from caserver.state.model import CARoot, CAState, Index
 from caserver.state.settings import changes
 
 _ORDER = tuple(Effect)  # smallest effect first
+# Not one of the warnings, which scripts expect to be empty for an ordinary rotation.
+_RESTARTS = (
+    "Programs that read roots only at their start, such as etcd and Mosquitto, need a restart or exec_roots.",
+    "Otherwise they reject leaves as soon as these have no cross-signed certificate: caserver help workload",
+)
 
 
 class PlannedChange(Struct, frozen=True):
@@ -84,7 +89,11 @@ def plan_change(
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
         steps=steps(effect, state, wanted, inspection, rotation, now, distrusted=distrusted),
-        effects=(*effects(state, changed, wanted, next_rotation, now), *(chain_effect(inspection) if is_new else ())),
+        effects=(
+            *effects(state, changed, wanted, next_rotation, now),
+            *(_RESTARTS if rotation and active else ()),
+            *(chain_effect(inspection) if is_new else ()),
+        ),
         changes=changed,
         permissions=inspection.needs,
         rotation=rotation,
