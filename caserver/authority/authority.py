@@ -40,6 +40,7 @@ from caserver.authority.upkeep.forecast import forecast
 from caserver.authority.upkeep.maintenance import Maintenance
 from caserver.authority.upkeep.provider_health import ProviderHealth
 from caserver.authority.upkeep.resealing import Resealing
+from caserver.authority.upkeep.validity import validity_problems
 from caserver.backoff import Backoff
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds, first
 from caserver.errors import (
@@ -93,7 +94,6 @@ from caserver.operations.table import Handler, Handlers
 from caserver.providers.ports import Providers
 from caserver.raft.ports import Leadership
 from caserver.state.acl import ANONYMOUS_ID
-from caserver.state.chains import usable_until
 from caserver.state.configuration import CAConfiguration
 from caserver.state.denial import denial
 from caserver.state.log import Log
@@ -238,15 +238,7 @@ class Authority:
             found.append(("CATrouble", self._start_error))
         if (fault := self.clock_guard.fault()) is not None:
             found.append(("ClockSkew", fault))
-        active = self._log.state.active_root
-        if active is None:
-            found.append(("CANotInitialized", "the CA has no active root yet"))
-        elif active.not_after <= self._clock.now().timestamp():
-            found.append(("CARootExpired", f"the active root {active.id} has expired; no leaf can be signed"))
-        elif usable_until(active) <= self._clock.now().timestamp():
-            found.append(
-                ("CAChainExpired", f"the intermediate below the root {active.id} has expired; no leaf can be signed")
-            )
+        found += validity_problems(self._log.state, epoch_seconds(self._clock), is_clock_trusted=fault is None)
         found += [*self._maintenance.problems, *self._health.latest.problems]
         unique: dict[str, str] = {}
         for code, reason in found:

@@ -128,5 +128,8 @@ class Census(Struct):
 
 
 def _named(state: CAState, holder: str) -> str:
-    host = state.acl.host(holder.removeprefix("host ")) if holder.startswith("host ") else None
-    return f"host {host.description} ({host.id})" if host and host.description else holder
+    if not holder.startswith("host "):
+        return holder
+    if (host := state.acl.host(holder.removeprefix("host "))) is None:
+        return f"{holder} (deleted)"
+    return f"host {host.description} ({host.id})" if host.description else holder

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import structlog
 from msgspec.structs import replace
 
+from caserver.backoff import Backoff
 from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.feed import Feed
@@ -54,7 +55,7 @@ EXIT_FAILED = 1
 READY_WITHIN = 30.0  # seconds after which other units may start although a service has no leaf yet
 ONCE_WITHIN = 60.0  # seconds in which ``once`` must get all certificates
 JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
-_REJOIN_PAUSE = 20.0  # seconds between two attempts of a running agent
+_REJOIN_PAUSE_MAX = 20.0  # seconds between two attempts of a running agent
 _JOIN_PAUSE = 2.0
 _Key = tuple[UnixSocket, str]  # a socket and its service; no service for the shared socket
 
@@ -331,8 +332,9 @@ class Agent:
 
     async def _next_settings(self) -> Settings:
         """Wait for a reload, or until a join that has failed has an outcome."""
+        backoff = Backoff(_JOIN_PAUSE, _REJOIN_PAUSE_MAX, self._machine.runtime.entropy)
         while (access := _join_to_retry(self._settings)) is not None:
-            await wait_at_most(self._clock, _REJOIN_PAUSE, self._reloading.wait())
+            await wait_at_most(self._clock, backoff.next(), self._reloading.wait())
             if self._reloading.is_set():
                 break
             settings = await self._workers.run(_joined, replace(self._settings, access=access), self._machine.runtime)

@@ -352,3 +352,18 @@ def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(s
 
     assert json.loads((state / "joined.json").read_text())["servers"] == [f"https://localhost:{port}"]
     assert known_cas(tmp_path) == 0
+
+
+def test_a_running_agent_repeats_a_join_that_found_no_server(tmp_path):
+    with servers(tmp_path / "ca", keygen(), *free_ports(1), THREE[:1]) as cluster:
+        former = read_join(invited(started(cluster), tmp_path / "host.join")).host
+        with host(tmp_path / "host") as agent:
+            invited(cluster, tmp_path / "host.join")
+            admin(cluster, "acl", "host", "delete", f"-id={former}")
+            cluster.kill(*cluster)
+            agent.reload()
+            wait_for("a failed attempt", lambda: "cannot join yet" in agent.log or None)
+            started(cluster)
+
+            wait_for("the join", lambda: f"host delete -id={former}" in agent.log or None)
+            follows(cluster, tmp_path / "host")

@@ -1,0 +1,42 @@
+"""Reports an active root or intermediate that is not valid now. Pure functions."""
+
+from __future__ import annotations
+
+from caserver.authority.clock_guard import LIMIT
+from caserver.authority.rotation.former_roots import way_back
+from caserver.pki.certificates import describe, format_time
+from caserver.state.chains import issuer_of, usable_from, usable_until
+from caserver.state.model import CARoot, CAState
+
+_CA = "caserver connect ca"
+
+
+def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> list[tuple[str, str]]:
+    """Return code and reason if the certificates of the CA allow no valid leaf."""
+    active = state.active_root
+    if active is None:
+        return [("CANotInitialized", "the CA has no active root yet")]
+    root = f"the active root {active.id}"
+    intermediate = f"the intermediate below the root {active.id}"
+    if active.not_after <= now:
+        return [("CARootExpired", f"{root} has expired; no leaf can be signed")]
+    if usable_until(active) <= now:
+        return [("CAChainExpired", f"{intermediate} has expired; no leaf can be signed")]
+    begins = max(usable_from(active), describe(issuer_of(active)).not_before)
+    if begins <= now + LIMIT or not is_clock_trusted:  # a server that is behind must not advise a rotation
+        return []
+    fault = f"{root if active.not_before > now else intermediate} is not valid before {format_time(begins)}"
+    return [("CANotYetValid", f"{fault}; if the clocks of the servers are right, {_repair(state, active, now)}")]
+
+
+def _repair(state: CAState, active: CARoot, now: int) -> str:
+    if usable_from(active) <= now:
+        return f"run: {_CA} renew-intermediate"
+    if active.not_before <= now and active.has_root_key:
+        return f"have the output of `{_CA} csr` signed, then run: {_CA} install-chain FILE"
+    if (former := way_back(state, now)) is not None and former.has_root_key:
+        return f"run: {_CA} undo"
+    if active.has_root_key:
+        return f"run: {_CA} rotate -force-without-cross-signing"
+    content = "a valid root of the provider, and ForceWithoutCrossSigning = true"
+    return f"write a configuration with {content}; then run: {_CA} set-config -config-file=FILE"

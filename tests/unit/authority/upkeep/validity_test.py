@@ -1,0 +1,57 @@
+"""A root or intermediate from a clock that was ahead has a code, and the command in its reason repairs it."""
+
+import pytest
+
+from caserver.acl.permissions import Caller
+from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
+from tests.testkit.nodes import DAY, active, leading_node
+from tests.unit.providers.third_provider_test import CONFIG, accepted_by, with_device
+
+
+async def jump(node, seconds):
+    node.clock.set_wall(seconds)
+    assert [code for code, _ in node.authority.degraded] == ["ClockSkew"]
+    await node.clock.advance(70)
+
+
+async def advice_after(node, change):
+    """Make a change while the clock is ahead, and return the command that health names afterwards."""
+    await jump(node, 3 * DAY)
+    await change
+    await jump(node, -3 * DAY)
+    return dict(node.authority.degraded)["CANotYetValid"].partition("run: caserver connect ca ")[2]
+
+
+async def is_repaired(node):
+    return not node.authority.degraded and await accepted_by(node, active(node))
+
+
+@pytest.mark.parametrize(
+    ("change", "command", "repair"),
+    [
+        (RotateRoot(), "undo", UndoRotation()),
+        (DistrustRoot(root_id=""), "rotate -force-without-cross-signing", RotateRoot(without_cross_signing=True)),
+    ],
+)
+async def test_a_root_from_the_future(change, command, repair):
+    async with leading_node() as node:
+        assert await advice_after(node, node.execute(Caller(request_id="a"), change)) == command
+        await node.execute(Caller(request_id="b"), repair)
+        assert await is_repaired(node)
+
+
+async def test_an_intermediate_from_the_future():
+    async with with_device() as (node, _, _):
+        assert (
+            await advice_after(node, node.execute(Caller(request_id="a"), RenewIntermediate())) == "renew-intermediate"
+        )
+        await node.execute(Caller(request_id="b"), RenewIntermediate())
+        assert await is_repaired(node)
+
+
+async def test_a_root_from_the_future_at_a_provider():
+    async with with_device() as (node, _, _):
+        advice = await advice_after(node, node.configure({**CONFIG, "Slot": "two"}, provider="device"))
+        assert advice == "set-config -config-file=FILE"
+        await node.configure(CONFIG, provider="device", ForceWithoutCrossSigning=True)
+        assert await is_repaired(node)
