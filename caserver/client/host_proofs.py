@@ -17,6 +17,7 @@ from caserver.pki.host_proof import SKEW_MAX, make_proof, wanted_time
 PATH = "/v1/acl/join"
 _REFUSED = "login was refused"
 _ATTEMPTS = 3  # the first proof may have a wrong time, and the answer to the second may get lost
+_FORWARD_MAX = 600  # seconds by which a proof may be ahead of the clock of this host
 _PENDING_MAX = 4  # keys for one join token
 
 Joined = tuple[StoredKey, Answer]
@@ -97,9 +98,9 @@ class Proofs:
         return [at + 1, theirs, theirs + 1] if is_other else [at + 1]
 
     def _may_use(self, theirs: int, refusal: UnexpectedResponse) -> bool:
-        """Whether a proof may have the time of a server. One that is not verified could collect proofs for later."""
+        """Whether a proof may have the time of a server. An impostor or a thief must not collect proofs for later."""
         now = epoch_seconds(self._clock)
         if abs(theirs - now) <= SKEW_MAX + 1:  # after a proof at the limit
             return True
         self.clocks = f"the clock of this host shows {format_time(now)}, that of the server {format_time(theirs)}"
-        return refusal._is_verified  # noqa: SLF001 - as above
+        return theirs <= now + _FORWARD_MAX and refusal._is_verified  # noqa: SLF001 - as above

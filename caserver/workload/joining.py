@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Struct
 
 from caserver.client.authorities import Authorities
-from caserver.client.client import Answer, ClientError
+from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import read_regular, replacing
 from caserver.client.host_keys import StoredKey, adopt
 from caserver.client.host_proofs import Joined, Proofs
@@ -31,6 +31,7 @@ from caserver.client.state_file import read_state
 from caserver.environment import epoch_seconds
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.certificates import format_time
+from caserver.pki.host_proof import wanted_time
 from caserver.workload.access import KEY_FILE, Access, ClocksDiffer, leaf_hashes
 from caserver.workload.settings import Settings
 
@@ -178,10 +179,15 @@ def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path, root
     now = theirs = epoch_seconds(ca.runtime.clock)
     with suppress(ValueError):
         theirs = int(parsedate_to_datetime(roots.headers["Date"]).timestamp())
-    if min(now, theirs) >= given.expires_at:  # one clock alone may be wrong
-        found = proofs.resume(key_file, secret, given.host)
-    else:
-        found = proofs.join(key_file, secret, ca.runtime.entropy, given.host)
+    try:
+        if min(now, theirs) >= given.expires_at:  # one clock alone may be wrong
+            found = proofs.resume(key_file, secret, given.host)
+        else:
+            found = proofs.join(key_file, secret, ca.runtime.entropy, given.host)
+    except UnexpectedResponse as exc:
+        if wanted_time(exc.text) is None:
+            raise
+        raise ClocksDiffer(proofs.clocks or str(exc), "set the wrong clock right, and try again") from exc
     if found is not None:
         return found
     if is_new:

@@ -25,7 +25,7 @@ from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.host_proof import make_proof
 from caserver.workload import joining
-from caserver.workload.access import Access, servers_of
+from caserver.workload.access import Access, ClocksDiffer, servers_of
 from caserver.workload.settings import read_settings
 from tests.cluster.keyring_test import Load, roll
 from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
@@ -276,13 +276,12 @@ def test_a_join_string_that_was_applied_once_is_never_tried_again(single, tmp_pa
     assert join(tmp_path / "a", tmp_path / "state") is None
 
 
-@pytest.mark.parametrize("hours", [-2, 2])
-def test_a_host_with_a_wrong_clock_joins_and_names_both_clocks(single, tmp_path, hours):
-    runtime = Runtime(clock=ManualClock(datetime.now(UTC) + timedelta(hours=hours)))
+def test_a_host_that_is_far_behind_names_both_clocks_and_one_that_is_ahead_joins(single, tmp_path):
+    behind, ahead = (Runtime(clock=ManualClock(datetime.now(UTC) + timedelta(hours=each))) for each in (-2, 2))
 
-    assert join(invited(single, tmp_path / "join"), tmp_path / "state", runtime=runtime)
-    with pytest.raises(ClientError, match=r"the clock of this host shows .* that of the server"):
-        join(tmp_path / "join", tmp_path / "other", runtime=runtime)
+    with pytest.raises(ClocksDiffer, match=r"the clock of this host shows .* that of the server"):
+        join(invited(single, tmp_path / "join"), tmp_path / "state", runtime=behind)
+    assert join(tmp_path / "join", tmp_path / "state", runtime=ahead)
 
 
 def test_a_damaged_state_is_refused_and_a_join_string_repairs_it(single, tmp_path):

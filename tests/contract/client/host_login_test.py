@@ -111,15 +111,17 @@ async def test_a_refused_join_token_leaves_the_host_as_it_is_and_is_tried_once(m
 
 async def test_a_join_token_that_only_looked_expired_is_tried_again(machine):
     await machine.invite("db")
-    machine.world.clock.set_wall(YEAR)
+    for clock in (machine.clock, machine.world.clock):
+        clock.jump(3500)
+    machine.world.clock.set_wall(300)
     assert await machine.service() == "web"
-    machine.world.clock.set_wall(-YEAR)
+    machine.world.clock.set_wall(-300)
 
     assert await machine.service() == "db"
 
 
 @pytest.mark.parametrize("gives_reasons", [True, False])
-@pytest.mark.parametrize("ahead", [-YEAR, -90, 90, YEAR])
+@pytest.mark.parametrize("ahead", [-590, -90, 90, YEAR])
 async def test_a_proof_takes_the_time_only_from_a_verified_server(machine, ahead, gives_reasons):
     machine.gives_reasons = gives_reasons
     machine.clock.set_wall(ahead)
@@ -149,3 +151,12 @@ async def test_a_host_logs_in_at_once_when_all_clocks_are_right_again(machine, a
             clock.set_wall(jump)
             clock.jump(1)
         assert await machine.service() == "web"
+
+
+@pytest.mark.parametrize("gives_reasons", [True, False])
+async def test_no_server_gets_a_proof_for_much_later(machine, gives_reasons):
+    machine.gives_reasons = gives_reasons
+    machine.world.clock.set_wall(610)
+
+    with pytest.raises(ClientError, match="host shows"):
+        await machine.service()
