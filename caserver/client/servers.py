@@ -41,6 +41,7 @@ _WAIT, _WAIT_MIN = 25, 3  # of a blocking query
 _LATE = 10.0  # by which its answer may be late
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
 _CONNECTION_WAIT = 2.0  # of a blocking query, while a call to the same server is in progress
+_AHEAD = 30.0  # of the clock of a server, from which it may be wrong
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
 
@@ -247,7 +248,7 @@ class Servers:
             except ClientError as exc:
                 if not anonymous and is_unknown_token(exc):
                     self._credentials.refused(token)
-                if self._closed or not _is_of_one_server(exc):
+                if self._closed or not _is_of_one_server(exc, self.runtime.clock.now().timestamp()):
                     raise
                 failure = exc
                 if isinstance(exc.__cause__, TimeoutError):
@@ -389,8 +390,10 @@ def is_unknown_token(error: BaseException | None) -> bool:
     return isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.FORBIDDEN and _UNKNOWN in error.text
 
 
-def _is_of_one_server(error: ClientError) -> bool:
+def _is_of_one_server(error: ClientError, now: float) -> bool:
     """Whether another server may answer better. All servers share tokens and signing limits."""
     if not isinstance(error, UnexpectedResponse):
         return True
+    if is_unknown_token(error):  # each server lets tokens expire by its own clock
+        return (error._date or now) > now + _AHEAD  # noqa: SLF001 - not offered to programs
     return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR and error.retry_after is None

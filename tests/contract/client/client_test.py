@@ -211,7 +211,17 @@ def test_tls_names_are_verified_against_the_given_ca(tmp_path: Path) -> None:
         assert Client(ClientSettings(address=address, verify=False)).call("GET", ROOTS).json() == {}
 
 
-def _authority(directory: Path) -> tuple[Path, ssl.SSLContext]:
+def test_a_certificate_that_is_not_valid_yet_names_the_clock(tmp_path: Path) -> None:
+    ca, context = _authority(tmp_path, since=2099)
+    with socket.create_server(("127.0.0.1", 0)) as listener, _answering(listener, context) as port:
+        settings = ClientSettings(address=f"https://127.0.0.1:{port}", ca_file=ca, tls_server_name="ca.example")
+        with pytest.raises(ConnectionFailed, match="not yet valid by the clock of this host, which shows 20") as caught:
+            Client(settings).call("GET", ROOTS)
+
+    assert caught.value.remedy.startswith("set the wrong clock right")
+
+
+def _authority(directory: Path, since: int = 2020) -> tuple[Path, ssl.SSLContext]:
     """Return a self-signed certificate for ``ca.example`` and a server context that uses it."""
     key = (Path(__file__).parents[2] / "testkit" / "keys" / "ec-256.pem").read_text()
     private = serialization.load_pem_private_key(key.encode(), password=None)
@@ -219,7 +229,7 @@ def _authority(directory: Path) -> tuple[Path, ssl.SSLContext]:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "ca.example")])
     certificate = (
         x509.CertificateBuilder(name, name, private.public_key(), 1)
-        .not_valid_before(datetime(2020, 1, 1, tzinfo=UTC))
+        .not_valid_before(datetime(since, 1, 1, tzinfo=UTC))
         .not_valid_after(datetime(2100, 1, 1, tzinfo=UTC))
         .add_extension(x509.SubjectAlternativeName([x509.DNSName("ca.example")]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)

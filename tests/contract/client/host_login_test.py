@@ -156,7 +156,7 @@ async def test_a_host_logs_in_at_once_when_all_clocks_are_right_again(machine, a
 @pytest.mark.parametrize("gives_reasons", [True, False])
 async def test_no_server_gets_a_proof_for_much_later(machine, gives_reasons):
     machine.gives_reasons = gives_reasons
-    machine.world.clock.set_wall(610)
+    machine.world.clock.jump(610)
 
     with pytest.raises(ClientError, match="host shows"):
         await machine.service()

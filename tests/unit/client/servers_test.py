@@ -4,14 +4,18 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from caserver.client.client import ANSWER_MAX, ClientError, UnexpectedResponse
+from caserver.client.runtime import Runtime
 from caserver.client.servers import FixedToken, Servers, TokenFile
 from caserver.fields import Secret
 from tests.testkit.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
+from tests.testkit.fakes import ManualClock
+from tests.testkit.scripted import scripted_server
 
 GONE = "127.0.0.1:1"  # nothing listens there
 
@@ -176,3 +180,15 @@ def test_a_server_that_was_slow_with_its_roots_gets_time_for_the_next_call(cas):
         roots.result()
 
     assert servers._timeout == 30
+
+
+def test_a_server_whose_clock_is_ahead_does_not_decide_that_a_token_has_expired() -> None:
+    clock = ManualClock(datetime(2026, 11, 23, 12, tzinfo=UTC))  # as that of both servers
+    with scripted_server() as first, scripted_server() as second:
+        first.answers("ACL not found", 403)
+        servers = Servers([first.address, second.address], runtime=Runtime(clock=clock))
+        with pytest.raises(UnexpectedResponse, match="ACL not found"):
+            servers.call("PUT", SIGN)
+        clock.set_wall(-3600)
+
+        assert servers.call("PUT", SIGN).json() == {}
