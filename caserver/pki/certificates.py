@@ -88,6 +88,11 @@ def root_common_name(trust_domain: str, raw: bytes, *, provider: str = "consul")
     return f"pri-{letters}.{provider}.ca.{trust_domain[:8]}.consul"
 
 
+def intermediate_common_name(trust_domain: str, raw: bytes) -> str:
+    """Return the name in a CSR. It is no host name: Java would apply the DNS constraints of higher CAs to it."""
+    return f"{root_common_name(trust_domain, raw).partition('.')[0]} mesh CA {trust_domain[:8]}"
+
+
 @lru_cache(maxsize=256)
 def load_certificate(pem: str) -> x509.Certificate:
     """Parse one PEM certificate; InvalidConfig with Consul's text if it is not one."""
@@ -309,7 +314,13 @@ def cross_sign(
 
 
 def _subject_extensions(certificate: x509.Certificate) -> list[x509.Extension[x509.ExtensionType]]:
-    return [each for each in certificate.extensions if each.oid not in _ISSUER_EXTENSIONS]
+    """Return the extensions for a copy of a root. Unlike a root, it needs a critical Key Usage (X509-SVID 4.3)."""
+    found = {each.oid: each for each in certificate.extensions if each.oid not in _ISSUER_EXTENSIONS}
+    usage = extension(certificate, x509.KeyUsage) or ROOT_KEY_USAGE
+    for value in (usage, extension(certificate, x509.BasicConstraints)):
+        if value is not None:
+            found[value.oid] = x509.Extension(value.oid, critical=True, value=value)
+    return list(found.values())
 
 
 def make_root_csr(root_pem: str, key: PrivateKey) -> str:

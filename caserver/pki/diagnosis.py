@@ -17,8 +17,11 @@ from caserver.fields import ROOT_ID_SHOWN, Secret
 from caserver.pem import certificates
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
-from caserver.pki.chain import leads_to, time_fault, unexpired
+from caserver.pki.chain import CROSS_SIGNED_MAX, leads_to, same_authority, time_fault, unexpired
 from caserver.pki.csr import read_csr
+from caserver.pki.given_chain import key_usage_fault
+from caserver.pki.java_paths import java_fault, order_fault
+from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
 from caserver.pki.spiffe import PORTABLE_NAME, ServiceID, parse_service_uri
 from caserver.quoting import last_argument
@@ -26,6 +29,9 @@ from caserver.quoting import last_argument
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 
 _NAMES_SHOWN = 5
+_CARRIED = timedelta(days=7)  # new leaves may lack an older cross-signed certificate
+_SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
+_WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 # Errors of OpenSSL for an answer without TLS; the name depends on its version.
@@ -101,7 +107,10 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
         if keys.colon_hex(key_id(each) or b"") == active.signing_key_id
     ]
     accepting = bundle.accepting(issuers, chain, now)
-    refusing = [root for root in bundle.roots if root not in accepting and unexpired([root.pem], now)]
+    # A root may be listed only because leaves of a later former root have chains to it.
+    former = accepting if len(chain) < CROSS_SIGNED_MAX else []
+    passed = [each for root in former for each in bundle.accepting(root.chain(now), (), now)]
+    refusing = [root for root in bundle.roots if root not in (*accepting, *passed) and unexpired([root.pem], now)]
     if refusing:
         problem = f"services that know only {' or '.join(map(str, refusing))} reject new leaves"
         if all(root.create_index > active.create_index for root in refusing):  # their bundles have the active root
@@ -110,8 +119,39 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     for root in accepting:
         if fault := refusal(issuers, chain, [load_certificate(root.pem)], bundle.trust_domain):
             return _strict_check("chains", root, fault, now)
-    known = "the root" if len(accepting) == 1 else f"any one of the {len(accepting)} roots"
+    return _check_new_chains(bundle, active, issuers, now)
+
+
+def _check_new_chains(bundle: TrustBundle, active: Root, issuers: list[x509.Certificate], now: datetime) -> Check:
+    """Apply the rules for whole chains to the intermediates of the active root."""
+    chain, roots = active.chain(now), [load_certificate(root.pem) for root in bundle.roots]
+    path = one_path([issuers[0], *chain], roots, chain) if issuers else ()
+    for each in chain if path else ():
+        if any(leads_to(below, each) for below in path) and not one_path([each, *chain], roots, ()):
+            problem = f"{_WHOLE} reject new leaves: {order_fault([each], roots, now)}"
+            return Check("chains", problem, "upgrade the servers, and let the services get new leaves", now)
+    if warning := _library_check("chains", [each for each in path if each in chain], roots, ()):
+        return warning
+    recent = [
+        each
+        for each in chain
+        if now - each.not_valid_before_utc < _CARRIED or not any(same_authority(each, root) for root in roots)
+    ]
+    sure = bundle.accepting([each for each in issuers if each in (*recent, *roots)], recent, now)
+    known = "the root" if len(sure) == 1 else f"any one of the {len(sure)} roots"
+    if 0 < len(sure) < len(roots):
+        known = " or ".join(map(str, sure))
     return Check("chains", f"services that know {known} accept new leaves")
+
+
+def _library_check(
+    name: str, path: Sequence[x509.Certificate], roots: Sequence[x509.Certificate], names: Iterable[x509.GeneralName]
+) -> Check | None:
+    """Warn of CA certificates that only Java or SPIFFE libraries reject."""
+    fault = java_fault(path, roots, names)
+    problem = f"Java services reject leaves: {fault}" if fault else next(filter(None, map(key_usage_fault, path)), None)
+    remedy = "if you run such services, install a corrected chain; a cross-signed certificate goes when you withdraw its issuer"
+    return Check(name, problem, remedy, is_warning=True) if problem else None
 
 
 def _strict_check(name: str, root: Root, fault: str, now: datetime) -> Check:
@@ -200,15 +240,32 @@ def _check_chain(
         if root.id in bundle.distrusted and own in (root, *bundle.accepting([load_certificate(root.pem)], known, now)):
             return Check("chain", f"services reject the leaf after the withdrawal of the distrusted {root}", renewal)
     accepting = bundle.accepting([leaf], sent, now)
-    complete = bundle.accepting([leaf], [*sent, *own.chain(now)], now)
+    roots = [load_certificate(root.pem) for root in bundle.roots]
+    whole = one_path(
+        [leaf, *sent, *own.chain(now)],
+        roots,
+        [*sent, *(each for each in own.chain(now) if each.not_valid_after_utc > leaf.not_valid_after_utc + _SPARE)],
+    )
+    complete = bundle.accepting([leaf], whole[1:], now)
     if missing := [str(root) for root in complete if root not in accepting]:
         who = f"services that know only {' or '.join(missing)}" if accepting else "all services"
         problem = f"an intermediate certificate is missing or expired: {who} reject the leaf"
         return Check("chain", problem, f"give the service the whole file with all certificates, or {renewal}", now)
+    found = _check_paths(given, accepting, roots, now, renewal)
+    return found or Check("chain", f"leads to the {'active' if own.active else 'former'} {own}")
+
+
+def _check_paths(
+    given: Sequence[x509.Certificate], accepting: list[Root], roots: list[x509.Certificate], now: datetime, renewal: str
+) -> Check | None:
+    """Apply the rules of Go and Java to a complete chain."""
+    leaf, sent = given[0], [each for each in given[1:] if time_fault(each, now) is None]
     for root in accepting:
         if fault := leaf_refusal(leaf, sent, [load_certificate(root.pem)]):
             return _strict_check("chain", root, fault, now)
-    return Check("chain", f"leads to the {'active' if own.active else 'former'} {own}")
+    if fault := order_fault(given, roots, max(now, leaf.not_valid_before_utc)):
+        return Check("chain", f"{_WHOLE} reject the leaf: {fault}", renewal, now)
+    return _library_check("chain", sent, roots, extension(leaf, x509.SubjectAlternativeName) or ())
 
 
 def _check_key(public_key: bytes, key: Secret) -> Check:

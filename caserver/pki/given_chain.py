@@ -137,6 +137,15 @@ def strict_warnings(intermediates: Sequence[str], root: str) -> Iterator[str]:
         }
         if lacking := ", ".join(name for name, has in needs.items() if not has):
             yield f"{named(each)} lacks {lacking}, so strict verifiers reject the leaves, such as Python 3.13 by default"
+        if text != root and (fault := key_usage_fault(each)):
+            yield fault
+
+
+def key_usage_fault(intermediate: x509.Certificate) -> str | None:
+    """Return why SPIFFE libraries refuse a chain with this certificate (X509-SVID 4.3)."""
+    if extension(intermediate, x509.KeyUsage) is not None:
+        return None
+    return f"{named(intermediate)} has no Key Usage, so SPIFFE libraries cannot load their own leaves"
 
 
 def key_problem(certificate: x509.Certificate) -> str | None:

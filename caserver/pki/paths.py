@@ -75,7 +75,7 @@ def path_fault(path: _Path, names: Sequence[x509.GeneralName], further: int = 0)
     """Return why a leaf with these names does not verify, with ``further`` CAs between it and the path."""
     for below, (authority, issuer) in enumerate(zip(path, (*path[1:], None), strict=True), further):
         names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
-        problem = _encoding_problem(authority) or _limit_problem(authority, below, names)
+        problem = _encoding_problem(authority) or limit_problem(authority, below, names) or _purpose_problem(authority)
         if problem := problem or (None if issuer is None else _link_problem(authority, issuer, below)):
             return f"{named(authority)} {problem}"
     return None
@@ -96,9 +96,8 @@ def _encoding_problem(authority: x509.Certificate) -> str | None:
 
 def _link_problem(authority: x509.Certificate, issuer: x509.Certificate, below: int) -> str | None:
     """Return a problem that verifiers ignore in a root."""
-    policies = extension(authority, x509.PolicyConstraints)
-    if policies is not None and policies.require_explicit_policy in range(below + 2):
-        return "requires a certificate policy, and leaves have none"
+    if problem := policy_problem(authority, below):
+        return problem
     if not has_strong_hash(authority):
         return "is not signed with SHA-256, SHA-384 or SHA-512"
     key, digest = issuer.public_key(), authority.signature_hash_algorithm
@@ -112,16 +111,29 @@ def _link_problem(authority: x509.Certificate, issuer: x509.Certificate, below: 
     return None
 
 
-def _limit_problem(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> str | None:
+def _purpose_problem(authority: x509.Certificate) -> str | None:
+    purposes = extension(authority, x509.ExtendedKeyUsage)
+    if purposes is not None and not set(LEAF_EXTENDED_KEY_USAGE) <= set(purposes):
+        return "has an Extended Key Usage without clientAuth or serverAuth"
+    return None
+
+
+def policy_problem(authority: x509.Certificate, below: int) -> str | None:
+    """Return why the policies of a CA certificate exclude leaves, with ``below`` others between them."""
+    policies = extension(authority, x509.PolicyConstraints)
+    if policies is not None and policies.require_explicit_policy in range(below + 2):
+        return "requires a certificate policy, and leaves have none"
+    return None
+
+
+def limit_problem(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> str | None:
     """Return why a CA certificate cannot stand above ``below`` others and these names."""
     constraints, usage = extension(authority, x509.BasicConstraints), extension(authority, x509.KeyUsage)
-    purposes, limits = extension(authority, x509.ExtendedKeyUsage), extension(authority, x509.NameConstraints)
+    limits = extension(authority, x509.NameConstraints)
     if constraints is None or not constraints.ca or (usage is not None and not usage.key_cert_sign):
         return "may not sign certificates"
     if constraints.path_length is not None and below > constraints.path_length:
         return f"limits the path length to {constraints.path_length}, but this path has the length {below}"
-    if purposes is not None and not set(LEAF_EXTENDED_KEY_USAGE) <= set(purposes):
-        return "has an Extended Key Usage without clientAuth or serverAuth"
     refused = next((each for each in names if limits is not None and not permits_name(limits, each)), None)
     return None if refused is None else f"has Name Constraints that exclude {refused.value}"
 

@@ -3,6 +3,7 @@
 In each handshake, both sides present the same leaf and trust the same bundle. One handshake therefore tests the leaf as a
 server and as a client. OpenSSL verifies the chain, but only at the present time. So the certificates that are not valid at the
 given time are removed first. A chain that OpenSSL accepts must also pass the stricter rules of ``paths``.
+What only Java rejects is a warning.
 """
 
 from __future__ import annotations
@@ -11,13 +12,15 @@ import ssl
 from collections.abc import Iterable
 from datetime import datetime
 
+from cryptography import x509
 from msgspec import Struct
 
 from caserver import pem
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
-from caserver.pki.certificates import load_certificate
+from caserver.pki.certificates import extension, load_certificate, read_all
 from caserver.pki.chain import time_fault, unexpired
+from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.tls import client_context, server_context
 
@@ -48,6 +51,13 @@ def prove(cells: Iterable[Cell], at: datetime) -> list[str]:
     A cell takes 2 to 40 ms of CPU time, most with a long chain and OpenSSL 3.0: call this in a worker thread.
     """
     return [f"{cell.name}: {reason}" for cell in cells if (reason := _failure(cell, at)) is not None]
+
+
+def java_refusal(chain_pem: str, bundle: Iterable[str], at: datetime) -> str | None:
+    """Return why Java rejects a whole chain that passes the proof."""
+    chain, roots = read_all(chain_pem), [*map(load_certificate, bundle)]
+    names = extension(chain[0], x509.SubjectAlternativeName) or ()
+    return order_fault(chain, roots, at) or java_fault(chain[1:], roots, names)
 
 
 def _failure(cell: Cell, at: datetime) -> str | None:

@@ -21,9 +21,10 @@ from caserver.pki.certificates import describe, load_certificate, serial_from
 from caserver.pki.chain import beyond_reach, unexpired
 from caserver.pki.csr import make_csr
 from caserver.pki.dns_names import dns_names
+from caserver.pki.java_paths import java_warning
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.paths import refusal
-from caserver.pki.proof import Cell, Endpoint, prove
+from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
 from caserver.providers.ports import Prepared, Provider, SigningOrder
 from caserver.state.chains import above_signer, given_chain, issuer_of
 from caserver.state.lifecycle import linked_roots
@@ -59,6 +60,7 @@ class ProvenChain(Struct, frozen=True):
     cross_signed: tuple[str, ...]
     failures: tuple[str, ...]
     unreachable: tuple[str, ...]  # older roots (PEM) for which the chain has no place
+    warnings: tuple[str, ...]
 
 
 class _Probe(Struct, frozen=True):
@@ -115,11 +117,11 @@ class ChainProof:
 
     async def of_renewal(
         self, state: CAState, old: Issuer | None, new: NewIssuer, links: tuple[str, ...]
-    ) -> tuple[str, ...]:
-        """Return which leaves of a renewed intermediate would not verify, and why."""
+    ) -> ProvenChain:
+        """Test the leaves of a renewed intermediate."""
         now = self._clock.now()
         handshakes = await self._handshakes(state, old, new, now)
-        return await self._failures(handshakes.cells(links, ()), now)
+        return await self._proven(handshakes, links, (), now)
 
     async def of_rotation(
         self, state: CAState, old: Issuer | None, new: NewIssuer, links: tuple[str, ...]
@@ -129,7 +131,15 @@ class ChainProof:
         state = replace(state, roots=linked_roots(state, int(now.timestamp())))
         handshakes = await self._handshakes(state, old, new, now)
         unreachable = _unreachable(state, new.prepared.root_pem, links, now)
-        return ProvenChain(links, await self._failures(handshakes.cells(links, unreachable), now), unreachable)
+        return await self._proven(handshakes, links, unreachable, now)
+
+    async def _proven(
+        self, handshakes: _Handshakes, links: tuple[str, ...], unreachable: tuple[str, ...], now: datetime
+    ) -> ProvenChain:
+        cells = handshakes.cells(links, unreachable)
+        failures, bundle = await self._failures(cells, now), (*handshakes.listed, handshakes.new_root)
+        fault = None if failures else java_refusal(cells[0].endpoint.chain_pem, bundle, now)
+        return ProvenChain(links, failures, unreachable, (java_warning(fault),) if fault else ())
 
     async def _failures(self, cells: list[Cell], now: datetime) -> tuple[str, ...]:
         return tuple(await self._workers.run(prove, cells, now))

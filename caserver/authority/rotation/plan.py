@@ -21,10 +21,11 @@ from caserver.authority.rotation.root_change import (
 )
 from caserver.errors import InvalidConfig
 from caserver.fields import Fault, fault_text
-from caserver.operations.ca import Effect, Plan
+from caserver.operations.ca import Effect, Plan, RootChange
 from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
+from caserver.pki.java_paths import common_name_fault, java_warning
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.chains import above_signer, given_chain, usable_from, usable_until
@@ -85,6 +86,7 @@ def plan_change(
             *inspection.warnings,
             *_warnings(effect, state, wanted, stored, inspection, now),
             *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),
+            *(_java_warnings(inspection, rotation) if is_new else ()),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
@@ -99,6 +101,13 @@ def plan_change(
         rotation=rotation,
     )
     return PlannedChange(plan=plan, intent=intent, expect_index=index, expect_epoch=state.ca_epoch)
+
+
+def _java_warnings(inspection: Inspection, rotation: RootChange | None) -> tuple[str, ...]:
+    """Apply Java's rule for names to the given certificates. The proof adds those that do not exist yet."""
+    copy = (inspection.root_pem,) if inspection.root_pem and rotation and rotation.cross_signed else ()
+    fault = common_name_fault([*map(load_certificate, (*inspection.chain, *copy))])
+    return (java_warning(fault),) if fault else ()
 
 
 def _require_begun(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:

@@ -89,7 +89,7 @@ class Preparation:
             root=self._new_root(configuration, new, (*new.chain, *chain.cross_signed, *earlier)),
             cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
-        return PreparedChange(command, (*prepared.warnings, *chain.failures, *notes))
+        return PreparedChange(command, (*prepared.warnings, *chain.failures, *chain.warnings, *notes))
 
     async def _renewal(
         self, state: CAState, change: Change, configuration: CAConfiguration, root: CARoot, new: NewIssuer
@@ -110,8 +110,8 @@ class Preparation:
             and not configuration.force_without_cross_signing
             and usable_until(root) > epoch_seconds(self._clock)
         )
-        failures = await self._proof.of_renewal(state, self._keys.issuer(state) if is_tested else None, new, links)
-        _require_proof(change, failures)
+        proven = await self._proof.of_renewal(state, self._keys.issuer(state) if is_tested else None, new, links)
+        _require_proof(change, proven.failures)
         command = SetIntermediate(
             request_id=change.request_id,
             at=epoch_seconds(self._clock),
@@ -126,7 +126,7 @@ class Preparation:
             command = SetOwnIntermediate(
                 **asdict(command), chain=prepared.chain, sealed_key=self._sealed(prepared, root.id)
             )
-        return PreparedChange(command, (*prepared.warnings, *failures))
+        return PreparedChange(command, (*prepared.warnings, *proven.failures, *proven.warnings))
 
     def _sealed(self, prepared: Prepared, root_id: RootID) -> Sealed | None:
         if prepared.signing_key is None:

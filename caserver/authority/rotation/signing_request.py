@@ -17,7 +17,7 @@ from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import NotFound, NotInitialized
 from caserver.internode.keyring import Keyring
 from caserver.operations.ca import CSRMade, MakeCSR
-from caserver.pki.certificates import make_intermediate_csr, root_common_name
+from caserver.pki.certificates import intermediate_common_name, make_intermediate_csr
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.state.commands import SetPendingKey
 from caserver.state.log import Log, commit
@@ -64,7 +64,7 @@ class SigningRequest:
             raise NotInitialized("the CA is not initialized yet; try again in a moment")
         effective = state.configuration.stored.effective
         key = await self._workers.run(self._entropy.private_key, effective.private_key_type, effective.private_key_bits)
-        name = root_common_name(state.trust_domain, self._entropy.bytes(16))
+        name = intermediate_common_name(state.trust_domain, self._entropy.bytes(16))
         csr = await self._workers.run(
             partial(make_intermediate_csr, key, trust_domain=state.trust_domain, common_name=name)
         )

@@ -1,7 +1,8 @@
-"""The proof against the programs Go and OpenSSL, over generated hierarchies: it accepts nothing that one of them refuses."""
+"""The proof against the programs Go, OpenSSL and Java, over generated hierarchies: it notices what one of them refuses."""
 
 from __future__ import annotations
 
+import base64
 import json
 import random
 import shutil
@@ -19,18 +20,28 @@ from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
+from caserver.operations.ca import RotateRoot, UndoRotation
 from caserver.pki import keys
-from caserver.pki.certificates import LEAF_KEY_USAGE, ROOT_KEY_USAGE, load_certificate, to_pem
+from caserver.pki.certificates import (
+    LEAF_KEY_USAGE,
+    ROOT_KEY_USAGE,
+    intermediate_common_name,
+    load_certificate,
+    root_common_name,
+    to_pem,
+)
 from caserver.pki.leaf_der import Issuer
 from caserver.pki.paths import leaf_refusal
-from caserver.pki.proof import Cell, Endpoint, prove
+from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
 from tests.testkit import mesh, openssl
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.mesh import NOW, TRUST_DOMAIN
+from tests.testkit.nodes import DAY, leading_node, split_chain
 from tests.testkit.seeds import seeded
 from tests.unit.pki.chain_test import special_root
 
-pytestmark = pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")
+needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")
+needs_java = pytest.mark.skipif(shutil.which("javac") is None, reason="the JDK is not installed")
 
 HIERARCHIES = 150
 AT = int(NOW.timestamp())
@@ -72,6 +83,7 @@ class Authority:
 class Question:
     chain: list[str]
     roots: list[str]
+    at: int = AT  # only for Java
 
     def proof(self) -> list[str]:
         return prove([Cell("leaf", Endpoint("".join(self.chain), KEY), tuple(self.roots))], NOW)
@@ -149,6 +161,15 @@ def go_errors(questions: list[Question], at: int = AT) -> list[str]:
     )
 
 
+def java_errors(questions: list[Question]) -> list[str]:
+    def packed(pems: list[str]) -> str:
+        return base64.b64encode("".join(pems).encode()).decode()
+
+    asked = "".join(f"{each.at} {packed(each.chain)} {packed(each.roots)}\n" for each in questions)
+    command = ["java", "-XX:TieredStopAtLevel=1", Path(__file__).with_name("Verify.java")]
+    return subprocess.run(command, input=asked, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
+
+
 def openssl_accepts(question: Question, directory: Path) -> bool:
     chain, roots = directory / "chain", directory / "roots"
     chain.write_text("".join(question.chain))
@@ -160,6 +181,7 @@ def openssl_accepts(question: Question, directory: Path) -> bool:
     )
 
 
+@needs_go
 def test_the_proof_accepts_nothing_that_go_or_openssl_refuses(tmp_path: Path):
     chance = random.Random(seeded(1))
     questions = [each for _ in range(HIERARCHIES) for each in hierarchy(chance)]
@@ -182,6 +204,7 @@ def test_the_proof_accepts_nothing_that_go_or_openssl_refuses(tmp_path: Path):
     assert len(only_we_refuse) < len(questions) / 8, only_we_refuse  # most of them are refused by other versions of Go
 
 
+@needs_go
 def test_a_key_with_a_compressed_point_is_refused(tmp_path: Path):
     (tmp_path / "key").write_text(key_pem("ec-256"))
     (tmp_path / "short").write_text(openssl.run("ec", "-in", f"{tmp_path}/key", "-conv_form", "compressed"))
@@ -192,9 +215,48 @@ def test_a_key_with_a_compressed_point_is_refused(tmp_path: Path):
     assert "Go cannot read" in question.proof()[0]
 
 
+@needs_go
 def test_a_constraint_of_an_unknown_type_matters_only_if_it_is_critical():
     limits = x509.NameConstraints([each for each in SUBTREES if isinstance(each, x509.OtherName)], None)
     roots = [special_root(limits=(limits, critical)) for critical in (False, True)]
     questions = [Question([mesh.leaf(root, "ec-256")], [root]) for root in roots]
 
     assert [bool(each.proof()) for each in questions] == [*map(bool, go_errors(questions))] == [False, True]
+
+
+@needs_java
+def test_the_proof_warns_of_everything_that_only_java_refuses():
+    chance = random.Random(seeded(2))
+    questions = [each for _ in range(HIERARCHIES) for each in hierarchy(chance) if not each.by_rules()]
+    for name in (root_common_name, intermediate_common_name):
+        root, policy, own = (authority(chance, each, 0) for each in ("root", "policy", name(TRUST_DOMAIN, bytes(8))))
+        policy.extensions.append((x509.NameConstraints([DNS(TRUST_DOMAIN)], None), True))
+        chain = [certify(own, policy), certify(policy, root)]
+        questions.append(Question([Issuer(chain[0], own.key).sign(mesh.order()), *chain], [certify(root, root)]))
+    errors, only_we_warn = java_errors(questions), []
+
+    for question, error in zip(questions, errors, strict=True):
+        warning = java_refusal("".join(question.chain), question.roots, NOW)
+        if error:
+            assert warning or question.proof(), f"Java says {error}: {question}"
+        elif warning:
+            only_we_warn.append(warning)
+
+    assert [*map(bool, errors[-2:])] == [True, False]
+    assert len(questions) / 4 < errors.count("") < len(questions) * 0.9
+    assert len(only_we_warn) < len(questions) / 15, only_we_warn
+
+
+@needs_java
+async def test_java_accepts_every_living_leaf_for_two_weeks_after_rotations_and_a_return():
+    questions, leaves = [], []
+    async with leading_node() as node:
+        for request in (RotateRoot(), RotateRoot(), UndoRotation(), *[None] * 28):
+            if request:
+                await node.change(request)
+            leaves += await node.sign("web")
+            await node.clock.advance(DAY / 2)
+            now, roots = int(node.clock.now().timestamp()), [each.pem for each in node.state.roots]
+            questions += [Question(split_chain(each.chain_pem), roots, now) for each in leaves if each.not_after > now]
+
+    assert set(java_errors(questions)) == {""}

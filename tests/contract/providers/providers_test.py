@@ -188,6 +188,8 @@ async def test_every_root_can_cross_sign_every_other(
     made, root = (x509.load_pem_x509_certificate(pem.encode()) for pem in (crossed, prepared.root_pem))
     assert made.subject.public_bytes() == root.subject.public_bytes()
     assert describe(crossed).signing_key_id == describe(prepared.root_pem).signing_key_id
+    usage = made.extensions.get_extension_for_class(x509.KeyUsage)
+    assert (usage.critical, usage.value.key_cert_sign) == (True, True)
     assert describe(crossed).not_after == until.timestamp()
     (leaf,) = await successor.sign_leaves([order(serial=new.serial)])
     assert isinstance(leaf, SignedLeaf)

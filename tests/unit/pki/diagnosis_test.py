@@ -231,3 +231,18 @@ def test_an_intermediate_with_the_subject_of_its_root_counts_towards_the_path_le
         assert f"know only root {describe(narrow).id[:11]}" in check.result
         assert "limits the path length to 1, but this path has the length 2" in check.result
         assert "fetch /v1/connect/ca/roots again" in check.remedy
+
+
+def test_a_chain_that_ends_at_a_removed_root_fails() -> None:
+    bundle = TrustBundle(TRUST_DOMAIN, (member(NEW, CROSSED, active=True),))
+    for check in (check_bundle(bundle, NOW), check_certificate(LEAF + CROSSED, bundle, NOW)[2]):
+        assert ("not in the trust bundle" in check.result, check.fails_at, check.is_warning) == (True, NOW, False)
+    assert not check_certificate(LEAF, bundle, NOW)[2].remedy
+
+
+def test_a_cross_signed_certificate_that_ends_before_the_leaf_may_be_absent_but_not_expired() -> None:
+    short = crossed(NEW, old=OLD, old_key="ec-256", days=0.5)
+    bundle = TrustBundle(TRUST_DOMAIN, (member(OLD), member(NEW, short, active=True)))
+    assert not check_certificate(LEAF, bundle, NOW)[2].remedy
+    check = check_certificate(LEAF + short, bundle, NOW + timedelta(days=1))[2]
+    assert ("expired at" in check.result, bool(check.remedy), check.is_warning) == (True, True, False)

@@ -374,6 +374,25 @@ async def test_a_root_that_only_strict_verifiers_reject_gets_a_warning(node):
     done = await install(node, Company.root(node.clock.now(), without=[x509.KeyUsage]))
 
     assert "lacks Key Usage, so strict verifiers" in done.warnings[1]
+    for pem in active(node).intermediates:
+        usage = load_certificate(pem).extensions.get_extension_for_class(x509.KeyUsage)
+        assert (usage.critical, usage.value.key_cert_sign) == (True, True)
+
+
+async def test_the_intermediate_needs_key_usage_and_a_higher_ca_without_it_is_a_warning(node, company):
+    with pytest.raises(InvalidConfig, match="keyUsage=critical"):
+        await install(node, company, without=[x509.KeyUsage])
+    done = await install(node, company.below(without=[x509.KeyUsage]), company.pem)
+    assert any("SPIFFE libraries" in each for each in done.warnings)
+
+
+async def test_a_common_name_that_only_java_rejects_is_a_warning(node, company):
+    policy = company.below(extensions=[(x509.NameConstraints([x509.DNSName(TRUST_DOMAIN)], None), True)])
+    assert "Java" not in str((await install(node, policy, company.pem)).warnings)
+    key = x509.load_pem_x509_csr((await csr(node)).encode()).public_key()
+    chain = policy.certify(x509.Name.from_rfc4514_string("CN=mesh.example.com"), key) + policy.pem + company.pem
+    for request in (InstallChain(chain, dry_run=True), InstallChain(chain), RotateRoot()):
+        assert sum("Java takes for a host name" in each for each in (await node.change(request)).warnings) == 1
 
 
 async def test_the_company_can_cross_sign_the_next_root_itself(node, company):

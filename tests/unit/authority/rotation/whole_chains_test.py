@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 import pytest
+from msgspec import json
 
 from caserver.acl.permissions import Caller
 from caserver.api.documents.ca import Roots
@@ -24,6 +25,7 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
+from caserver.pki.diagnosis import TrustBundle, check_bundle, check_certificate
 from caserver.state.lifecycle import rotation_at
 from caserver.state.model import HOUR
 from tests.testkit.fakes import settle
@@ -252,3 +254,14 @@ async def test_a_clock_behind_removes_no_root(mesh: Mesh) -> None:
     await set_clock(mesh, -365)
     await mesh.wait(11 * DAY)
     assert len(mesh.node.state.roots) == 2
+
+
+@pytest.mark.parametrize("story", ["rotate 150 rotate", "rotate 24 rotate 24 undo"])
+async def test_doctor_finds_no_fault_on_any_day(mesh: Mesh, story: str) -> None:
+    for step in (*story.split(), *["24"] * 11):
+        await (mesh.live(int(step)) if step.isdigit() else mesh.do(step))
+        bundle, now = json.decode(json.encode(Roots.of(mesh.node.state)), type=TrustBundle), mesh.node.clock.now()
+        leaf, general = await mesh.leaf(), check_bundle(bundle, now)
+        assert not [each for each in (general, *check_certificate(leaf.chain_pem, bundle, now)) if each.remedy]
+        for root in (each for each in bundle.roots if "any one" in general.result or str(each) in general.result):
+            assert why_not(leaf, root.pem, now) is None
