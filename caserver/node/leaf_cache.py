@@ -73,18 +73,16 @@ class _Held:
     received: float  # monotonic
     last_tenth: float  # of its lifetime; wall clock, epoch seconds
     index: int  # as in ``CachedLeaf``
-    came_early: bool  # it was not valid yet when it arrived
     roots_index: int = -1  # for which the chain was checked
     cut_at: float = math.inf  # wall clock; when the chain must be checked again
     memo: dict[bool, object] = field(default_factory=dict, repr=False)
 
     @classmethod
-    def of(cls, new: NewLeaf, before: _Held | None, clock: Clock) -> _Held:
+    def of(cls, new: NewLeaf, before: _Held | None, received: float) -> _Held:
         leaf = new.leaf
         last_tenth = leaf.not_before + LAST_TENTH * (leaf.not_after - leaf.not_before)
         index = max(leaf.index, before.index + 1 if before else 0)
-        came_early = clock.now().timestamp() < leaf.not_before - _SKEW
-        return cls(leaf, new.key_pem, clock.monotonic(), last_tenth, index, came_early)
+        return cls(leaf, new.key_pem, received, last_tenth, index)
 
 
 @dataclass(slots=True, eq=False)
@@ -176,7 +174,7 @@ class LeafCache:
         current: bool = False,
         on_block: Callable[[], None] = lambda: None,
     ) -> CachedLeaf:
-        """Return the leaf of a service with its key, never one that has expired or is not valid yet.
+        """Return the leaf of a service with its key, never an expired one.
 
         With ``after``, wait up to ``wait`` seconds until the index of the leaf is greater; ``on_block`` is called before such
         a wait. PermissionDenied unless the caller may write the service; this is checked at every read. With ``current``,
@@ -287,8 +285,7 @@ class LeafCache:
 
     def _is_invalid(self, held: _Held, now: float) -> bool:
         leaf = held.leaf
-        # If it came early, this clock is behind the leader's, and a leaf for each read would not help.
-        if now < leaf.not_before - _SKEW and not (held.came_early and self._clock.monotonic() < held.received + _SKEW):
+        if now < leaf.not_before - _SKEW and self._clock_fault() is None:  # otherwise the leaf may be right
             return True
         return now >= leaf.not_after - _EXPIRY_MARGIN or self._is_void(leaf)
 
@@ -375,7 +372,7 @@ class LeafCache:
         waiting, entry.waiting = entry.waiting or (), None
         readers = [each for each in waiting if not each.done()]
         if isinstance(outcome, NewLeaf):
-            held = _Held.of(outcome, entry.held, self._clock)
+            held = _Held.of(outcome, entry.held, self._clock.monotonic())
             self._store(entry, held)
             for reader in readers:
                 reader.set_result(held)
@@ -411,7 +408,7 @@ class LeafCache:
         for entry in self._entries.values():
             if entry.held is not None:
                 self._plan(entry, entry.held)
-                if self._is_invalid(entry.held, now):
+                if now < entry.held.leaf.not_before - _SKEW:
                     self._renew_within_window(entry)
 
     def _schedule(self, entry: _Entry, at: float) -> None:

@@ -2,6 +2,8 @@
 
 java-spiffe gives it the whole chain as one path. So the certificates beyond the nearest root count, too. Java reads the
 constraints of a root only in its cross-signed certificate.
+
+Step 3 of a rotation: prepare the new root.
 """
 
 from __future__ import annotations

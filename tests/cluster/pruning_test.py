@@ -32,7 +32,7 @@ async def test_the_old_root_is_removed_after_its_leaves_expired(*, leader_leaves
         old = next(root for root in follower.state.roots if not root.active)
         assert old.sealed_key is not None
 
-        cluster.clock.step(2 * LEAF_TTL - timedelta(minutes=10))
+        cluster.clock.step(timedelta(days=7) + LEAF_TTL - timedelta(minutes=10))
         await follower.sign("api")  # any command: the leader works on the state after it
         assert len(follower.state.roots) == 2
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -12,6 +11,7 @@ from typing import Any
 from caserver import untrusted_json
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
+from caserver.cli.ca.status import pause
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.client import Answer, ClientError
@@ -91,7 +91,7 @@ def _withdraw(parsed: Parsed, environ: Mapping[str, str]) -> int:
         raise UsageError("name one root: caserver connect ca withdraw <root>")
     if not (parsed.switch(DRY_RUN.name) or parsed.switch(_NOW.name)) and _shorten(parsed, environ):
         complain(f"Chains shortened. The root is withdrawn in {_SHORTEN_WAIT} s, when services have loaded them.")
-        time.sleep(_SHORTEN_WAIT)
+        pause(_SHORTEN_WAIT)
     return _change(parsed, environ, "withdraw", "Root withdrawn!")
 
 

@@ -27,7 +27,7 @@ _NOT_COUNTED = "the release of this server does not count holders"
 def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
     api = API(parsed, environ)
     if parsed.switch("watch"):
-        watch(api, _pause, as_json=parsed.text("format") == "json")
+        watch(api, pause, as_json=parsed.text("format") == "json")
     answer = api.call(_FAILURE, "GET", _STATUS, query={"stale": ""})  # it must work without a leader, too
     show(parsed, answer.json(), lambda found: status_text(found, server_now(answer.headers)))
 
@@ -67,8 +67,9 @@ def _is_refusal(failure: CommandFailed) -> bool:
     return isinstance(cause, UnexpectedResponse) and cause.status < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
-def _pause(seconds: float) -> None:
-    import asyncio  # noqa: PLC0415 - loads slowly, and only a lost server needs it
+def pause(seconds: float) -> None:
+    """Block the command for so long."""
+    import asyncio  # noqa: PLC0415 - loads slowly, and few commands wait
 
     asyncio.run(asyncio.sleep(seconds))
 

@@ -7,10 +7,11 @@ import pytest
 import pytest_asyncio
 
 from caserver.client.trust import fingerprint
+from caserver.environment import epoch_seconds
 from caserver.internode.releases import Release
 from caserver.state.codec import encode_state
-from caserver.state.commands import RaiseLevel
-from caserver.state.log import submit
+from caserver.state.commands import PruneRoots, RaiseLevel
+from caserver.state.log import commit, submit
 from caserver.state.model import HOUR
 from caserver.state.sealing import sealed_values
 from tests.contract.acl_world import MASTER, get, guarded, made_token, put
@@ -319,7 +320,9 @@ async def test_a_root_that_cross_signed_a_withdrawn_one_does_not_become_active_a
     await change(world, "rotate")
     withdrawn = world.log.state.active_root.id
     world.clock.jump(145 * HOUR)  # the health checks of all this time would take too long
-    await world.clock.advance(HOUR)  # the own root is pruned, and its cross-signature lasts another day
+    former = tuple(root.id for root in world.log.state.roots if not root.active)
+    # A leader of release 0.2.0 prunes the own root now, before its cross-signature ends.
+    await commit(world.log, PruneRoots(epoch_seconds(world.clock), world.log.state.ca_epoch, former))
     assert len(world.log.state.roots) == 1
     await change(world, "rotate")
     await change(world, f"withdraw?root={withdrawn}")
@@ -327,7 +330,7 @@ async def test_a_root_that_cross_signed_a_withdrawn_one_does_not_become_active_a
     refused = await put(world, f"{CA}/configuration", configuration)
 
     assert (refused.status, withdrawn in refused.text) == (400, True)
-    world.clock.jump(23 * HOUR)
+    world.clock.jump(96 * HOUR)
     await world.clock.advance(HOUR)
     await change(world, "configuration", configuration)
 

@@ -113,7 +113,7 @@ async def test_pruning_wakes_blocking_queries_on_the_roots() -> None:
     recording = RUNS["c04-roots-blocking-across-prune"]
     async with running(cluster_id=CLUSTER_ID) as world:
         await rotate(world, "ec-256")
-        world.clock.jump(timedelta(hours=143, minutes=59).total_seconds())
+        world.clock.jump(timedelta(hours=239, minutes=59).total_seconds())
         before = await world.fetch("GET", ROOTS)
         asked = f"{ROOTS}?index={before.headers['X-Consul-Index']}&wait=10m"
         waiting = asyncio.ensure_future(world.fetch("GET", asked))

@@ -39,7 +39,7 @@ async def test_a_retry_that_was_planned_in_the_future_does_not_end_the_renewals(
 
 async def test_a_server_behind_the_leader_does_not_ask_at_each_read() -> None:
     async with running() as rig:
-        rig.signer.backdated = -600
+        rig.signer.backdated, rig.clock_fault = -600, "it differs from the other servers"
         assert [(await rig.get()).leaf.serial for _ in range(3)] == [1, 1, 1]
 
 

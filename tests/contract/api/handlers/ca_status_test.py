@@ -68,8 +68,8 @@ async def test_a_follower_shows_the_progress_of_a_rotation() -> None:
     assert (active["LiveLeaves"], former["LiveLeaves"]) == (1, 2)
     assert (rotation["FromRootID"], rotation["ToRootID"]) == (former["ID"], active["ID"])
     assert (rotation["Services"], rotation["Moved"], rotation["CrossSigned"]) == (2, 1, True)
-    assert rotation["OldRootRemovedAt"] == former["RemovedAt"] == "2026-11-29T12:00:00Z"
-    assert former["KeptBecause"] == "it stays for two leaf lifetimes: 2 x 72h"
+    assert rotation["OldRootRemovedAt"] == former["RemovedAt"] == "2026-12-03T12:00:00Z"
+    assert former["KeptBecause"] == "chains of newer leaves end at it"
     assert rotation["Stalled"] == ""
 
 

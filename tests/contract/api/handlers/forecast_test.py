@@ -45,7 +45,7 @@ Vault token: Vault is sealed
 
 @pytest.mark.parametrize("leader", ["n1", "n2"])
 @pytest.mark.parametrize("query", ["", "?consistent", "?stale"])
-async def test_a_root_must_be_rotated_a_week_before_it_expires(leader: str, query: str) -> None:
+async def test_a_root_must_be_rotated_ten_days_before_it_expires(leader: str, query: str) -> None:
     async with running(dev=False, leader=leader) as world:
         answer = await world.fetch("GET", PATH + query)
         active = world.log.state.active_root
@@ -59,7 +59,7 @@ async def test_a_root_must_be_rotated_a_week_before_it_expires(leader: str, quer
             {
                 "Subject": f"Root {active.id[:11]}",
                 "Action": "Rotate the root: caserver connect ca rotate",
-                "ActAt": "2036-11-13T11:55:00Z",
+                "ActAt": "2036-11-10T11:55:00Z",
                 "ExpiresAt": "2036-11-20T11:55:00Z",
                 "Automatic": False,
                 "Problem": "",
