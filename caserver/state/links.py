@@ -40,26 +40,39 @@ def offered(state: CAState, root: CARoot) -> tuple[str, ...]:
         return ()
     links = cross_signed(root)
     reached = _valid_until(root.pem, tuple(pem for pem in links if not _is_withdrawn(state, pem)))
-    useful = [pem for pem in reached if any(each.id != root.id for each in _issuers(state, pem))]
+    others = [each.pem for each in state.roots if each.id != root.id]
+    useful = [
+        pem
+        for pem in reached
+        if any(_signed_by(pem, each) or (_certifies(pem, each) and _signed_by(pem, root.pem)) for each in others)
+    ]
     for above in useful:  # grows
         useful += [pem for pem in reached if pem not in useful and _signed_by(pem, above)]
     return tuple(pem for pem in root.intermediates if pem in useful or pem not in links)
 
 
-def in_one_path(root_pem: str, links: Sequence[str], listed: Sequence[str]) -> tuple[str, ...]:
-    """Return the links that form one path from a root, up to the last ``listed`` root that it reaches for the first time.
+def oldest_first(roots: Sequence[CARoot]) -> list[str]:
+    """Return the certificates of roots in the order in which they entered the trust bundle."""
+    return [each.pem for each in sorted(roots, key=lambda each: (each.create_index, each.epoch))]
 
-    After a return to a former root, the links may branch. Like OpenSSL, this takes the first one that fits. A circle stays
-    only if it passes another root.
+
+def in_one_path(start: str, links: Sequence[str], listed: Sequence[str], *, came_from: str = "") -> tuple[str, ...]:
+    """Return the links that form one path from a CA through as many ``listed`` roots (oldest first) as it can.
+
+    After a return to a former root, the links may branch. Like OpenSSL, this takes the first one that fits. They also run
+    in a circle. It is followed to a further root, or to an older one: more trust bundles have that end of the chain.
+    ``came_from`` is the root whose link has led to ``start``.
     """
-    path, length, unused, missing = list[str](), 0, list(dict.fromkeys(links)), set(listed) - {root_pem}
-    step = next((pem for pem in unused if _certifies(pem, root_pem)), None)
+    path, length, unused, missing = list[str](), 0, list(dict.fromkeys(links)), set(listed) - {start, came_from}
+    end = listed.index(start) if start in listed else 0
+    step = next((pem for pem in unused if _certifies(pem, start)), None)
     while step is not None:
         unused.remove(step)
         circle = next((at for at in range(length, len(path)) if _certifies(path[at], step)), len(path))
         path[circle:] = [step]
-        if reached := {pem for pem in missing if _signed_by(step, pem)}:
-            length, missing = len(path), missing - reached
+        issuers = [pem for pem in listed if _signed_by(step, pem)]
+        if issuers and (missing.intersection(issuers) or listed.index(issuers[0]) < end):
+            length, end, missing = len(path), listed.index(issuers[0]), missing.difference(issuers)
         step = next((pem for pem in unused if _signed_by(path[-1], pem)), None)
     return tuple(path[:length])
 
@@ -69,9 +82,9 @@ class NewChains:
 
     def __init__(self, state: CAState, root: CARoot) -> None:
         links = cross_signed(root)
-        self._root, self._listed = root.pem, [each.pem for each in state.roots]
+        self._root, self._listed = root.pem, oldest_first(state.roots)
         self._own = [pem for pem in root.intermediates if pem not in links]
-        self._times = {pem: _carried(state, pem) for pem in offered(state, root) if pem in links}
+        self._times = {pem: carried_during(state, pem) for pem in offered(state, root) if pem in links}
         self._latest: tuple[range, tuple[str, ...]] = range(0), ()
 
     def at(self, now: int) -> tuple[str, ...]:
@@ -121,7 +134,7 @@ def _first_end(pems: str) -> int:
     return int(min(each.not_valid_after_utc for each in read_all(pems)).timestamp())
 
 
-def _carried(state: CAState, pem: str) -> range:
+def carried_during(state: CAState, pem: str) -> range:
     """Return the instants at which a new leaf gets this link."""
     facts = describe(pem)
     ends = min(facts.not_after, max((each.not_after for each in _issuers(state, pem)), default=facts.not_after))

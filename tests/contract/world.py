@@ -93,6 +93,7 @@ class World:
     """A running server, with the fakes that a test controls."""
 
     log: FakeLog  # of the server under test
+    leader_log: FakeLog
     clock: ManualClock
     server: ApiServer  # a test that replaces it must close this one
     node: NodeView
@@ -201,7 +202,7 @@ async def running(
     server = ApiServer(view, [Listener("127.0.0.1", 0)])
     await server.start()
     await _initialized(log, clock, enabled=enabled)
-    world = World(log, clock, server, view, hop, rafts, reloads, reset)
+    world = World(log, leader_log, clock, server, view, hop, rafts, reloads, reset)
     try:
         yield world
     finally:

@@ -28,7 +28,7 @@ from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
 from caserver.providers.ports import Prepared, Provider, SigningOrder
 from caserver.state.chains import above_signer, given_chain, issuer_of
 from caserver.state.lifecycle import linked_roots
-from caserver.state.links import NewChains, in_one_path
+from caserver.state.links import NewChains, in_one_path, oldest_first
 from caserver.state.model import CARoot, CAState
 
 PROBE_TTL = 300  # seconds
@@ -155,7 +155,7 @@ class ChainProof:
             refused = await self._failures([Cell(root.id, present, (root.pem,)) for root in former], now)
             earlier = [root for root in former if not any(each.startswith(root.id) for each in refused)]
         openssl_only = active is not None and _is_refused(active, state.trust_domain or "")
-        listed = [root.pem for root in state.roots]
+        listed = oldest_first(state.roots)
         return _Handshakes(
             probe, new.chain, listed, root_pem, None if active is None else active.pem, present, earlier, openssl_only
         )

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 
 from msgspec.structs import replace
 
 from caserver.operations.ca import RootChange
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, intermediates_for, path_between, same_authority, unexpired
+from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, intermediates_for, path_between, same_authority
 from caserver.pki.keys import key_info, load_private_key
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes
 from caserver.providers.ports import Inspection
@@ -35,7 +36,7 @@ from caserver.state.lifecycle import (
     renew_window,
     with_plausible_times,
 )
-from caserver.state.links import NewChains, anchors_until, in_one_path, link_ttl
+from caserver.state.links import NewChains, anchors_until, carried_during, in_one_path, link_ttl, oldest_first
 from caserver.state.model import CARoot, CAState
 
 
@@ -193,9 +194,11 @@ def new_links(
     if signer and root_pem and _is_twin(root_pem, signer):
         first = ()  # OpenSSL would take it for a root, and stop there
     known = (*(above_signer(active) if active else ()), *(cross_signed(returning) if returning else ()))
-    listed = [root.pem for root in linked_roots(state, now) if returning is None or root.id != returning.id]
-    rest = in_one_path(start, unexpired(known, datetime.fromtimestamp(now, UTC)), listed)
-    return (*first, *in_one_path(start, rest[: CROSS_SIGNED_MAX - len(first)], listed))
+    # Leaves of a returning root keep their paths, also to roots that a new one would leave behind.
+    listed = oldest_first(state.roots if returning else linked_roots(state, now))
+    path = partial(in_one_path, start, listed=listed, came_from=returning.pem if returning else "")
+    rest = path([pem for pem in known if now in carried_during(state, pem)])
+    return (*first, *path(rest[: CROSS_SIGNED_MAX - len(first)]))
 
 
 def _is_twin(one: str, other: str) -> bool:

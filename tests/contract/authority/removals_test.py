@@ -322,7 +322,7 @@ async def test_a_root_that_cross_signed_a_withdrawn_one_does_not_become_active_a
     world.clock.jump(145 * HOUR)  # the health checks of all this time would take too long
     former = tuple(root.id for root in world.log.state.roots if not root.active)
     # A leader of release 0.2.0 prunes the own root now, before its cross-signature ends.
-    await commit(world.log, PruneRoots(epoch_seconds(world.clock), world.log.state.ca_epoch, former))
+    await commit(world.leader_log, PruneRoots(epoch_seconds(world.clock), world.log.state.ca_epoch, former))
     assert len(world.log.state.roots) == 1
     await change(world, "rotate")
     await change(world, f"withdraw?root={withdrawn}")

@@ -265,3 +265,14 @@ async def test_doctor_finds_no_fault_on_any_day(mesh: Mesh, story: str) -> None:
         assert not [each for each in (general, *check_certificate(leaf.chain_pem, bundle, now)) if each.remedy]
         for root in (each for each in bundle.roots if "any one" in general.result or str(each) in general.result):
             assert why_not(leaf, root.pem, now) is None
+
+
+@pytest.mark.parametrize("story", ["rotate undo undo undo", "rotate undo rotate undo", "rotate rotate undo rotate"])
+async def test_after_a_return_the_whole_chain_fits_every_earlier_bundle(mesh: Mesh, story: str) -> None:
+    bundles = []
+    for step in story.split():
+        bundles.append([each.pem for each in mesh.node.state.roots])
+        await mesh.do(step)
+        leaf, now = await mesh.leaf(), mesh.node.clock.now()
+        assert not any(verify_whole_chain(split_chain(leaf.chain_pem), each, now) for each in bundles)
+        assert not any(why_not(leaf, each.pem, now) for each in mesh.node.state.roots)
