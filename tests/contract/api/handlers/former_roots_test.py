@@ -10,6 +10,7 @@ import pytest
 
 from caserver.cli import main
 from tests.contract.world import World, running
+from tests.testkit.nodes import DAY, csr_for
 from tests.testkit.scripted import scripted_server
 
 CA = "/v1/connect/ca"
@@ -153,3 +154,12 @@ async def test_a_shortened_chain_has_a_higher_index_and_the_same_key() -> None:
         assert after["ModifyIndex"] > before["ModifyIndex"]
         assert after["PrivateKeyPEM"] == before["PrivateKeyPEM"]
         assert first in await roots(world)
+
+
+async def test_a_client_with_its_own_key_is_told_to_renew_before_a_link_ends() -> None:
+    async with running() as world:
+        await put(world, "rotate")
+        await world.fetch("PATCH", f"{CA}/configuration", body=b'{"Config": {"LeafCertTTL": "720h"}}')
+        body = json.dumps({"CSR": csr_for("web", trust_domain=world.log.state.trust_domain)}).encode()
+        signed = await world.fetch("PUT", f"{CA}/sign", body=body)
+    assert 10 * DAY - 600 < int(signed.headers["X-Caserver-Renew-After"]) < 10 * DAY - 60

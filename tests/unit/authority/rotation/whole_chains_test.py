@@ -9,6 +9,7 @@ from datetime import timedelta
 
 import pytest
 from msgspec import json
+from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.api.documents.ca import Roots
@@ -18,20 +19,31 @@ from caserver.node.leaf_cache import LeafCache
 from caserver.operations.ca import (
     DistrustRoot,
     Effect,
+    InstallChain,
     IssuedLeaf,
+    MakeCSR,
     Plan,
     RotateRoot,
     ShortenChains,
     UndoRotation,
     WithdrawRoot,
 )
+from caserver.pki.certificates import describe
 from caserver.pki.diagnosis import TrustBundle, check_bundle, check_certificate
-from caserver.state.lifecycle import rotation_at
+from caserver.state.chains import root_of
+from caserver.state.lifecycle import listed_until, rotation_at
+from caserver.state.links import NewChains
+from caserver.state.log import commit
 from caserver.state.model import HOUR
-from tests.testkit.fakes import settle
+from tests.testkit import mesh as pki
+from tests.testkit.company import Company
+from tests.testkit.external import FakeVault
+from tests.testkit.fakes import ManualClock, settle
 from tests.testkit.leaf_rig import new_cache
 from tests.testkit.nodes import DAY, Node, active, leading_node, operator_root, split_chain, why_not
 from tests.testkit.paths import verify_whole_chain
+from tests.testkit.states import restores
+from tests.unit.authority.upkeep.forecast_test import VAULT
 
 
 @dataclass
@@ -66,19 +78,23 @@ class Mesh:
         match step:
             case "rotate" | "force":
                 return await self.node.change(RotateRoot(without_cross_signing=step == "force"))
-            case "undo":
-                return await self.node.change(UndoRotation())
-            case "distrust":
-                return await self.node.change(DistrustRoot(root_id=""))
+            case "undo" | "distrust":
+                return await self.node.change(UndoRotation() if step == "undo" else DistrustRoot(root_id=""))
             case "own":
                 return await self.node.configure(operator_root("ec-384"))
+            case "vault":
+                return await self.node.configure(VAULT, provider="vault")
+            case "company":
+                company, made = Company.root(self.node.clock.now()), await self.node.execute(Caller(), MakeCSR())
+                return await self.node.change(InstallChain(company.sign(made.csr) + company.pem))
             case _:
                 return await self.node.configure({"LeafCertTTL": step})
 
 
 @pytest.fixture
 async def mesh() -> AsyncIterator[Mesh]:
-    async with leading_node() as node:
+    clock = ManualClock()
+    async with leading_node(clock=clock, server=FakeVault(clock)) as node:
         yield Mesh(node)
 
 
@@ -88,6 +104,9 @@ async def mesh() -> AsyncIterator[Mesh]:
         "rotate",
         "distrust",
         "own 24 rotate",
+        "vault 24 undo",
+        "vault 48 own",
+        "company 48 company 48 rotate",
         "rotate 48 rotate 48 rotate",
         "rotate 156 rotate",
         "rotate 24 rotate 24 undo",
@@ -276,3 +295,27 @@ async def test_after_a_return_the_whole_chain_fits_every_earlier_bundle(mesh: Me
         leaf, now = await mesh.leaf(), mesh.node.clock.now()
         assert not any(verify_whole_chain(split_chain(leaf.chain_pem), each, now) for each in bundles)
         assert not any(why_not(leaf, each.pem, now) for each in mesh.node.state.roots)
+
+
+async def test_chains_of_a_lost_root_stay_whole_after_a_restore(mesh: Mesh) -> None:
+    await mesh.do("rotate")
+    saved = mesh.node.state
+    await mesh.live(120)
+    await mesh.do("rotate")
+    await mesh.live(36)
+    for command in restores(saved, request_id="restore", at=mesh.now):
+        await commit(mesh.node.log, command)
+    await mesh.live(120)
+    assert len(mesh.node.state.roots) == 1
+
+
+async def test_a_link_of_a_former_release_keeps_its_week_and_its_root(mesh: Mesh) -> None:
+    pems, began = (pki.root("ec-256"), pki.root("ec-384")), int(pki.NOW.timestamp())
+    link = pki.crossed(pems[1], old=pems[0], old_key="ec-256", days=7)
+    old, new = (
+        replace(root_of(pem, name="", provider="consul", intermediates=()), leaf_ttl_max=72 * HOUR) for pem in pems
+    )
+    new = replace(new, active=True, activated_at=began, intermediates=(link,))
+    state, ends = replace(mesh.node.state, roots=(replace(old, rotated_out_at=began), new)), describe(link).not_after
+    assert NewChains(state, new).carried_until(began) == {link: ends - 600}
+    assert listed_until(state, began) == {old.id: ends}
