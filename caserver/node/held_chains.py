@@ -23,11 +23,14 @@ class HeldChains:
     def __init__(self) -> None:
         self._memo: dict[tuple[int, str, str, int], str] = {}
 
-    def shortened(self, leaf: IssuedLeaf, state: CAState, now: float) -> str:
-        """Return the chain (PEM) as one path to a listed root; unchanged if there is none."""
+    def shortened(self, leaf: IssuedLeaf, state: CAState, ending_at: float | None) -> str:
+        """Return the chain (PEM) as one path to a listed root; unchanged if there is none.
+
+        With ``ending_at``, links go that are in their last minutes at this time.
+        """
         if not (rest := after_leaf(leaf.chain_pem)):
             return leaf.chain_pem
-        outlives = int(now) + LAST_MINUTES if now >= cut_at(leaf) else 0
+        outlives = 0 if ending_at is None else int(ending_at) + LAST_MINUTES
         key = state.roots_index, leaf.root_id, rest, outlives
         if key not in self._memo:
             if len(self._memo) >= _MEMO_MAX:

@@ -37,7 +37,7 @@ from caserver.raft.ports import Leadership
 from caserver.state.chains import issues_until
 from caserver.state.denial import denial
 from caserver.state.lifecycle import RENEW_WINDOW_MIN, epoch, renew_at, renew_window
-from caserver.state.links import early_end
+from caserver.state.links import LAST_MINUTES
 from caserver.state.log import Log
 from caserver.state.model import CAState
 
@@ -73,8 +73,8 @@ class _Held:
     received: float  # monotonic
     last_tenth: float  # of its lifetime; wall clock, epoch seconds
     index: int  # as in ``CachedLeaf``
+    cut_at: float  # wall clock; when the chain must lose a link
     roots_index: int = -1  # for which the chain was checked
-    cut_at: float = math.inf  # wall clock; when the chain must be checked again
     memo: dict[bool, object] = field(default_factory=dict, repr=False)
 
     @classmethod
@@ -82,7 +82,7 @@ class _Held:
         leaf = new.leaf
         last_tenth = leaf.not_before + LAST_TENTH * (leaf.not_after - leaf.not_before)
         index = max(leaf.index, before.index + 1 if before else 0)
-        return cls(leaf, new.key_pem, received, last_tenth, index)
+        return cls(leaf, new.key_pem, received, last_tenth, index, cut_at(leaf))
 
 
 @dataclass(slots=True, eq=False)
@@ -263,14 +263,13 @@ class LeafCache:
         state, leaf = self._log.state, held.leaf
         if leaf.index > state.index:  # this server lags behind
             return
-        chain_pem = self._chains.shortened(
-            leaf, state, -math.inf if now >= cut_at(leaf) and self._clock_fault() else now
-        )
+        is_ending = now >= held.cut_at and self._clock_fault() is None
+        chain_pem = self._chains.shortened(leaf, state, now if is_ending else None)
         if chain_pem != leaf.chain_pem and not self._is_void(leaf):
             held.leaf, held.memo = replace(leaf, chain_pem=chain_pem), {}
-            held.index = max(held.index + 1, state.roots_index)
+            held.index, held.cut_at = max(held.index + 1, state.roots_index), cut_at(held.leaf)
             _wake(entry)
-        held.roots_index, held.cut_at = state.roots_index, cut_at(held.leaf)
+        held.roots_index = state.roots_index
 
     async def _wait_for_newer(self, entry: _Entry, after: int, wait: float) -> _Held:
         await wait_at_most(self._clock, wait, self._newer_leaf_arrives(entry, after))
@@ -302,12 +301,14 @@ class LeafCache:
     def _ends_with_issuer(self, held: _Held) -> bool:
         """Whether the leaf expires with the issuing certificate or its chain, so that a renewal would not help."""
         root = self._log.state.active_root
-        return root is not None and root.id == held.leaf.root_id and issues_until(root) <= held.leaf.not_after
+        if root is None or root.id != held.leaf.root_id:
+            return False
+        return (issues_until(root) if root.below or root.backend else root.not_after) <= held.leaf.not_after
 
     def _renewal_time(self, held: _Held) -> float:
         """Return when to renew a new leaf, unless a new CA epoch begins earlier."""
         leaf = held.leaf
-        chain_ends = early_end(leaf.chain_pem, leaf.not_after)
+        chain_ends = None if held.cut_at == math.inf else int(held.cut_at) + LAST_MINUTES
         if chain_ends is None and self._ends_with_issuer(held):
             return float(leaf.not_after)
         jitter, now = self._entropy.uniform(0.0, 1.0), self._clock.now().timestamp()

@@ -294,7 +294,9 @@ def test_a_cluster_of_the_former_release_is_upgraded_with_agents_of_both_release
                 traffic.flows()
         replace_root(n2, services)  # without traffic: a withdrawal may fail a handshake
         csr = write(n1, "/v1/connect/ca/csr").json()["CSR"]
-        assert "FAIL" not in cli(n2, "connect ca doctor") + cli(n1, "connect ca doctor", program=former)
+        (failure,) = (line for line in cli(n2, "connect ca doctor", code=1).splitlines() if "FAIL" in line)
+        assert "not in the trust bundle" in failure  # the former release still offers a link to the withdrawn root
+        assert "FAIL" not in cli(n1, "connect ca doctor") + cli(n1, "connect ca doctor", program=former)
         with joined_agent(cluster, tmp_path / "during", CURRENT), Traffic(cluster, services) as traffic:
             send_snapshot(traffic, n2, former)  # n3 stops here if its state has other bytes than the leader's
             traffic.replace(n2, CURRENT)
