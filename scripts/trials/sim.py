@@ -7,6 +7,7 @@
     scripts/sim --seed 17 --trace FILE         write every message, fault and log line of the run
     scripts/sim --seeds 1-20 --twice           run each seed twice and compare the traces
     scripts/sim --seeds 1-9 --years 50         rotate the root of one CA automatically for years, and check every day
+    scripts/sim --seeds 1-500 --mesh           run servers and workload agents through months; lists all failing seeds
 
 A violation prints the command that repeats the run exactly, and the exit code is 1.
 """
@@ -45,7 +46,10 @@ def parse(bugs: list[str]) -> argparse.Namespace:
         prog="scripts/sim", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--seed", "--seeds", type=seeds_of, required=True, help="one seed, or FIRST-LAST")
-    parser.add_argument("--steps", type=int, default=200, help="steps of clients and faults (default 200)")
+    parser.add_argument(
+        "--steps", type=int, help="steps of clients and faults (default 200); with --mesh, episodes (8)"
+    )
+    parser.add_argument("--mesh", action="store_true", help="simulate a mesh with workload agents instead of Raft")
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 4, 5), help="default 3; with --members it depends on the seed"
     )
@@ -72,13 +76,45 @@ def rotate_for_years(seeds: range, years: int) -> int:
     return 0
 
 
+def run_meshes(options: argparse.Namespace) -> int:
+    """Run ``tests/sim/mesh`` with all seeds."""
+    from tests.sim.mesh import plan, planted, world  # noqa: PLC0415 - after fix_hashes
+
+    if options.nodes or options.years or options.members or options.plant not in (None, *planted.PLANTED):
+        sys.exit("--mesh cannot be used with --nodes, --years, --members, or a bug of a cluster")
+    began, counts, days, failed = time.process_time(), Counter[str](), 0.0, list[int]()
+    steps, parts = options.steps or plan.EPISODES, planted.PLANTED.get(options.plant)
+    for seed in options.seed:
+        report = world.simulate(plan.drawn(seed, steps), parts)
+        violation = report.violation
+        if options.twice and world.simulate(plan.drawn(seed, steps), parts).digest != report.digest:
+            violation = "the two runs differ"
+        counts.update(report.counts)
+        days += report.days
+        if options.trace is not None:
+            options.trace.write_text("".join(report.trace))
+        print(f"seed {seed}: {report.days:.0f} days, trace {report.digest}, {violation or 'ok'}", flush=True)
+        failed += [seed] if violation else []
+    print(*(f"{count:>9} {event}" for event, count in sorted(counts.items())), sep="\n")
+    print(
+        f"{len(options.seed)} seeds, {len(failed)} failed, {days:.0f} days in {time.process_time() - began:.0f} s of CPU"
+    )
+    if failed:
+        bug = f" --plant {shlex.quote(options.plant)}" if options.plant else ""
+        print(f"repeat with: scripts/sim --mesh --seed {failed[0]} --steps {steps}{bug} --trace trace.txt")
+    return 1 if failed else 0
+
+
 def main() -> int:
     """Run all seeds."""
+    from tests.sim.mesh.planted import PLANTED as IN_MESH  # noqa: PLC0415 - after fix_hashes
     from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES  # noqa: PLC0415 - after fix_hashes
     from tests.sim.world import simulate  # noqa: PLC0415 - after fix_hashes
 
     bugs = PLANTED | PLANTED_IN_CHANGES
-    options = parse(list(bugs))
+    options = parse([*bugs, *IN_MESH])
+    if options.mesh or options.plant in IN_MESH:
+        return run_meshes(options)
     members = options.members or options.plant in PLANTED_IN_CHANGES
     if options.years:
         return rotate_for_years(options.seed, options.years)
@@ -87,7 +123,7 @@ def main() -> int:
         rounds = [
             simulate(
                 seed,
-                steps=options.steps,
+                steps=options.steps or 200,
                 nodes=options.nodes,
                 parts=bugs.get(options.plant),
                 keep_trace=options.trace is not None,

@@ -1,0 +1,133 @@
+"""Things that the operator does. During a fault they may fail; steps that must follow are ``World.chores``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from caserver.internode.releases import HIGHEST_LEVEL
+from tests.sim.mesh.host import Host
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.world import World
+
+Change = Callable[["World"], None]
+_REISSUE = 45  # seconds: the window of a small mesh, and the time for services to reload
+
+
+def rotate(world: World) -> None:
+    world.operator.change("rotate")
+
+
+def rotate_and_undo(world: World) -> None:
+    rotate(world)
+    world.pass_time(world.chance.choice((2, 20, 3600)))
+    undo(world)
+
+
+def undo(world: World) -> None:
+    world.operator.change("undo")
+
+
+def rotate_without_cross_signing(world: World) -> None:
+    world.witness.is_abrupt = True
+    world.operator.change("rotate", force=True)
+
+
+def withdraw(world: World) -> None:
+    """Replace a compromised root as the manual says. In a calm mesh at the highest level, no host may notice it."""
+    root = world.operator.distrust()
+    world.pass_time(_REISSUE)
+    world.witness.is_abrupt |= world.has_faults or world.cluster.machine.state.level < 3
+    world.operator.change("withdraw", root)
+
+
+def withdraw_at_once(world: World) -> None:
+    world.witness.is_abrupt = True
+    world.operator.change("withdraw", world.operator.distrust(), now=True)
+
+
+def restore(world: World) -> None:
+    backup = world.chance.choice(world.operator.backups)
+    world.chores.append(world.operator.compare_hosts)
+    world.operator.call("PUT", "/v1/snapshot", backup.snapshot)
+
+
+def restore_into_new_cluster(world: World) -> None:
+    backup = world.chance.choice(world.operator.backups)
+    world.cluster.begin_anew(backup.snapshot)
+    world.chores.append(world.operator.compare_hosts)
+    if backup.withdrawn < len(world.witness.withdrawn):
+        world.chores.append(lambda: withdraw_at_once(world))
+
+
+def upgrade(world: World) -> None:
+    world.cluster.known_level = HIGHEST_LEVEL
+    world.cluster.refresh()
+    world.operator.call("PUT", "/v1/operator/upgrade/finish")
+
+
+def transfer_leadership(world: World) -> None:
+    world.cluster.hand_over()
+
+
+def reload_agents(world: World) -> None:
+    for each in world.hosts:
+        each.reload()
+
+
+def restart_agents(world: World) -> None:
+    for each in world.hosts:
+        if each.process is not None:
+            each.kill()
+            each.start()
+
+
+def clone(world: World) -> None:
+    """A copy of a host joins for another service. Then the original logs in again."""
+    original, copy = _copied(world, ["payments"])
+    world.operator.admit(copy)
+    copy.start()
+    world.pass_time(5)
+    original.reload()
+    world.pass_time(5)
+    world.chores.append(lambda: world.operator.delete(copy.id))
+
+
+def delete_and_join_again(world: World) -> None:
+    """The disk of a host was stolen. The host gets a new join string, and the thief starts the copy."""
+    original, copy = _copied(world, [])
+    world.chores.append(world.operator.compare_hosts)
+    world.operator.delete(original.id)
+    copy.given.clear()
+    world.operator.admit(original)
+    original.reload()
+    world.pass_time(5)
+    copy.start()
+    world.pass_time(5)
+
+
+def _copied(world: World, services: list[str]) -> tuple[Host, Host]:
+    original = world.chance.choice([each for each in world.hosts if each.kind == "joined"])
+    copy = Host(world, f"copy{len(world.copies)}-of-{original}", "joined", services or original.services)
+    copy.take_disk(original.disk)
+    copy.given |= original.given
+    world.copies.append(copy)
+    return original, copy
+
+
+CHANGES: tuple[Change, ...] = (
+    *(
+        rotate,
+        rotate,
+        rotate,
+        rotate_and_undo,
+        undo,
+        rotate_without_cross_signing,
+        withdraw,
+        withdraw,
+        withdraw_at_once,
+    ),
+    *(restore, restore, restore_into_new_cluster, restore_into_new_cluster, upgrade, transfer_leadership),
+    *(reload_agents, restart_agents, clone, delete_and_join_again),
+)

@@ -1,0 +1,279 @@
+"""Three real servers on one log in memory. The simulator of clusters covers Raft; here it only elects and compares clocks."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from caserver.api.http.front import Connection, Entrance, Front
+from caserver.api.http.origin import Hosts, Restrictions
+from caserver.api.serving.responder import Responder
+from caserver.config.agent_config import AgentConfig
+from caserver.config.servers import Peer
+from caserver.environment import release
+from caserver.errors import CaserverError, CommitUnknown, NotLeader
+from caserver.internode.addresses import ServerAddress
+from caserver.internode.keyring import Keyring
+from caserver.internode.releases import HIGHEST_LEVEL, Release
+from caserver.net.listening import Limits
+from caserver.node.archive import encoded_state, unpack
+from caserver.node.frames import decode_request, encode_answer
+from caserver.node.snapshots import verified
+from caserver.raft.ports import Committed, Leadership, NotCommitted
+from caserver.raft.status import PeerStatus, RaftStatus
+from caserver.state.codec import encode_state
+from caserver.state.machine import CAStateMachine
+from caserver.state.model import CAState
+from caserver.state.restore_apply import restored_state
+from tests.sim.loop import Process
+from tests.sim.mesh.clocks import MachineClock
+from tests.testkit.assembled import assembled
+from tests.testkit.formats import parse_initial
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.network import Transport
+    from tests.sim.mesh.world import World
+
+NAMES = ("ca1.test", "ca2.test", "ca3.test")
+URLS = tuple(f"https://{name}:8501" for name in NAMES)
+MANAGEMENT = "11111111-2222-3333-4444-555555555555"
+KEYRING = Keyring([bytes(range(32))])
+_ELECTION = (0.3, 3.0)  # seconds
+_SETTINGS = f"""
+ports {{ https = 8501 }}
+tls {{ auto = true }}
+acl {{
+  enabled = true
+  default_policy = "deny"
+  tokens {{ initial_management = "{MANAGEMENT}" }}
+}}
+"""
+
+
+@cache
+def _settings(name: str) -> AgentConfig:
+    loaded = AgentConfig.load([], flags={"dev": True, "hcl": [_SETTINGS]}, environ={}, hostname=name)
+    return replace(loaded, dev=False, peers={each: Peer(each, each) for each in NAMES})
+
+
+class Cluster:
+    """The servers and their log."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.machine = CAStateMachine()
+        self.servers = {name: Server(world, self, name) for name in NAMES}
+        self.known_level = world.plan.level
+        self.leader: Server | None = None
+        self.term = 0
+
+    @property
+    def linked(self) -> list[Server]:
+        return [each for each in self.servers.values() if each.runs and not (each.hangs or each.is_isolated)]
+
+    def refresh(self) -> None:
+        """Follow a change of the processes, links or clocks."""
+        if self.leader not in self.linked or len(self.linked) == 1:
+            self.leader = None
+            self._world.loop.call_later(self._world.noise.uniform(*_ELECTION), self._elect, context=self._world.context)
+        for each in self.servers.values():
+            if each.runs:
+                each.log.refresh()
+
+    def _elect(self) -> None:
+        if self.leader is None:
+            self.hand_over()
+
+    def hand_over(self) -> bool:
+        """Let another server lead, if there is a majority."""
+        if len(self.linked) <= 1:
+            return False
+        self.leader = self._world.noise.choice([each for each in self.linked if each is not self.leader])
+        self.term += 1
+        self._world.note(f"{self.leader.name} leads")
+        self.refresh()
+        return True
+
+    def commit(self, command: Any) -> Any:
+        result = self.machine.apply(self.machine.encode(command))
+        self._world.witness.committed(command)
+        for each in self.linked:
+            each.log.follow()
+        return result
+
+    def begin_anew(self, snapshot: bytes) -> None:
+        """Replace all servers by new ones that start with ``-restore``."""
+        meta, own = unpack(io.BytesIO(snapshot))
+        saved = verified(meta, encoded_state(own), KEYRING).state
+        for each in self.servers.values():
+            each.kill()
+        self.machine, self.known_level = CAStateMachine(), HIGHEST_LEVEL
+        self.machine.load(b"".join(encode_state(restored_state(CAState(raised_to=HIGHEST_LEVEL), saved, 0))))
+        self._world.witness.committed(None)
+        for each in self.servers.values():
+            each.log = None
+            each.start()
+
+
+class Server:
+    """The machine of one server."""
+
+    def __init__(self, world: World, cluster: Cluster, name: str) -> None:
+        self._world, self._cluster, self.name = world, cluster, name
+        self.clock = MachineClock(world.loop)
+        self.process: Process | None = None
+        self.log: _Log | None = None
+        self.is_isolated = False  # from the other servers; hosts still reach it
+        self.transports: dict[Transport, None] = {}
+
+    @property
+    def runs(self) -> bool:
+        return self.process is not None
+
+    @property
+    def hangs(self) -> bool:
+        return self.runs and self.process.paused
+
+    def start(self) -> None:
+        if self.runs:
+            return
+        world = self._world
+        self.process = world.process(self.name)
+        self.clock.boot()
+        self.log = _Log(self._cluster, self, (self.log or self._cluster.machine).state)
+        self._cluster.refresh()
+        self._server = assembled(
+            self.log,
+            raft=self.log,
+            hop=self,
+            config=_settings(self.name),
+            keyring=KEYRING,
+            clock=self.clock,
+            entropy=world.entropy(),
+            initial=parse_initial(None, world.plan.ca_config),
+        )
+        responder = Responder(self._server.node, hosts=Hosts(), restrictions=Restrictions(), rate=0)
+        self._front = Front(responder.begin, clock=self.clock, idle_seconds=60)
+        self._entrance = Entrance(
+            self._front, (self.name, 8501), limits=Limits(99, 99, 5, b""), tls=None, exposed=False
+        )
+        for name, work in self._server.background.items():
+            if name != "backups":  # the operator takes them
+                world.spawn(self.process, work())
+        for work in world.parts.server_tasks:
+            world.spawn(self.process, work(self.log, self.clock))
+
+    def kill(self) -> None:
+        if self.runs:
+            for each in tuple(self.transports):
+                each.abort()
+            self._world.kill(self.process)
+            self.process = None
+            self._cluster.refresh()
+
+    def accept(self) -> Connection:
+        return Connection(self._front, self._entrance)
+
+    async def send(self, node: str, frame: bytes, deadline: float) -> bytes:
+        """Send a frame to another server (port ``Hop``)."""
+        other, linked = self._cluster.servers[node], self._cluster.linked
+        if self not in linked or other not in linked:
+            raise NotLeader(f"{node} is not connected")
+        task = self._world.spawn(other.process, other._answer(frame))
+        await asyncio.wait([task], timeout=deadline)
+        if not task.done() or task.cancelled():
+            raise CommitUnknown(f"{node} did not answer")
+        return task.result()
+
+    async def _answer(self, frame: bytes) -> bytes:
+        try:
+            return encode_answer(await self._server.execute(*decode_request(frame)))
+        except CaserverError as exc:
+            return encode_answer(exc)
+
+
+class _Log:
+    """The log as one process sees it (ports ``Log`` and ``Raft``)."""
+
+    silent_for = 0.0
+    leadership: Leadership
+
+    def __init__(self, cluster: Cluster, server: Server, state: CAState) -> None:
+        self._cluster, self._server, self.state = cluster, server, state
+        self._waiting: dict[asyncio.Future[Any], tuple[Callable[..., Any], Any]] = {}
+
+    def refresh(self) -> None:
+        cluster, own = self._cluster, self._server
+        linked = cluster.linked if own in cluster.linked else [own]
+        leader = cluster.leader if cluster.leader in linked else None
+        ahead = sorted(own.clock.error - each.clock.error for each in linked)
+        nearer, further = sorted((ahead[(len(ahead) - 1) // 2], ahead[len(ahead) // 2]), key=abs)
+        self.leadership = Leadership(
+            node=own.name,
+            leader=leader and leader.name,
+            term=cluster.term,
+            is_leader=leader is own,
+            clock_offset=further,
+            clock_outvoted=nearer,
+            peers={name: each in linked for name, each in cluster.servers.items() if each is not own},
+            addresses={name: ServerAddress(name, 8300, 8303) for name in NAMES},
+            releases=dict.fromkeys(NAMES, Release(release(), cluster.known_level)),
+        )
+        self.follow()
+
+    def follow(self) -> None:
+        if self.leadership.leader:
+            self.state = self._cluster.machine.state
+        for future, (select, seen) in self._waiting.items():
+            if not future.done() and (value := select(self.state, self.leadership)) != seen:
+                future.set_result(value)
+
+    async def changed(self, select: Callable[..., Any], seen: Any) -> Any:
+        if (value := select(self.state, self.leadership)) != seen:
+            return value
+        future = asyncio.get_running_loop().create_future()
+        self._waiting[future] = select, seen
+        try:
+            return await future
+        finally:
+            del self._waiting[future]
+
+    @property
+    def _leads(self) -> bool:
+        return self._cluster.leader is self._server and self._server.log is self
+
+    async def propose(self, command: Any, *, deadline: float = 5.0) -> Any:
+        await asyncio.sleep(0.002)
+        return Committed(self._cluster.commit(command)) if self._leads else NotCommitted("this server does not lead")
+
+    async def barrier(self, *, deadline: float = 5.0) -> None:
+        if not self._leads:
+            raise NotLeader("this server does not lead")
+
+    def announce(self, index: int) -> None:
+        """Followers have each commit at once."""
+
+    async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
+        return self._leads and self._cluster.hand_over()
+
+    async def status(self) -> RaftStatus:
+        index = self.state.index
+        last = {"last_index": index, "last_term": self.leadership.term}
+        peers = {
+            name: PeerStatus(connected=is_linked, voter=True, last_contact=0.02, steady_for=60.0, **last)
+            for name, is_linked in self.leadership.peers.items()
+        }
+        return RaftStatus(
+            leadership=self.leadership,
+            commit_index=index,
+            applied_index=index,
+            running_for=60.0,
+            contact_max=0.3,
+            peers=peers,
+            **last,
+        )

@@ -1,0 +1,138 @@
+"""A machine with the real workload agent, seen from outside: files, identities at the sockets, and metrics."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from caserver.client.client import ClientError, ClientSettings
+from caserver.client.runtime import Runtime
+from caserver.telemetry.metrics import WORKLOAD_PROBLEM
+from caserver.workload.process import Agent, Machine, first_join
+from caserver.workload.settings import Settings, read_settings
+from tests.sim.mesh.clocks import MachineClock
+from tests.sim.mesh.cluster import URLS
+from tests.sim.mesh.network import Uplink
+from tests.sim.mesh.threads import Condition, Lock, Workers, in_thread
+from tests.sim.mesh.verifiers import Certificates, certificate, from_pem
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.world import World
+
+_RESTART = 5.0  # seconds until the service manager starts an agent that has failed
+
+
+class Held(NamedTuple):
+    """The identity of one service."""
+
+    chain: Certificates
+    roots: Certificates
+
+
+class Host:
+    """``kind`` is ``joined``, ``token`` or ``token and state_file``."""
+
+    def __init__(self, world: World, name: str, kind: str, services: Sequence[str]) -> None:
+        self._world, self.name, self.kind, self.services = world, name, kind, services
+        self.given = set(services)  # by the operator
+        self.id = ""  # of its latest join string
+        self.disk = world.directory / name
+        self.disk.mkdir()
+        self.clock = MachineClock(world.loop)
+        self.uplink = Uplink(world, name, self.clock, partial(world.witness.received, self))
+        self.images: list[tuple[Path, str]] = []  # copies of the disk, each with ``id``
+        self.process = None
+        self.agent: Agent | None = None
+
+    def __repr__(self) -> str:
+        return self.name
+
+    def start(self) -> None:
+        if self.process is None:
+            self.clock.boot()
+            self.process = self._world.process(self.name)
+            self._world.witness.started(self)
+            self._world.spawn(self.process, self._run())
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self._world.kill(self.process)
+            self.process = self.agent = None
+
+    def reload(self) -> None:
+        if self.agent is not None:
+            self._world.witness.started(self)
+            self.agent.reload()
+
+    def save_image(self) -> None:
+        image = self.disk.with_suffix(f".{len(self.images)}")
+        self.images.append((shutil.copytree(self.disk, image, symlinks=True), self.id))
+
+    def take_disk(self, source: Path) -> None:
+        """Replace the disk of a stopped host by a copy of another one."""
+        shutil.rmtree(self.disk)
+        shutil.copytree(source, self.disk, symlinks=True)
+        self._world.witness.forget(self)
+
+    def _settings(self) -> Settings:
+        if self.kind == "joined":
+            flags = {"join_file": f"{self.disk}/join", "state_dir": f"{self.disk}/state"}
+        else:
+            flags = {"token_file": f"{self.disk}/token", "servers": list(URLS)}
+            flags |= {"state_file": f"{self.disk}/state"} if "state_file" in self.kind else {}
+        workloads = {each: {"directory": f"{self.disk}/run/{each}"} for each in self.services}
+        return read_settings([], client=ClientSettings(), flags=flags, workloads=workloads)
+
+    async def _run(self) -> None:
+        world, process = self._world, self.process
+        runtime = Runtime(
+            clock=self.clock,
+            entropy=world.parts.entropy(self, world.entropy()),
+            start_thread=lambda work, _name: world.spawn(process, in_thread(work)),
+            condition=Condition,
+            lock=Lock,
+            client=self.uplink.client,
+        )
+        feed = partial(world.parts.feed, subscribers=[lambda _: world.look_soon()])
+        machine = Machine(runtime, Workers(), configure_logs=lambda _: None, feed=feed)
+        while self.agent is None:
+            try:
+                settings = await first_join(self._settings(), machine)
+            except ClientError as exc:
+                world.note(f"{self} cannot run: {exc}")
+                await asyncio.sleep(_RESTART)
+            else:
+                self.agent = Agent(self._settings, {}, machine)
+        await self.agent.run(settings)
+
+    def healthy(self) -> list[str]:
+        """Return the services for which the agent reports health: ready, and no problem."""
+        readings = self.agent.readings() if self.agent else ()
+        return [each.labels["service"] for each in readings if each.metric == WORKLOAD_PROBLEM and not each.value]
+
+    def at_socket(self, service: str) -> Held | None:
+        identities = self.agent and self.agent.identities
+        if not identities or identities.bundle is None:
+            return None
+        chain = identities.leaves[service].chain if service in identities.leaves else ()
+        return Held(tuple(map(certificate, chain)), tuple(map(certificate, identities.bundle.roots)))
+
+    def in_files(self, service: str) -> Held | None:
+        directory = f"{self.disk}/run/{service}"
+        try:
+            return Held(from_pem(_read(f"{directory}/cert.pem")), from_pem(_read(f"{directory}/roots.pem")))
+        except FileNotFoundError:
+            return None
+
+
+def _read(path: str) -> str:
+    descriptor = os.open(path, os.O_RDONLY)  # several times as fast as pathlib
+    try:
+        return os.read(descriptor, 1 << 16).decode()
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,125 @@
+"""The operator, who uses the HTTP API as the commands do, and follows the manual."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from caserver.client import ca_health
+from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
+from caserver.fields import Secret
+from tests.sim.mesh.clocks import MachineClock
+from tests.sim.mesh.cluster import MANAGEMENT, NAMES
+from tests.sim.mesh.network import Uplink
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.host import Host
+    from tests.sim.mesh.world import World
+
+_SHORTENING = 7  # seconds between the two steps of ``withdraw``
+_COMMAND = re.compile(
+    r"caserver connect ca (rotate|undo|withdraw)( -force-without-cross-signing)?(?: ([0-9a-f:]{8,}))?"
+)
+
+
+class Backup(NamedTuple):
+    snapshot: bytes
+    withdrawn: int  # number of roots that were withdrawn before it
+
+
+class Operator:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._uplink = Uplink(world, "operator", MachineClock(world.loop))
+        self._deleted: list[str] = []
+        self.backups: list[Backup] = []
+
+    def call(self, method: str, path: str, body: Any = None, *, at: str = "", **query: str) -> Answer:
+        world = self._world
+        at = at or world.noise.choice([each.name for each in world.cluster.linked] or NAMES)
+        settings = ClientSettings(f"https://{at}:8501", Secret(MANAGEMENT), verify=False)
+        data = json.dumps(body).encode() if isinstance(body, dict) else body
+        return self._uplink.client(settings).call(method, path, query=query, body=data)
+
+    # -- hosts
+
+    def admit(self, host: Host) -> None:
+        """Put a new join string or token on the disk of a host."""
+        if host.kind == "joined":
+            answer = self.call("PUT", "/v1/acl/join-token", {"Services": host.services}).json()
+            host.id = answer["ID"]
+            (host.disk / "join").write_text(answer["Join"])
+        else:
+            body = {"ServiceIdentities": [{"ServiceName": each} for each in host.services]}
+            (host.disk / "token").write_text(self.call("PUT", "/v1/acl/token", body).json()["SecretID"])
+        host.given |= {*host.services}
+
+    def delete(self, host_id: str) -> None:
+        self.call("DELETE", f"/v1/acl/host/{host_id}")
+        self._deleted.append(host_id)
+
+    def compare_hosts(self) -> None:
+        """Delete hosts that a restore has brought back, and let those join that the servers do not list."""
+        listed = [each["ID"] for each in self.call("GET", "/v1/acl/hosts").json()]
+        for each in listed:
+            if each in self._deleted:
+                self.delete(each)
+        for host in self._world.hosts:
+            if host.id and (host.id not in listed or host.id in self._deleted):
+                self.admit(host)
+                host.reload()
+
+    # -- roots
+
+    def change(self, verb: str, root: str = "", *, force: bool = False, now: bool = False) -> None:
+        query = ({"root": root} if root else {}) | ({"without-cross-signing": "true"} if force else {})
+        if verb == "withdraw" and not now:
+            with suppress(ClientError):
+                if self.call("PUT", "/v1/connect/ca/withdraw", shorten="true", **query).json()["Effect"] == "store":
+                    self._world.pass_time(_SHORTENING)
+        self.call("PUT", f"/v1/connect/ca/{verb}", **query)
+
+    def distrust(self) -> str:
+        """Distrust the active root, and return its ID."""
+        root = self.call("GET", "/v1/connect/ca/roots").json()["ActiveRootID"]
+        self.change("distrust", root)
+        return root
+
+    def back_up(self) -> None:
+        self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, len(self._world.witness.withdrawn)))
+
+    def follow_ready(self) -> bool:
+        """Run a command that ``ready`` names; return whether there was one. ``doctor`` must name it, too."""
+        world = self._world
+        reasons = " ".join(each["Reason"] for name in NAMES for each in self._problems("/v1/status/ready", name))
+        if (found := _COMMAND.search(reasons)) is None:
+            return False
+        checks = ca_health.check_problems("CA", self._problems("/v1/operator/autopilot/health", ""))
+        world.check("named", found[0] not in str(checks) and f"doctor does not name {found[0]}: {checks}")
+        world.event(f"ready names {found[1]}")
+        world.witness.is_abrupt = True
+        self.change(found[1], found[3], force=bool(found[2]))
+        return True
+
+    def follow_agents(self) -> bool:
+        """Run the commands that an agent names; return whether one does.
+
+        At level 1, agents take each removed root for a withdrawn one. A restored cluster cannot know that.
+        """
+        problems = (host.agent.problem(host.services[0]) for host in self._world.hosts if host.agent)
+        if self._world.plan.level > 1 or not any("distrust and withdraw" in each for each in problems):
+            return False
+        self._world.event("exempt: only agents name the command, after level 1")
+        self._world.witness.is_abrupt = True
+        self.change("withdraw", self.distrust())
+        return True
+
+    def _problems(self, path: str, at: str) -> list[dict[str, str]]:
+        try:
+            return self.call("GET", path, at=at).json().get("Degraded", [])
+        except UnexpectedResponse as exc:
+            if not exc.text.startswith("{"):
+                raise
+            return json.loads(exc.text).get("Degraded", [])

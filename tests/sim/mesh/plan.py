@@ -1,0 +1,68 @@
+"""The course of one run, drawn from its seed."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from caserver.internode.releases import HIGHEST_LEVEL
+from tests.sim.mesh.changes import CHANGES, Change
+from tests.sim.mesh.clocks import DAY, HOUR
+from tests.sim.mesh.faults import CLOCKS, OTHERS, Fault
+
+EPISODES = 8
+
+
+@dataclass(frozen=True)
+class Episode:
+    """Faults begin, the operator changes something, the faults end, the mesh recovers, and quiet time follows."""
+
+    faults: Sequence[Fault] = ()
+    change: Change | None = None
+    seconds: float = 35  # from the change to the end of the faults
+    quiet: float = 0  # seconds
+    lead: float = 0  # seconds from the faults to the change; negative if the change comes first
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    episodes: Sequence[Episode]
+    level: int = HIGHEST_LEVEL
+    leaf_hours: int = 72
+    rotation_days: int = 0  # of AutoRotate
+    checks_https_dates: bool = False  # otherwise the certificates of HTTPS are valid at any time
+
+    @property
+    def ca_config(self) -> dict[str, object]:
+        automatic = {"auto_rotate": True, "rotation_period": f"{24 * self.rotation_days}h"}
+        return {"leaf_cert_ttl": f"{self.leaf_hours}h"} | (automatic if self.rotation_days else {})
+
+
+def drawn(seed: int, episodes: int = EPISODES) -> Plan:
+    """Return the plan of a seed. With fewer episodes, it is the beginning of the same run."""
+    chance = random.Random(f"plan {seed}")
+    level = chance.choice((1, 2, *[HIGHEST_LEVEL] * 6))
+    leaf_hours = chance.choice((72, 72, 72, 168, 720))
+    rotation_days = chance.choice((0, 0, 14, 30)) if level > 1 else 0
+    checks_https_dates = chance.random() < 0.3
+    return Plan(
+        seed,
+        [_episode(chance, leaf_hours) for _ in range(episodes)],
+        level,
+        leaf_hours,
+        rotation_days,
+        checks_https_dates,
+    )
+
+
+def _episode(chance: random.Random, leaf_hours: int) -> Episode:
+    faults = chance.sample(CLOCKS, chance.random() < 0.45) + chance.sample(OTHERS, chance.choice((0, 0, 1, 1, 2)))
+    return Episode(
+        faults,
+        chance.choice(CHANGES) if not faults or chance.random() < 0.7 else None,
+        chance.choice((3, 35, 35, 80, 80, 2 * DAY, 5 * DAY)) if faults else 0,
+        chance.choice((0, 0.3, 1.5, 2.2, 4, 4, 5)) * leaf_hours * HOUR,
+        chance.choice((-10, -1, 0, 5, 70)) if faults else 0,
+    )

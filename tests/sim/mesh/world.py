@@ -1,0 +1,282 @@
+"""Runs a whole mesh on virtual time: servers, workload agents, programs without an agent, and an operator."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import os
+import random
+import tempfile
+import traceback
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import copy_context
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from caserver.client.client import ClientError
+from caserver.client.feed import Feed
+from tests.sim.loop import OWNER, Process
+from tests.sim.mesh.clocks import DAY, HOUR, MeshLoop
+from tests.sim.mesh.cluster import Cluster
+from tests.sim.mesh.host import Host
+from tests.sim.mesh.operator import Operator
+from tests.sim.mesh.plan import Episode, Plan
+from tests.sim.mesh.programs import Programs
+from tests.sim.mesh.threads import block, in_thread
+from tests.sim.mesh.witness import NOTICE, Witness
+from tests.testkit.fakes import SeededEntropy
+
+RECOVERY = 120.0  # seconds
+_AWAKE = 3.0  # seconds between two skips; agents look at their clocks every 2
+_HOSTS = (
+    ("a", "joined", ["web", "api"]),
+    ("b", "joined", ["db"]),
+    ("c", "token", ["queue", "mail"]),
+    ("d", "token and state_file", ["search"]),
+)
+
+
+@dataclass(frozen=True)
+class Parts:
+    """The parts that a planted bug replaces."""
+
+    feed: Callable[..., Feed] = Feed
+    entropy: Callable[[Host, Any], Any] = lambda _host, entropy: entropy
+    server_tasks: tuple[Callable[..., Coroutine[Any, Any, None]], ...] = ()  # each gets log and clock
+
+
+@dataclass(frozen=True)
+class Report:
+    violation: str  # begins with the name of the invariant; empty if all have held
+    days: float
+    counts: Counter[str]
+    trace: list[str]
+
+    @property
+    def digest(self) -> str:
+        return hashlib.sha256("".join(self.trace).encode()).hexdigest()[:16]
+
+
+class World:
+    def __init__(self, plan: Plan, parts: Parts, loop: MeshLoop, directory: Path) -> None:
+        self.plan, self.parts, self.loop, self.directory = plan, parts, loop, directory
+        # Separate, so that another number of requests does not change the faults of a seed.
+        self.chance, self.noise = random.Random(f"faults {plan.seed}"), random.Random(f"noise {plan.seed}")
+        self.context = copy_context()
+        self.counts, self.trace = Counter[str](), list[str]()
+        self.verdict: asyncio.Future[str] = loop.create_future()
+        self._names: dict[Process | None, str] = {}
+        self.witness = Witness(self)
+        self.cluster = Cluster(self)
+        self.hosts = [Host(self, *each) for each in _HOSTS]
+        self.copies: list[Host] = []  # they run until the end of their episode
+        self.operator, self.programs = Operator(self), Programs(self)
+        self.chores: list[Callable[[], None]] = []
+        self.has_faults = False
+        self.busy_until = 0.0  # a message is on its way, and a skip would make it hours old
+        self._next_look: asyncio.TimerHandle | None = None
+
+    # -- processes
+
+    def entropy(self) -> SeededEntropy:
+        return SeededEntropy(self.noise.getrandbits(64))
+
+    def process(self, name: str) -> Process:
+        self.note(f"{name} starts")
+        self._names[process := Process()] = name
+        return process
+
+    def spawn(self, process: Process, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = self.loop.create_task(work, context=process.context.copy())
+        task.add_done_callback(self._ended, context=self.context)
+        return task
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled() and task.exception() and task.owner.alive:
+            self.fail("exception", "".join(traceback.format_exception(task.exception())))
+
+    def kill(self, process: Process) -> None:
+        self.note(f"{self._names[process]} is killed")
+        process.alive = False
+        process.cancel_tasks()
+        self.loop.go_on(process)
+
+    # -- records
+
+    def note(self, text: str) -> None:
+        if not self.verdict.done():
+            text = text.replace(str(self.directory), "")
+            self.trace.append(f"day {self.loop.time() / DAY:.2f} {self.loop.lived:.3f} {text}\n")
+
+    def logged(self, text: str, *, has_exception: bool) -> None:
+        owner = OWNER.get()
+        if owner is None or owner.alive:
+            self.note(f"{self._names.get(owner)} logs: {text}")
+            if has_exception:
+                self.fail("exception", f"{text}\n{traceback.format_exc()}")
+
+    def event(self, name: str) -> None:
+        self.note(f"== {name}")
+        self.counts[name] += 1
+
+    def check(self, invariant: str, fault: object) -> None:
+        self.counts[f"checked: {invariant}"] += 1
+        if fault:
+            self.fail(invariant, str(fault))
+
+    def fail(self, invariant: str, fault: str) -> None:
+        self.note(f"== {invariant}: {fault}")
+        if not self.verdict.done():
+            self.verdict.set_result(f"{invariant}: {fault}")
+
+    def has_wrong_servers(self) -> bool:
+        """Whether an agent may still go by the wrong clock of a server."""
+        clocks = (each.clock for each in self.cluster.servers.values())
+        return any(each.error or self.loop.lived < each.set_at + NOTICE for each in clocks)
+
+    def look_soon(self, seconds: float = 0.005) -> None:
+        """Check the invariants when the agents have written their files."""
+        if self._next_look is not None:
+            self._next_look.cancel()
+        self._next_look = self.loop.call_later(seconds, self._look, context=self.context)
+
+    def _look(self) -> None:
+        self.witness.look()
+        self.programs.look()
+        self.look_soon(1.0)
+
+    # -- the story, in a thread
+
+    def live(self) -> None:
+        for server in self.cluster.servers.values():
+            server.start()
+        self._wait(4)
+        for host in self.hosts:
+            self.operator.admit(host)
+            host.start()
+        self._wait(3)
+        self.witness.is_calm = True
+        for episode in self.plan.episodes:
+            self.programs.fetch()
+            self.operator.back_up()
+            for host in self.hosts:
+                host.save_image()
+            self._disturb(episode)
+            self._recover()
+            self.pass_time(episode.quiet)
+        self.verdict.set_result("")
+
+    def _disturb(self, episode: Episode) -> None:
+        self.witness.is_calm = False
+        if episode.lead < 0:
+            self._change(episode)
+            self._wait(-episode.lead)
+        with ExitStack() as faults:
+            for fault in episode.faults:
+                self.event(f"fault: {fault.__name__}")
+                faults.enter_context(contextmanager(fault)(self))
+                self.has_faults = True
+            if episode.lead >= 0 and episode.change:
+                self._wait(episode.lead)
+                self._change(episode)
+            self.pass_time(episode.seconds)
+        for each in self.copies:
+            each.kill()
+        self.note("== the faults have ended")
+
+    def _change(self, episode: Episode) -> None:
+        if episode.change is not None:
+            self.note(f"== {episode.change.__name__} begins")
+            try:
+                episode.change(self)
+            except ClientError as exc:
+                self.note(f"== {exc}")
+                self.counts["change refused or unanswered"] += 1
+            else:
+                self.counts[f"change: {episode.change.__name__}"] += 1
+
+    def _recover(self) -> None:
+        """Do the chores and the commands that ``ready`` names. The two minutes begin anew after each."""
+        end, commands, failure = self.loop.lived + RECOVERY, 0, ""
+        while (left := end - self.loop.lived) > 0:
+            self._wait(min(left, 5 if self.chores else 20))
+            try:
+                while self.chores:
+                    self.chores[0]()
+                    del self.chores[0]
+                    end = self.loop.lived + RECOVERY
+                if commands < 3 and (self.operator.follow_ready() or self.operator.follow_agents()):
+                    end, commands = self.loop.lived + RECOVERY, commands + 1
+                failure = ""
+            except ClientError as exc:
+                self.note(failure := f"== the operator cannot repair the mesh: {exc}")
+        self.check("recovered", failure or self.witness.damage())
+        self.witness.is_calm, self.witness.is_abrupt, self.has_faults = True, False, False
+        self.programs.fetch()
+
+    def pass_time(self, seconds: float) -> None:
+        """Live through a time. Most of a long one is skipped, in steps that let no renewal come too late."""
+        end = self.loop.time() + seconds
+        if not self.witness.is_calm:
+            self._wait(min(seconds, 80))
+        while (left := end - self.loop.time()) > _AWAKE:
+            while self.loop.time() < self.busy_until:
+                self._wait(0.05)
+            self.loop.skip(min(left, self.noise.uniform(0.2, 0.35) * self.plan.leaf_hours * HOUR))
+            self._wait(_AWAKE)
+            if self.witness.is_calm:
+                self.programs.fetch()
+
+    def _wait(self, seconds: float) -> None:
+        block(asyncio.sleep(seconds))
+
+    def run(self) -> str:
+        """Run the plan until its end or a violation, and end all processes."""
+        self.loop.set_exception_handler(lambda _, context: self.logged(context["message"], has_exception=True))
+        self.spawn(self.process("operator"), in_thread(self.live))
+        violation = self.loop.run_until_complete(self.verdict)
+        for each in self._names:
+            self.kill(each)
+        self.loop.run_until_complete(asyncio.sleep(0.5))
+        return violation
+
+
+@contextmanager
+def _logging_into(world: World) -> Iterator[None]:
+    def of_structlog(_logger: object, _level: str, event: Any) -> Any:
+        world.logged(" ".join(map(str, event.values())), has_exception="exc_info" in event)
+        raise structlog.DropEvent
+
+    def of_logging(record: logging.LogRecord) -> bool:
+        if record.levelno >= logging.WARNING:
+            world.logged(record.getMessage(), has_exception=bool(record.exc_info))
+        return False
+
+    former, logger = structlog.get_config(), logging.getLogger("caserver.client")
+    wrapper = structlog.make_filtering_bound_logger("warning")
+    structlog.configure(processors=[of_structlog], wrapper_class=wrapper, cache_logger_on_first_use=False)
+    logger.addFilter(of_logging)
+    try:
+        yield
+    finally:
+        logger.removeFilter(of_logging)
+        structlog.configure(**former)
+
+
+def simulate(plan: Plan, parts: Parts | None = None) -> Report:
+    """Run one plan."""
+    memory = "/dev/shm"  # noqa: S108 - agents flush each file, which is slow on a disk
+    loop = MeshLoop()
+    with tempfile.TemporaryDirectory(dir=memory if os.access(memory, os.W_OK) else None) as directory:
+        world = World(plan, parts or Parts(), loop, Path(directory))
+        try:
+            with _logging_into(world):
+                return Report(world.run(), loop.time() / DAY, world.counts, world.trace)
+        finally:
+            loop.close()
