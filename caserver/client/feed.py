@@ -19,7 +19,18 @@ from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities, Leaf, read_leaf
 from caserver.client.model.answer import Shown, read_shown
 from caserver.client.model.clocks import Now
-from caserver.client.model.step import Event, Failed, Refused, Signed, Step, begin, check, step, time_problem
+from caserver.client.model.step import (
+    Event,
+    Failed,
+    Refused,
+    Signed,
+    Step,
+    begin,
+    check,
+    root_problem,
+    step,
+    time_problem,
+)
 from caserver.client.servers import Servers, is_outage
 from caserver.environment import Clock, Entropy, PrivateKey
 from caserver.pki.csr import make_csr
@@ -107,7 +118,7 @@ class Feed:
         """Return why the last attempt to get a leaf for this service failed, or why it is invalid; empty if all is well."""
         with self._changed:
             failure = next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN))), "")
-            return failure or time_problem(self._memory, service, self._now())
+            return failure or time_problem(self._memory, service, self._now()) or root_problem(self._memory, service)
 
     def close(self) -> None:
         """End the threads. The identities stay as they are."""

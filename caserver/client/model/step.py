@@ -51,6 +51,8 @@ class Memory(Struct, frozen=True):
     ca: KnownCA | None = None  # of its leaves
     next_ca: KnownCA | None = None  # of the servers, if that is another one; it takes over with its first leaf
     shown: Shown | None = None  # the last answer
+    shown_at: float = -inf  # monotonic
+    has_missed: bool = False  # a part of the present handover, so other clients may have dropped the lost roots
     clock: ServerClock = ServerClock()
     started_at: float | None = None  # monotonic; of a new process, until it knows as much as the other clients
     due: Mapping[str, float] = {}  # monotonic time of the next order for each service
@@ -123,7 +125,16 @@ def time_problem(memory: Memory, name: str, now: Now) -> str:
     return ""
 
 
+def root_problem(memory: Memory, name: str) -> str:
+    """Return why other clients may reject the leaf of a service, although its own roots accept it; empty if they do not."""
+    used = memory.services.get(name, Service()).used
+    if memory.has_missed and used is not None and not used.is_listed:
+        return "a restore has lost the root of the leaf, and other hosts may have dropped it; wait for the next leaf"
+    return ""
+
+
 def _answered(memory: Memory, shown: Shown, now: Now) -> Memory:
+    memory = _resumed(memory, shown, now)
     is_starting = memory.started_at is not None and now.monotonic < memory.started_at + STEP
     before, clock = ca_of(shown, memory.ca, memory.wanted), memory.clock.answered(shown.time, now)
     jump = memory.clock.jump(shown.time, now)
@@ -139,7 +150,18 @@ def _answered(memory: Memory, shown: Shown, now: Now) -> Memory:
         window = shown.window if memory.started_at is None else 0.0  # a new process may end soon
         services = {name: leaves.following(each, shown.signing, window, now) for name, each in services.items()}
     ours, other = (ca, None) if before is memory.ca else (memory.ca, ca)
+    has_missed = ca.lost is not None and (memory.has_missed or max(jump, now.monotonic - memory.shown_at) > STEP)
+    memory = replace(memory, shown_at=now.monotonic, has_missed=has_missed)
     return replace(memory, services=services, ca=ours, next_ca=other, shown=shown, clock=clock, started_at=None)
+
+
+def _resumed(memory: Memory, shown: Shown, now: Now) -> Memory:
+    """Read a stored handover again at the first answer, by the clock that is nearer to it. The other one may be wrong."""
+    trust = memory.identities.trust
+    if memory.shown is not None or trust is None or (saved := trust.handover) is None:
+        return memory
+    time = min(now.wall, shown.time, key=lambda each: abs(each - saved.move_at))
+    return replace(memory, ca=from_trust(trust, memory.identities.bundle, Now(now.monotonic, time)))
 
 
 def _signed(memory: Memory, event: Signed, now: Now) -> Memory:

@@ -9,7 +9,7 @@ from caserver.client.leaf import read_leaf
 from caserver.client.model.answer import Root, Shown
 from caserver.client.model.chains import LEAD
 from caserver.client.model.clocks import Now
-from caserver.client.model.step import Failed, Signed, begin, step, time_problem
+from caserver.client.model.step import Failed, Signed, begin, root_problem, step, time_problem
 from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from tests.testkit.keys import key_pem
@@ -150,6 +150,28 @@ def test_a_chain_keeps_the_link_to_a_restored_root():
     client.after(0, roots=(OLD,))
 
     assert (len(client.leaf.chain), client.memory.has_lost_root) == (2, True)
+
+
+@pytest.mark.parametrize("clock", ["host", "follower"])
+def test_a_start_under_a_clock_ahead_continues_a_handover(clock):
+    client = Client(roots=(NEW,))
+    client.index = 0
+    client.after(0, roots=(OLD,))
+    setattr(client, clock, 2 * HOUR)
+
+    assert client.restart().after(10).due_in >= 35
+    assert client.sign().after(60).memory.has_lost_root
+    assert not client.after(700).memory.has_lost_root
+
+
+@pytest.mark.parametrize(("silence", "is_reported"), [(36, False), (HOUR, True)])
+def test_a_client_that_hears_late_of_a_restore_reports_its_leaf(silence, is_reported):
+    client = Client(roots=(NEW,))
+    client.index = 0
+    client.after(silence, roots=(OLD,)).after(25)
+
+    assert bool(root_problem(client.memory, "web")) == is_reported
+    assert not root_problem(client.sign().memory, "web")
 
 
 def test_a_link_leaves_the_chain_before_it_expires_also_without_servers():
