@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 
 from caserver.internode.releases import HIGHEST_LEVEL
 from tests.sim.mesh.host import Host
+from tests.sim.mesh.operator import Backup
 
 if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 Change = Callable[["World"], None]
+_QUERY = 27  # seconds of a blocking query
 _REISSUE = 45  # seconds: the window of a small mesh, and the time for services to reload
 
 
@@ -48,17 +50,22 @@ def withdraw_at_once(world: World) -> None:
 
 
 def restore(world: World) -> None:
-    backup = world.chance.choice(world.operator.backups)
+    backup = _backup(world)
     world.chores.append(world.operator.compare_hosts)
     world.operator.call("PUT", "/v1/snapshot", backup.snapshot)
 
 
 def restore_into_new_cluster(world: World) -> None:
-    backup = world.chance.choice(world.operator.backups)
+    backup = _backup(world)
     world.cluster.begin_anew(backup.snapshot)
     world.chores.append(world.operator.compare_hosts)
-    if backup.withdrawn < len(world.witness.withdrawn):
+    if world.witness.withdrawn - backup.withdrawn:
         world.chores.append(lambda: withdraw_at_once(world))
+
+
+def _backup(world: World) -> Backup:
+    world.pass_time(_QUERY)  # after a skip, the last answer to each agent seems hours old
+    return world.chance.choice(world.operator.backups)
 
 
 def upgrade(world: World) -> None:

@@ -102,27 +102,27 @@ def older_disk(world: World) -> Iterator[None]:
 
 
 def host_clock(world: World) -> Iterator[None]:
-    return _wrong_clocks(world, [world.chance.choice(world.hosts)])
+    return wrong_clocks(world, [world.chance.choice(world.hosts)])
 
 
 def server_clock(world: World) -> Iterator[None]:
-    return _wrong_clocks(world, _servers(world)[:1])
+    return wrong_clocks(world, _servers(world)[:1])
 
 
 def all_server_clocks(world: World) -> Iterator[None]:
     """In some runs, a host has the same wrong source of time."""
     hosts = world.chance.sample(world.hosts, world.chance.random() < 0.3)
-    return _wrong_clocks(world, [*world.cluster.servers.values(), *hosts])
+    return wrong_clocks(world, [*world.cluster.servers.values(), *hosts])
 
 
-def _wrong_clocks(world: World, machines: Sequence[Host | Server]) -> Iterator[None]:
+def wrong_clocks(world: World, machines: Sequence[Host | Server], seconds: float = 0) -> Iterator[None]:
     def set_to(error: float) -> None:
         world.note(f"the clocks of {[each.name for each in machines]} are {error:+} s ahead")
         for each in machines:
             each.clock.set(error)
         world.cluster.refresh()
 
-    set_to(world.chance.choice(_JUMPS) * world.chance.choice((1, 1, -1)))
+    set_to(seconds or world.chance.choice(_JUMPS) * world.chance.choice((1, 1, -1)))
     if world.chance.random() < 0.5:
         _restart(machines)
     yield

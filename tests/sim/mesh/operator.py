@@ -26,7 +26,7 @@ _COMMAND = re.compile(
 
 class Backup(NamedTuple):
     snapshot: bytes
-    withdrawn: int  # number of roots that were withdrawn before it
+    withdrawn: frozenset[bytes]  # before it
 
 
 class Operator:
@@ -88,13 +88,14 @@ class Operator:
         return root
 
     def back_up(self) -> None:
-        self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, len(self._world.witness.withdrawn)))
+        self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, frozenset(self._world.witness.withdrawn)))
 
     def follow_ready(self) -> bool:
         """Run a command that ``ready`` names; return whether there was one. ``doctor`` must name it, too."""
         world = self._world
-        reasons = " ".join(each["Reason"] for name in NAMES for each in self._problems("/v1/status/ready", name))
-        if (found := _COMMAND.search(reasons)) is None:
+        problems = [each for name in NAMES for each in self._problems("/v1/status/ready", name)]
+        found = _COMMAND.search(" ".join(each["Reason"] for each in problems))
+        if found is None or any(each["Code"] == "ClockSkew" for each in problems):  # that one says to wait
             return False
         checks = ca_health.check_problems("CA", self._problems("/v1/operator/autopilot/health", ""))
         world.check("named", found[0] not in str(checks) and f"doctor does not name {found[0]}: {checks}")

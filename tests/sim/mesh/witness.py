@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 NOTICE = 70.0  # seconds until an agent reports silent servers: 36 for its own, 30 for the others
 FILES = 5.5  # seconds between two checks of the files by the agent
+_HEARING = 1.5  # seconds; agents pause for one between two blocking queries
 _WRITING = 0.1  # seconds from an answer to the files
 
 
@@ -35,11 +36,9 @@ class _Seen:
     """The past of one disk. Times are those of ``MeshLoop.lived``."""
 
     started_at: float = 0.0
-    answered_at: float = -1.0  # when it got its latest roots
-    news: int = -1  # number of abrupt changes that it had heard of by then
+    news: int = -1  # number of abrupt changes that it has heard of
     news_at: float = 0.0
     dropped: set[Certificate] = field(default_factory=set)  # withdrawn roots that it has had, and removed
-    had: set[Certificate] = field(default_factory=set)
     held: dict[tuple[str, str], Held] = field(default_factory=dict)  # by service and place
     edited: dict[str, float] = field(default_factory=dict)  # by service
 
@@ -54,6 +53,8 @@ class Witness:
         self._roots_index = 0
         self._ever_listed: set[Certificate] = set()
         self.withdrawn: set[Certificate] = set()
+        self._recorded: set[Certificate] = set()  # withdrawn by the present cluster, above level 1
+        self._withdrawn_at = 0.0
         self.is_abrupt = False  # the operator does something that the manual says breaks hosts until they hear of it
         self.abrupt: list[float] = []  # times of such changes of the roots
         self.breaks = 0  # changes after which programs without an agent must fetch roots and leaves again
@@ -75,9 +76,13 @@ class Witness:
         self._world.note(f"== {type(command).__name__}: roots {self.roots}, chain {chain}")
         self._world.counts[f"roots changed by {type(command).__name__ if command else 'a new cluster'}"] += 1
         if is_withdrawal := isinstance(command, PruneRoots) and bool(command.request_id):
-            self.withdrawn |= {*before} - {*self.roots}
-        if command is not None and (back := self.withdrawn & ({*self.roots} - {*before})):
-            self._world.check("withdrawn", state.level > 1 and f"the servers list {back} again")
+            gone, self._withdrawn_at = {*before} - {*self.roots}, self._loop.lived
+            self.withdrawn |= gone
+            self._recorded |= gone if state.level > 1 else set()
+        if command is None:
+            self._recorded.clear()
+        else:
+            self._check_returned(self.withdrawn & ({*self.roots} - {*before}))
         is_restore = command is None or isinstance(command, RestoreCommit)
         leader = self._world.cluster.leader
         if is_abrupt := self.is_abrupt or is_restore or abs(leader.clock.error) > 30:
@@ -86,13 +91,18 @@ class Witness:
         self.shortenings += type(command).__name__ == "DropLinks"
         self.rotations += isinstance(command, ActivateRoot)
 
+    def _check_returned(self, roots: set[Certificate]) -> None:
+        self._world.check("withdrawn", roots & self._recorded and f"the servers list {roots} again")
+        if roots and self._world.plan.level == 1:
+            self._world.event("exempt: a restore undoes a withdrawal of level 1")
+            self.withdrawn -= roots
+
     def received(self, host: Host, path: str, body: bytes) -> None:
         if path.endswith("/roots"):
             seen, now = self._seen[host], self._loop.lived
-            if {from_pem(each["RootCert"])[0] for each in json.loads(body)["Roots"] or ()} == {*self.roots}:
-                if seen.news != len(self.abrupt):
-                    seen.news, seen.news_at = len(self.abrupt), now
-                seen.answered_at = now
+            roots = {from_pem(each["RootCert"])[0] for each in json.loads(body)["Roots"] or ()}
+            if roots == {*self.roots} and seen.news != len(self.abrupt):
+                seen.news, seen.news_at = len(self.abrupt), now
         elif path.endswith("/join"):
             self._check_given(host, {each["ServiceName"] for each in json.loads(body)["ServiceIdentities"]})
         elif path.endswith("/sign"):
@@ -158,7 +168,10 @@ class Witness:
 
     def _check_change(self, host: Host, name: str, before: Held | None, held: Held) -> None:
         check, seen, roots = self._world.check, self._seen[host], {*held.roots}
-        foreign, back = roots - self._ever_listed, (roots - {*(before.roots if before else ())}) & seen.dropped
+        foreign, back = (
+            roots - self._ever_listed,
+            (roots - {*(before.roots if before else ())}) & seen.dropped & self.withdrawn,
+        )
         check("foreign", foreign and f"{name} trusts {foreign}, which no server has listed")
         check("withdrawn", back and f"{name} trusts {back} again")
         if before is None:
@@ -177,8 +190,10 @@ class Witness:
             world.counts["exempt: host and server both have a wrong clock"] += 1
             return
         world.check("health", fault and f"{name} reports health, but {fault}")
-        if self.withdrawn and self.is_calm:
-            kept = self.withdrawn.intersection(held.roots)
+        # A new cluster does not know former withdrawals until the operator has repeated them.
+        known = self.withdrawn if self.is_calm else self._recorded
+        if known and self._loop.lived > self._withdrawn_at + _HEARING:
+            kept = known.intersection(held.roots)
             world.check("withdrawn", kept and f"{name} still trusts {kept}")
         self.healthy.setdefault(held, name)
 

@@ -1,0 +1,72 @@
+"""The mesh keeps its invariants, and its simulator finds planted bugs."""
+
+from collections import Counter
+
+import pytest
+
+from tests.sim.mesh import changes, faults
+from tests.sim.mesh.clocks import DAY, YEAR
+from tests.sim.mesh.plan import Episode, Plan, drawn
+from tests.sim.mesh.planted import PLANTED
+from tests.sim.mesh.world import simulate
+from tests.testkit.seeds import seeded
+
+
+def follower_ahead(world):
+    """Each follower in turn, so that it is the server of some agent."""
+    for server in [each for each in world.cluster.linked if each is not world.cluster.leader]:
+        for error, seconds in ((10 * DAY, 35), (0, 30)):
+            server.clock.set(error)
+            world.cluster.refresh()
+            world.pass_time(seconds)
+    yield
+
+
+def servers_a_year_ahead(world):
+    return faults.wrong_clocks(world, world.cluster.linked, YEAR)
+
+
+ROTATION = Plan(1, [Episode(change=changes.rotate, seconds=0, quiet=14 * DAY)])
+WITHDRAWAL = Plan(1, [Episode(change=each, seconds=0) for each in (changes.withdraw, changes.restore_into_new_cluster)])
+FUTURE = Plan(1, [Episode([servers_a_year_ahead], seconds=80)], rotation_days=30)
+COPIES = [Episode(change=each, seconds=0) for each in (changes.delete_and_join_again, changes.clone)]
+# The bug, a run that shows it, and the invariant that it breaks.
+FOUND = {
+    "a plan by a wrong clock stays": (Plan(1, [Episode([follower_ahead], seconds=0, quiet=4 * DAY)]), "recovered"),
+    "a leaf from the future is used": (FUTURE, "traded"),
+    "a join keeps the key": (Plan(1, COPIES, level=2), "given"),
+    "the old root goes on day six": (ROTATION, "accepted"),
+    "agents keep whole chains": (WITHDRAWAL, "accepted"),
+    "agents forget withdrawals": (WITHDRAWAL, "withdrawn"),
+}
+
+
+def test_months_of_faults_and_changes():
+    reports = [simulate(drawn(seeded(seed))) for seed in (2, 8, 14)]
+    counts = sum((each.counts for each in reports), Counter())
+
+    assert [each.violation for each in reports] == ["", "", ""]
+    assert sum(each.days for each in reports) > 60
+    for invariant in ("health", "accepted", "withdrawn", "foreign", "given", "recovered", "traded", "delivered"):
+        assert counts[f"checked: {invariant}"] > 100
+    assert sum(count for name, count in counts.items() if name.startswith("exempt")) < counts["checked: health"] / 10
+
+
+def test_a_seed_always_gives_the_same_trace():
+    assert simulate(drawn(seeded(1), 2)).trace == simulate(drawn(seeded(1), 2)).trace
+
+
+def test_programs_with_old_roots_are_checked():
+    assert simulate(ROTATION).counts["checked: old roots"] > 100
+
+
+def test_ready_names_the_repair_of_a_root_from_the_future():
+    assert simulate(FUTURE).counts["ready names undo"] == 1
+
+
+@pytest.mark.parametrize("bug", PLANTED)
+def test_a_planted_bug_is_found(bug):
+    plan, invariant = FOUND[bug]
+
+    assert simulate(plan).violation == ""
+    assert simulate(plan, PLANTED[bug]).violation.startswith(f"{invariant}: ")
