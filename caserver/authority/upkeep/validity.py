@@ -6,6 +6,7 @@ from caserver.authority.clock_guard import LIMIT
 from caserver.authority.rotation.former_roots import way_back
 from caserver.pki.certificates import describe, format_time
 from caserver.state.chains import issuer_of, usable_from, usable_until
+from caserver.state.lifecycle import is_replaceable
 from caserver.state.model import CARoot, CAState
 
 _CA = "caserver connect ca"
@@ -19,7 +20,9 @@ def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> li
     root = f"the active root {active.id}"
     intermediate = f"the intermediate below the root {active.id}"
     if active.not_after <= now:
-        return [("CARootExpired", f"{root} has expired; no leaf can be signed")]
+        may_rotate = is_clock_trusted and is_replaceable(state)  # other roots need a successor from their owner
+        repair = f"; if the clocks of the servers are right, run: {_CA} rotate" if may_rotate else ""
+        return [("CARootExpired", f"{root} has expired; no leaf can be signed{repair}")]
     if usable_until(active) <= now:
         return [("CAChainExpired", f"{intermediate} has expired; no leaf can be signed")]
     begins = max(usable_from(active), describe(issuer_of(active)).not_before)

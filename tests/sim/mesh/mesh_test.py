@@ -64,6 +64,15 @@ def test_ready_names_the_repair_of_a_root_from_the_future():
     assert simulate(FUTURE).counts["ready names undo"] == 1
 
 
+def test_ready_names_the_repair_of_a_root_from_the_past():
+    def servers_behind(world):
+        return faults.wrong_clocks(world, world.cluster.linked, -12 * YEAR)
+
+    report = simulate(Plan(1, [Episode([servers_behind], changes.rotate, lead=70)]))
+
+    assert (report.violation, report.counts["ready names rotate"]) == ("", 1)
+
+
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found(bug):
     plan, invariant = FOUND[bug]
