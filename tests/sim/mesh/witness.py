@@ -39,6 +39,7 @@ class _Seen:
     news: int = -1  # number of abrupt changes that it has heard of
     news_at: float = 0.0
     dropped: set[Certificate] = field(default_factory=set)  # withdrawn roots that it has had, and removed
+    had: set[Certificate] = field(default_factory=set)  # all its roots
     held: dict[tuple[str, str], Held] = field(default_factory=dict)  # by service and place
     edited: dict[str, float] = field(default_factory=dict)  # by service
 
@@ -61,6 +62,7 @@ class Witness:
         self.rotations = self.shortenings = 0  # the first step of a withdrawal shortens the chains
         self.is_calm = False  # no fault for two minutes
         self.healthy: dict[Held, str] = {}  # at the last look, with a holder
+        self._bundles: dict[Certificates, dict[Host, None]] = {}  # of these, with all their hosts
 
     # -- events
 
@@ -128,15 +130,17 @@ class Witness:
     def look(self) -> None:
         """Check all hosts."""
         world, now = self._world, self._loop.wall
-        self.healthy = {}
+        self.healthy, self._bundles = {}, {}
         for host in world.hosts:
             if host.agent is not None:
                 self._look_at(host)
-        bundles = {held.roots: name for held, name in self.healthy.items()}
         for held, name in self.healthy.items():
-            for roots, peer in bundles.items():
+            for roots, peers in self._bundles.items():
                 fault = by_both(held.chain, roots, now)
-                world.check("accepted", fault and f"{peer} rejects {name}: {fault}")
+                if fault and all(self._cannot_know(each, held.chain) for each in peers):
+                    world.counts["exempt: a host has never had a root that a restore has lost"] += 1
+                else:
+                    world.check("accepted", fault and f"the hosts {[*peers]} reject {name}: {fault}")
         if self.is_calm:
             world.check("recovered", self.damage())
 
@@ -174,6 +178,7 @@ class Witness:
         )
         check("foreign", foreign and f"{name} trusts {foreign}, which no server has listed")
         check("withdrawn", back and f"{name} trusts {back} again")
+        seen.had |= roots
         if before is None:
             return
         seen.dropped |= ({*before.roots} - roots) & self.withdrawn
@@ -196,6 +201,11 @@ class Witness:
             kept = known.intersection(held.roots)
             world.check("withdrawn", kept and f"{name} still trusts {kept}")
         self.healthy.setdefault(held, name)
+        self._bundles.setdefault(held.roots, {})[host] = None
+
+    def _cannot_know(self, host: Host, chain: Certificates) -> bool:
+        """Whether the mesh still moves away from a root that neither the servers nor the past of this disk can supply."""
+        return not self.is_calm and bool(by_search(chain, (*self.roots, *self._seen[host].had), self._loop.wall))
 
     def _is_behind(self, seen: _Seen) -> bool:
         """Whether no server has answered since a start or an abrupt change, and the agent cannot yet know that none will."""

@@ -207,11 +207,13 @@ class World:
         while (left := end - self.loop.lived) > 0:
             self._wait(min(left, 5 if self.chores else 20))
             try:
+                if commands < 3 and self.operator.follow_ready():
+                    end, commands = self.loop.lived + RECOVERY, commands + 1
                 while self.chores:
                     self.chores[0]()
                     del self.chores[0]
                     end = self.loop.lived + RECOVERY
-                if commands < 3 and (self.operator.follow_ready() or self.operator.follow_agents()):
+                if commands < 3 and self.operator.follow_agents():
                     end, commands = self.loop.lived + RECOVERY, commands + 1
                 failure = ""
             except ClientError as exc:
