@@ -319,3 +319,30 @@ async def test_a_link_of_a_former_release_keeps_its_week_and_its_root(mesh: Mesh
     state, ends = replace(mesh.node.state, roots=(replace(old, rotated_out_at=began), new)), describe(link).not_after
     assert NewChains(state, new).carried_until(began) == {link: ends - 600}
     assert listed_until(state, began) == {old.id: ends}
+
+
+async def test_no_served_link_certifies_a_withdrawn_key_although_its_cross_signer_stays(mesh: Mesh) -> None:
+    await mesh.do("own")
+    await mesh.do("rotate")
+    stolen = active(mesh.node)
+    await mesh.wait(2 * DAY)
+    await mesh.do("rotate")
+    await mesh.wait(7 * DAY)
+    await mesh.do("own")
+    await mesh.wait(DAY + HOUR)  # the link from the own root to the stolen one has expired
+    await mesh.node.change(WithdrawRoot(stolen.id))
+    served = [describe(pem) for root in Roots.of(mesh.node.state).roots for pem in root.intermediate_certs or ()]
+    assert served
+    assert describe(stolen.pem).subject not in {name for each in served for name in (each.subject, each.issuer)}
+
+
+async def test_a_doubted_clock_takes_no_link_from_a_cached_chain(mesh: Mesh) -> None:
+    await mesh.do("rotate")
+    await mesh.do("720h")
+    clock = ManualClock()
+    cache = new_cache(mesh.node.log, mesh.node, clock, clock_fault=lambda: "it differs from the other servers")
+    before = await cache.leaf(Caller(), "web")
+    assert len(split_chain(before.leaf.chain_pem)) == 2
+    for days in (11, -11):
+        clock.set_wall(days * DAY)
+        assert (await cache.leaf(Caller(), "web")).leaf == before.leaf
