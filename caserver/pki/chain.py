@@ -220,6 +220,12 @@ def accepts(old_root_pem: str, new_root_pem: str, carried: Sequence[str], at: da
     return bool(intermediates_for(new_root_pem, [(old_root_pem, carried)], at))
 
 
+def will_accept(old_root_pem: str, new_root_pem: str, carried: Sequence[str], since: datetime) -> bool:
+    """Like ``accepts``, at ``since`` or any later time: a certificate from a clock that was ahead will become valid."""
+    beginnings = {max(since, load_certificate(pem).not_valid_before_utc) for pem in (old_root_pem, *carried)}
+    return any(accepts(old_root_pem, new_root_pem, carried, at) for at in beginnings)
+
+
 def path_between(start_pem: str, root_pem: str, pems: Iterable[str]) -> tuple[str, ...]:
     """Return the shortest chain in ``pems`` from the CA of ``start_pem`` up to a root, without it. Times do not count."""
     pool = [_CrossSigned(pem, load_certificate(pem)) for pem in pems]

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import accepts
+from caserver.pki.chain import will_accept
 from caserver.raft.ports import Leadership
 from caserver.state.chains import given_chain
 from caserver.state.levels import require_level
@@ -73,7 +73,7 @@ def _faults(
             # An operator may withdraw one certificate of a key and keep another one.
             if each.id == root_id or all(_key(root.pem) != key for root in state.roots):
                 yield f"the root {each.id} was withdrawn"
-        elif pem is not None and accepts(pem, each.pem, [*each.intermediates, *crossed, *chain], at):
+        elif pem is not None and will_accept(pem, each.pem, [*each.intermediates, *crossed, *chain], at):
             kind = "distrusted" if each.distrusted else "withdrawn"
             yield f"the root {root_id} has cross-signed the {kind} root {each.id}, so proxies would accept its leaves"
 

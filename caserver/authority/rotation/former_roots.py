@@ -19,7 +19,7 @@ from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
-from caserver.pki.chain import accepts, named
+from caserver.pki.chain import named, will_accept
 from caserver.state import commands
 from caserver.state.chains import given_chain, usable_from
 from caserver.state.commands import Applied, DropLinks, PruneRoots, Refused
@@ -111,11 +111,8 @@ def without_own_root(stored: CAConfiguration, *, without_cross_signing: bool) ->
 
 def vouching(state: CAState, root: CARoot, now: int) -> tuple[CARoot, ...]:
     """Return the other roots whose cross-signed certificates make proxies accept leaves of ``root``."""
-    pool = known_intermediates(state)
-    # A certificate from a clock that was ahead will become valid.
-    instants = {datetime.fromtimestamp(max(now, describe(pem).not_before), UTC) for pem in pool}
-    others = (each for each in state.roots if each.id != root.id)
-    return tuple(each for each in others if any(accepts(each.pem, root.pem, pool, at) for at in instants))
+    pool, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
+    return tuple(each for each in state.roots if each.id != root.id and will_accept(each.pem, root.pem, pool, at))
 
 
 def complete_id(state: CAState, root_id: str) -> str:

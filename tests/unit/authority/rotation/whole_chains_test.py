@@ -259,6 +259,20 @@ async def test_a_root_from_the_future_neither_returns_nor_leaves_without_its_cro
         await mesh.node.change(WithdrawRoot(early.id))
 
 
+async def test_the_cross_signer_of_a_distrusted_root_from_the_future_does_not_return(mesh: Mesh) -> None:
+    await mesh.do("own")
+    await mesh.wait(11 * DAY)
+    await set_clock(mesh, 365)
+    await mesh.do("rotate")
+    stolen = active(mesh.node)
+    await set_clock(mesh, -365)
+    await mesh.do("force")
+    await mesh.node.change(DistrustRoot(root_id=stolen.id))
+    for step in ("undo", "own"):
+        with pytest.raises(InvalidConfig, match="has cross-signed the distrusted root"):
+            await mesh.do(step)
+
+
 async def test_a_link_from_the_future_is_not_delivered(mesh: Mesh) -> None:
     await mesh.do("rotate")
     await set_clock(mesh, 2)
