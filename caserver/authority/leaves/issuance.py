@@ -349,7 +349,7 @@ class Issuance:
         if issuer.not_before > now:
             raise Unavailable(
                 f"the issuing certificate of root {issuer.root.id} is not valid before {format_time(issuer.not_before)}; "
-                "correct the clock of this server; if it is right, run: caserver connect ca rotate"
+                "correct the clock of this server; if it is right, run: caserver connect ca doctor"
             )
         random = self._entropy.bytes(SERIAL_BYTES * len(wanted)) if issuer.signs_here else b""
         batch = LeafBatch(

@@ -12,13 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.authority.ca_keys import CAKeys, open_pending_key, open_root_key
-from caserver.authority.rotation.former_roots import (
-    configuration_with,
-    latest_former,
-    way_back,
-    with_own_root,
-    without_own_root,
-)
+from caserver.authority.rotation.former_roots import configuration_with, latest_former, with_own_root, without_own_root
 from caserver.errors import Conflict, InvalidConfig
 from caserver.fields import Secret
 from caserver.operations.ca import (
@@ -32,7 +26,7 @@ from caserver.operations.ca import (
 )
 from caserver.pki.given_chain import in_order, read_chain, with_key
 from caserver.pki.keys import load_private_key
-from caserver.state.chains import given_chain, usable_from
+from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration, parse_update
 from caserver.state.model import CAState, RootID
 
@@ -83,16 +77,6 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
             return Intent(wanted, Effect.ROTATE, f"the root {active.id} is distrusted", distrusts=active.id)
         case _:
             assert_never(request)
-
-
-def return_before(request: AnyChange, state: CAState, now: int) -> UndoRotation | None:
-    """Return the undo with which a rotation begins if the active root is not valid yet: the former root must cross-sign."""
-    if not isinstance(request, RotateRoot) or request.without_cross_signing:
-        return None
-    active, former = state.active_root, way_back(state, now)
-    if active is None or not active.has_root_key or usable_from(active) <= now:
-        return None
-    return UndoRotation(cas=request.cas, force=request.force) if former and former.has_root_key else None
 
 
 def check_index(state: CAState, cas: int | None, modify_index: int) -> None:

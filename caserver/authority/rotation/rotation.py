@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.authority.rotation.intent import AnyChange, Intent, read_intent, return_before
+from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change
 from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
 from caserver.authority.rotation.root_change import completed_root_change, cross_signs
@@ -118,10 +118,6 @@ class Rotation:
         if state.change is not None:
             raise Conflict("another change of the CA is in progress; try again in a moment")
         try:
-            if undo := return_before(request, state, epoch_seconds(self._clock)):
-                plan = (await self._plan_request(state, undo)).plan
-                steps = (*plan.steps, "At once, rotate from the reactivated root to a new one.")
-                return replace(plan, reason="the active root is not valid yet", steps=steps)
             return (await self._plan_request(state, request)).plan
         except (InvalidConfig, ProviderRefused, ProviderUnavailable) as exc:
             return Plan.refused(exc, state.configuration_index)
@@ -133,9 +129,6 @@ class Rotation:
         if earlier is not None:
             return earlier
         admit()
-        if undo := return_before(request, state, epoch_seconds(self._clock)):
-            await self._carry_out(await self._plan_request(state, undo), self._new_id(), force=request.force)
-            state, request = self._log.state, replace(request, cas=None)
         planned = await self._plan_request(state, request)
         match planned.plan.effect:
             case Effect.NOTHING:

@@ -224,9 +224,9 @@ async def set_clock(mesh: Mesh, days: int) -> None:
     await mesh.node.clock.advance(HOUR + 100)
 
 
-@pytest.mark.parametrize("story", ["undo", "rotate", "force"])
+@pytest.mark.parametrize("story", ["undo", "undo rotate", "force"])
 @pytest.mark.parametrize("meanwhile", ["72h", "rotate"])
-async def test_one_command_repairs_a_year_ahead(mesh: Mesh, story: str, meanwhile: str) -> None:
+async def test_commands_repair_a_year_ahead(mesh: Mesh, story: str, meanwhile: str) -> None:
     first = active(mesh.node)
     await mesh.leaf()
     await set_clock(mesh, 365)
@@ -235,14 +235,25 @@ async def test_one_command_repairs_a_year_ahead(mesh: Mesh, story: str, meanwhil
         await mesh.do(step)
     await mesh.node.configure({"AutoRotate": True})
     await set_clock(mesh, -365)
-    assert not (await mesh.node.change(RotateRoot(dry_run=True))).faults
 
-    await mesh.do(story)
+    for step in story.split():
+        await mesh.do(step)
     assert (active(mesh.node).id == first.id) == (story == "undo")
     assert (why_not(await mesh.leaf(), first.pem, mesh.node.clock.now()) is None) == (story != "force")
     assert rotation_at(mesh.node.state, mesh.now) == mesh.now + 90 * DAY
     await mesh.live(11 * 24)
     assert (len(mesh.node.state.roots), mesh.node.state.cleanups) == (1, ())
+
+
+async def test_rotate_below_a_root_from_the_future_names_undo_and_changes_nothing(mesh: Mesh) -> None:
+    await set_clock(mesh, 365)
+    await mesh.do("rotate")
+    await set_clock(mesh, -365)
+    before = mesh.node.state.roots
+    assert "connect ca undo" in str((await mesh.node.change(RotateRoot(dry_run=True))).faults)
+    with pytest.raises(InvalidConfig, match="connect ca undo"):
+        await mesh.do("rotate")
+    assert mesh.node.state.roots == before
 
 
 async def test_a_root_from_the_future_neither_returns_nor_leaves_without_its_cross_signer(mesh: Mesh) -> None:
