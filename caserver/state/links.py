@@ -148,7 +148,8 @@ def _overlap_of(state: CAState, pem: str) -> int:
     facts, leaf_ttls = describe(pem), [each.leaf_ttl_max for each in state.roots]
     lifetime = facts.not_after - facts.not_before
     fitting = [each for each in leaf_ttls if abs(lifetime - link_ttl(each)) <= _BACKDATED_MAX]
-    if fitting or any(_certifies(pem, each.pem) for each in state.roots if not (each.own or each.backend)):
+    rotations = (at for each in state.roots for at in (each.activated_at, each.rotated_out_at) if at)
+    if fitting or any(0 <= at - facts.not_before <= _BACKDATED_MAX for at in rotations):  # a rotation has made it
         return overlap(max(fitting or leaf_ttls))
     return lifetime  # an operator may have chosen it
 

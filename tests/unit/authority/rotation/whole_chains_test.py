@@ -116,6 +116,8 @@ async def mesh() -> AsyncIterator[Mesh]:
         "rotate 24 12h",
         "12h rotate 24 rotate",
         "rotate 100h 72h",
+        "120h 72h rotate 120 own 108",
+        "120h 72h rotate 120 vault 372 own",
     ],
 )
 async def test_chains_stay_whole_until_one_root_is_left(mesh: Mesh, story: str) -> None:
