@@ -48,6 +48,7 @@ groups:
         expr: >-
           max by (code) (
             caserver_degraded{job="caserver", code=~"CANotInitialized|CATrouble|CARootExpired|ClockSkew"}
+            or caserver_degraded{job="caserver", code=~"CANotYetValid|CAChainExpired"}
             or caserver_degraded{job="caserver", code=~"CertificateInvalid|KeyNotHeld|ProviderUnavailable"}
             or caserver_degraded{job="caserver", code=~"VaultUnavailable|VaultMisconfigured|VaultRefused|VaultTokenRejected"}
             or caserver_degraded{job="caserver", code=~"VaultIssuerMissing|VaultMountChanged|VaultIntermediateExpiring"}

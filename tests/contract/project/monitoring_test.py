@@ -50,6 +50,8 @@ SITUATIONS = {
     "distrusted": ({code("RootDistrusted"): 1}, "RootDistrusted"),
     "no backup": ({code("BackupOverdue"): 1}, "BackupOverdue"),
     "vault sealed": ({code("VaultUnavailable"): 1}, "SigningAtRisk"),
+    "root from the future": ({code("CANotYetValid"): 1}, "SigningAtRisk"),
+    "chain expired": ({code("CAChainExpired"): 1}, "SigningAtRisk"),
     "trouble follows the leader": (
         {code("CATrouble"): "1 stale " * 5, code("CATrouble", 2): "stale 1 " * 5},
         "SigningAtRisk",
