@@ -30,6 +30,7 @@ REMEDIES = {
     "CARootExpired": "rotate the root (caserver help operations)",
     "CAChainExpired": "have a new intermediate signed, or rotate the root; see caserver connect ca forecast",
     "CANotYetValid": "check the clocks of the servers; then run the command in the reason",
+    "RotatedInFuture": "check the clocks of the servers; then run the command in the reason",
     "IntermediateExpiring": "follow the reason; the leader tries again",
     "RotationFailed": "follow the reason; the leader tries again",
     "CleanupOwed": "caserver connect ca cleanup list shows it; see cleanups (caserver help operations)",

@@ -1,9 +1,10 @@
-"""Reports an active root or intermediate that is not valid now. Pure functions."""
+"""Reports an active root or intermediate that is not valid now, and a rotation from the future. Pure functions."""
 
 from __future__ import annotations
 
 from caserver.authority.clock_guard import LIMIT
 from caserver.authority.rotation.former_roots import way_back
+from caserver.authority.rotation.preparation import BACKDATED
 from caserver.pki.certificates import describe, format_time
 from caserver.state.chains import issuer_of, usable_from, usable_until
 from caserver.state.lifecycle import is_replaceable
@@ -13,7 +14,7 @@ _CA = "caserver connect ca"
 
 
 def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> list[tuple[str, str]]:
-    """Return code and reason if the certificates of the CA allow no valid leaf."""
+    """Return code and reason if the certificates of the CA allow no valid leaf, or none for former roots."""
     active = state.active_root
     if active is None:
         return [("CANotInitialized", "the CA has no active root yet")]
@@ -26,10 +27,30 @@ def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> li
     if usable_until(active) <= now:
         return [("CAChainExpired", f"{intermediate} has expired; no leaf can be signed")]
     begins = max(usable_from(active), describe(issuer_of(active)).not_before)
-    if begins <= now + LIMIT or not is_clock_trusted:  # a server that is behind must not advise a rotation
+    if not is_clock_trusted:  # a server that is behind must not advise a rotation
         return []
+    if begins <= now + LIMIT:
+        return _early_rotation(state, active, now)
     fault = f"{root if active.not_before > now else intermediate} is not valid before {format_time(begins)}"
     return [("CANotYetValid", f"{fault}; if the clocks of the servers are right, {_repair(state, active, now)}")]
+
+
+def _early_rotation(state: CAState, active: CARoot, now: int) -> list[tuple[str, str]]:
+    """Report the activation of an existing root by a clock that was ahead. Only its link and its times show that."""
+    if state.former_root is None or active.activated_at - BACKDATED <= now + LIMIT:
+        return []
+    former = way_back(state, now)
+    if former is not None and former.has_root_key:
+        repair = f"run: {_CA} undo; then repeat the change"
+    elif active.has_root_key and not active.own:
+        repair = f"run: {_CA} rotate"
+    else:
+        repair = f"change to the former or another root, and back; for each, run: {_CA} set-config -config-file=FILE"
+    fault = (
+        f"the root {active.id} was activated at {format_time(active.activated_at)}; until then former roots stay listed, "
+        "and programs that know only those reject new leaves"
+    )
+    return [("RotatedInFuture", f"{fault}; if the clocks of the servers are right, {repair}")]
 
 
 def _repair(state: CAState, active: CARoot, now: int) -> str:

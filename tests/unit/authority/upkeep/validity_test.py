@@ -3,8 +3,10 @@
 import pytest
 
 from caserver.acl.permissions import Caller
+from caserver.environment import epoch_seconds
 from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
-from tests.testkit.nodes import DAY, active, leading_node
+from caserver.state.lifecycle import listed_until
+from tests.testkit.nodes import DAY, active, leading_node, operator_root
 from tests.unit.providers.third_provider_test import CONFIG, accepted_by, with_device
 
 
@@ -14,12 +16,12 @@ async def jump(node, seconds):
     await node.clock.advance(70)
 
 
-async def advice_after(node, change):
+async def advice_after(node, change, code="CANotYetValid"):
     """Make a change while the clock is ahead, and return the command that health names afterwards."""
     await jump(node, 3 * DAY)
     await change
     await jump(node, -3 * DAY)
-    return dict(node.authority.degraded)["CANotYetValid"].partition("run: caserver connect ca ")[2]
+    return dict(node.authority.degraded)[code].partition("run: caserver connect ca ")[2]
 
 
 async def is_repaired(node):
@@ -55,3 +57,27 @@ async def test_a_root_from_the_future_at_a_provider():
         assert advice == "set-config -config-file=FILE"
         await node.configure(CONFIG, provider="device", ForceWithoutCrossSigning=True)
         assert await is_repaired(node)
+
+
+async def test_a_valid_root_that_was_activated_in_the_future():
+    async with leading_node() as node:
+        former, own = active(node), operator_root("ec-384")
+        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "undo; then repeat the change"
+        assert not await accepted_by(node, former)
+        await node.change(UndoRotation())
+        await node.configure(own)
+        assert await is_repaired(node)
+        assert await accepted_by(node, former)
+        assert listed_until(node.state, epoch_seconds(node.clock)) == {former.id: active(node).activated_at + 10 * DAY}
+
+
+async def test_a_rotation_and_its_undo_in_the_future():
+    async def there_and_back():
+        await node.change(RotateRoot())
+        await node.change(UndoRotation())
+
+    async with leading_node() as node:
+        assert await advice_after(node, there_and_back(), "RotatedInFuture") == "rotate"
+        await node.change(RotateRoot())
+        assert await is_repaired(node)
+        assert max(listed_until(node.state, epoch_seconds(node.clock)).values()) == active(node).activated_at + 10 * DAY
