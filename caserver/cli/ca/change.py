@@ -6,18 +6,20 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from functools import partial
+from http import HTTPStatus
 from typing import Any
 
 from caserver import untrusted_json
-from caserver.cli.api import API, api_flags
+from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.status import pause
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
-from caserver.client import Answer, ClientError
+from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.fields import fold, nearest
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
+_REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  # also by an older release or level
 _PLAN = "/v1/connect/ca/plan"
 _FAILURE = "Error setting CA configuration"
 _NUMBER = re.compile(r"(0|[1-9][0-9]*)(\.[0-9]+)?")
@@ -90,19 +92,23 @@ def _withdraw(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if len(parsed.arguments) != 1:
         raise UsageError("name one root: caserver connect ca withdraw <root>")
     if not (parsed.switch(DRY_RUN.name) or parsed.switch(_NOW.name)) and _shorten(parsed, environ):
-        complain(f"Chains shortened. The root is withdrawn in {_SHORTEN_WAIT} s, when services have loaded them.")
+        complain(f"Chains shortened. Waiting {_SHORTEN_WAIT} s until services have loaded them.")
         pause(_SHORTEN_WAIT)
     return _change(parsed, environ, "withdraw", "Root withdrawn!")
 
 
 def _shorten(parsed: Parsed, environ: Mapping[str, str]) -> bool:
     """Take the first step of a withdrawal; return whether chains have changed."""
-    query = {"root": parsed.arguments[0], "shorten": "true"}
+    api = API(parsed, environ)
+    query = {**api.query, "root": parsed.arguments[0], "shorten": "true"}
     try:
-        answer = API(parsed, environ).call("", "PUT", "/v1/connect/ca/withdraw", query=query)
-        return bool(answer.body) and answer.json().get("Effect") == "store"
-    except (CommandFailed, ClientError):  # an older cluster refuses it; the withdrawal reports any other fault
-        return False
+        answer = api.client.call("PUT", "/v1/connect/ca/withdraw", query=query)
+    except ClientError as exc:
+        if isinstance(exc, UnexpectedResponse) and exc.status in _REFUSED:  # the withdrawal reports a wrong request
+            return False
+        again = f"the root is still trusted, so repeat the command in {_SHORTEN_WAIT} s"
+        raise CommandFailed(described(exc, f"Error shortening chains; {again}")) from exc
+    return bool(answer.body) and answer.json().get("Effect") == "store"
 
 
 def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, body: bytes | None = None) -> int:

@@ -134,13 +134,22 @@ def test_a_wrong_number_of_roots_is_refused(capsys: pytest.CaptureFixture[str], 
     ("status", "body", "waits"),
     [(200, '{"Effect": "store"}', True), (200, '{"Effect": "nothing"}', False), (400, "", False), (409, "", False)],
 )
-def test_withdraw_waits_only_if_chains_were_shortened(status: int, body: str, waits: bool) -> None:
+def test_withdraw_waits_only_if_chains_were_shortened(capsys, status: int, body: str, waits: bool) -> None:
     with scripted_server() as server:
         server.answers_in_turn(body, status=status)
         began = time.monotonic()
         assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "aa"], {}) == 0
-    assert (time.monotonic() - began > 6) == waits
+    assert ("Chains shortened" in capsys.readouterr().err) == waits
+    assert not waits or time.monotonic() - began > 6
     assert [each.target for each in server.asked] == [f"{CA}/withdraw?root=aa&shorten=true", f"{CA}/withdraw?root=aa"]
+
+
+def test_withdraw_stops_if_the_outcome_of_its_first_step_is_unknown(capsys) -> None:
+    with scripted_server() as server:
+        server.answers_in_turn("outcome unknown", status=500)
+        assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "aa"], {}) == 1
+    assert "the root is still trusted" in capsys.readouterr().err
+    assert [each.target for each in server.asked] == [f"{CA}/withdraw?root=aa&shorten=true"]
 
 
 async def test_a_shortened_chain_has_a_higher_index_and_the_same_key() -> None:
