@@ -31,6 +31,7 @@ from caserver.providers.ports import Inspection
 from caserver.state.chains import above_signer, given_chain, usable_from, usable_until
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, linked_roots, rotation_at
+from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Index
 from caserver.state.settings import changes
 
@@ -87,6 +88,7 @@ def plan_change(
             *_warnings(effect, state, wanted, stored, inspection, now),
             *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),
             *(_java_warnings(inspection, rotation) if is_new else ()),
+            *(_lifetime_warnings(state, wanted, stored, now) if rotation is None else ()),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
@@ -108,6 +110,21 @@ def _java_warnings(inspection: Inspection, rotation: RootChange | None) -> tuple
     copy = (inspection.root_pem,) if inspection.root_pem and rotation and rotation.cross_signed else ()
     fault = common_name_fault([*map(load_certificate, (*inspection.chain, *copy))])
     return (java_warning(fault),) if fault else ()
+
+
+def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfiguration, now: int) -> tuple[str, ...]:
+    """Warn if longer leaves would outlive a link that they carry."""
+    active, leaf_ttl = state.active_root, wanted.effective.leaf_ttl
+    if active is None or leaf_ttl <= stored.effective.leaf_ttl:
+        return ()
+    carried = NewChains(with_effective(state, wanted), active).carried_until(now)
+    if all(until + leaf_ttl <= describe(pem).not_after for pem, until in carried.items()):
+        return ()
+    warning = (
+        "new leaves can outlive their cross-signed certificate. Agents and caches handle that, but Java rejects the chain of "
+        f"a client that renews by NotAfter alone; for those, raise LeafCertTTL after {format_time(max(carried.values()))}"
+    )
+    return (warning,)
 
 
 def _require_begun(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:

@@ -28,7 +28,7 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.pki.certificates import describe
+from caserver.pki.certificates import describe, format_time
 from caserver.pki.diagnosis import TrustBundle, check_bundle, check_certificate
 from caserver.state.chains import root_of
 from caserver.state.lifecycle import listed_until, rotation_at
@@ -209,6 +209,16 @@ async def test_a_cache_drops_a_link_that_ends_before_its_leaf(mesh: Mesh, cache:
     await mesh.node.clock.advance(640)
     assert len(split_chain(waiting.result().leaf.chain_pem)) == 1
     assert (waiting.result().leaf.serial != held.leaf.serial) == signs
+
+
+async def test_the_plan_warns_of_a_lifetime_that_outlasts_a_link(mesh: Mesh) -> None:
+    await mesh.do("rotate")
+    last_day = format_time(mesh.now + 7 * DAY - 300)  # the link begins five minutes early
+    assert (await mesh.do("12h")).warnings == (await mesh.do("72h")).warnings == ()
+    (warning,) = (await mesh.do("100h")).warnings
+    assert f"raise LeafCertTTL after {last_day}" in warning
+    await mesh.wait(7 * DAY)
+    assert (await mesh.do("720h")).warnings == ()
 
 
 async def test_a_link_of_an_expiring_root_is_carried_until_its_last_minutes(mesh: Mesh) -> None:
