@@ -156,12 +156,12 @@ def linked_roots(state: CAState, now: int) -> tuple[CARoot, ...]:
     return tuple(root for root in roots if root.not_before <= now and not may_prune(root, now))
 
 
-def kept_because(state: CAState, root: CARoot, now: int) -> str:
-    """Return why a rotated-out root is not removed before ``listed_until``; empty for the active root."""
-    last, state = listed_until(state, now).get(root.id), with_plausible_times(state, now)
-    root = state.root(root.id) or root
+def kept_because(state: CAState, root: CARoot, last: int | None, now: int) -> str:
+    """Return why a root is not removed before ``last``, its instant in ``listed_until``; empty for the active root."""
     if last is None:
         return ""
+    state = with_plausible_times(state, now)
+    root = state.root(root.id) or root
     if last != kept_until(root):
         is_anchor = last == anchors_until(state, root)
         return "chains of newer leaves end at it" if is_anchor else "an older root may accept its leaves"

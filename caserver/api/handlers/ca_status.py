@@ -55,9 +55,8 @@ class RootStatus(Document, frozen=True):
     chain_ends_at: Annotated[datetime | None, Meta(description="When the chain below an external root expires.")]
 
     @classmethod
-    def of(cls, state: CAState, root: CARoot, now: int) -> RootStatus:
+    def of(cls, state: CAState, root: CARoot, kept: int | None, now: int) -> RootStatus:
         """Build the document of one root."""
-        kept = listed_until(state, now).get(root.id)
         return cls(
             id=root.id,
             active=root.active,
@@ -68,7 +67,7 @@ class RootStatus(Document, frozen=True):
             last_leaf_expires_at=instant(root.leaf_not_after_max) if root.leaf_not_after_max else None,
             distrusted_at=None if root.distrusted_at is None else instant(root.distrusted_at),
             removed_at=None if kept is None else instant(kept),
-            kept_because=kept_because(state, root, now),
+            kept_because=kept_because(state, root, kept, now),
             chain_ends_at=instant(usable_until(root)) if root.below else None,
         )
 
@@ -249,7 +248,8 @@ async def _news(node: NodeView, call: Call) -> None:
 
 def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], census: Census) -> CAStatus:
     leadership, now = node.log.leadership, epoch_seconds(node.clock)
-    found = progress(state, services, census, now)
+    found, listed = progress(state, services, census, now), listed_until(state, now)
+    roots = sorted(state.roots, key=lambda each: not each.active)
     return CAStatus(
         datacenter=node.settings().datacenter,
         node=node.node_name,
@@ -261,7 +261,7 @@ def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], 
         truncated=_is_truncated(state),
         csr_waits=bool(state.pending_key),
         denied_services=tuple(sorted(state.denied)),
-        roots=tuple(RootStatus.of(state, root, now) for root in sorted(state.roots, key=lambda each: not each.active)),
+        roots=tuple(RootStatus.of(state, root, listed.get(root.id), now) for root in roots),
         rotation=None if found is None else RotationStatus.of(state, found, census, leadership, now),
         indexes=Indexes(roots=state.roots_index, leaves=state.leaves_index),
     )

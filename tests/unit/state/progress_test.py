@@ -119,16 +119,20 @@ def test_there_are_at_most_60_points():
     assert [at for at, _ in seen.points] == sorted(at for at, _ in seen.points)
 
 
+def why_kept(root):
+    return kept_because(CAState(roots=(root,)), root, kept_until(root), NOW)
+
+
 def test_a_root_says_why_it_is_kept():
     state = rotating()
     former, active = state.root(OLD), state.root(NEW)
     assert former is not None
     assert active is not None
 
-    assert kept_because(CAState(roots=(active,)), active, NOW) == ""
-    assert kept_because(CAState(roots=(former,)), former, NOW) == "it stays for two leaf lifetimes: 2 x 72h"
+    assert why_kept(active) == ""
+    assert why_kept(former) == "it stays for two leaf lifetimes: 2 x 72h"
     long_lived = replace(former, leaf_not_after_max=NOW + 1000 * HOUR)
-    assert (kept_until(long_lived), kept_because(CAState(roots=(long_lived,)), long_lived, NOW)) == (
+    assert (kept_until(long_lived), why_kept(long_lived)) == (
         NOW + 1000 * HOUR,
         "its last leaf expires then",
     )
