@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -32,6 +32,7 @@ from caserver.pki.certificates import (
 # Cross-signed certificates that a leaf carries in every handshake. Eight of RSA-4096 roots have 10 kB, which still fits into
 # TCP's first flight. Only proxies that trust a root more than eight rotations old need more.
 CROSS_SIGNED_MAX = 8
+OVERLAP_MIN = timedelta(days=7)  # in which new leaves carry a new cross-signed certificate; its lifetime in Consul
 _EXTERNAL_BACKDATED_MAX = 3600  # seconds by which an external provider may date a leaf before our own NotBefore
 
 _KNOWN_CRITICAL = frozenset(

@@ -17,7 +17,7 @@ from caserver.fields import ROOT_ID_SHOWN, Secret
 from caserver.pem import certificates
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
-from caserver.pki.chain import CROSS_SIGNED_MAX, leads_to, same_authority, time_fault, unexpired
+from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
 from caserver.pki.csr import read_csr
 from caserver.pki.given_chain import key_usage_fault
 from caserver.pki.java_paths import java_fault, order_fault
@@ -29,7 +29,6 @@ from caserver.quoting import last_argument
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 
 _NAMES_SHOWN = 5
-_CARRIED = timedelta(days=7)  # new leaves may lack an older cross-signed certificate
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
@@ -135,7 +134,7 @@ def _check_new_chains(bundle: TrustBundle, active: Root, issuers: list[x509.Cert
     recent = [
         each
         for each in chain
-        if now - each.not_valid_before_utc < _CARRIED or not any(same_authority(each, root) for root in roots)
+        if now - each.not_valid_before_utc < OVERLAP_MIN or not any(same_authority(each, root) for root in roots)
     ]
     sure = bundle.accepting([each for each in issuers if each in (*recent, *roots)], recent, now)
     known = "the root" if len(sure) == 1 else f"any one of the {len(sure)} roots"

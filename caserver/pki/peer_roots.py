@@ -15,13 +15,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from caserver.errors import InvalidConfig
 from caserver.pem import certificates
 from caserver.pki.certificates import load_certificate, uri_sans
-from caserver.pki.chain import leads_to
+from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.diagnosis import Check, Root, TrustBundle
 
 Chain = Sequence[x509.Certificate]  # the leaf first
 
 _NAME = "peer roots"
-_WEEK = timedelta(days=7)
 _RESTART = (
     "restart it with the present roots; if it reads them only at its start, as etcd and Mosquitto do, "
     "set exec_roots: caserver help workload"
@@ -114,7 +113,7 @@ def _length_to(root: Root, chain: Chain) -> int:
 def _outdated(active: Root, needed: Chain, leaf_ttl: timedelta, now: datetime) -> Check:
     """Report a server that needs these cross-signed certificates. New leaves carry one for a week, or while it outlives them."""
     ends = [
-        min(each.not_valid_after_utc, max(each.not_valid_before_utc + _WEEK, each.not_valid_after_utc - leaf_ttl))
+        min(each.not_valid_after_utc, max(each.not_valid_before_utc + OVERLAP_MIN, each.not_valid_after_utc - leaf_ttl))
         for each in needed
     ]
     problem = f"the service has not loaded the active {active}, and rejects leaves without a cross-signed certificate"

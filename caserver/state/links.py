@@ -13,12 +13,11 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 from caserver.pki.certificates import describe, load_certificate, read_all
-from caserver.pki.chain import leads_to, same_authority
+from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority
 from caserver.state.chains import cross_signed
 from caserver.state.model import HOUR, CARoot, CAState
 from caserver.state.removals import removals_of
 
-OVERLAP_MIN = 7 * 24 * HOUR  # seconds; the lifetime of Consul's links
 LAST_MINUTES = 600  # seconds before the end of a link in which its holders get a chain without it
 _BACKDATED_MAX = 600  # seconds by which a provider may lengthen a link at its beginning
 _END = "-----END CERTIFICATE-----\n"
@@ -26,7 +25,7 @@ _END = "-----END CERTIFICATE-----\n"
 
 def overlap(leaf_ttl: int) -> int:
     """Return the seconds after a rotation in which new leaves carry its link: two leaf lifetimes, at least a week."""
-    return max(OVERLAP_MIN, 2 * leaf_ttl)
+    return max(int(OVERLAP_MIN.total_seconds()), 2 * leaf_ttl)
 
 
 def link_ttl(leaf_ttl: int) -> int:

@@ -24,7 +24,6 @@ from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX
 from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
-from caserver.state.links import OVERLAP_MIN
 from tests.testkit.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem
 from tests.testkit.nodes import (
@@ -88,7 +87,7 @@ async def test_a_cross_signed_certificate_outlives_the_overlap_by_one_leaf() -> 
     async with leading_node() as node:
         now = int(node.clock.now().timestamp())
         await node.configure({**operator_root("ec-256"), "LeafCertTTL": "24h"})
-        assert describe(active(node).intermediates[0]).not_after == now + OVERLAP_MIN + 72 * 3600
+        assert describe(active(node).intermediates[0]).not_after == now + 10 * 24 * 3600
         await node.configure({**operator_root("ec-384"), "LeafCertTTL": "240h"})
         assert describe(active(node).intermediates[0]).not_after == now + 3 * 240 * 3600
 
