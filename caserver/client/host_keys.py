@@ -59,6 +59,13 @@ def new_key(key_file: Path, join_token: str, entropy: Entropy) -> StoredKey:
     return made
 
 
+def plain_key(key_file: Path, entropy: Entropy) -> StoredKey:
+    """Create the key of the host as former releases do, for no particular join token."""
+    made = _parsed(key_file, pkcs8_pem(entropy.private_key("ec", 256)))
+    _write(key_file, made)
+    return made
+
+
 def pending_keys(key_file: Path, join_token: str) -> list[StoredKey]:
     """Return the keys with which this join token may have been used."""
     return usable_keys(*_pending_files(key_file, _name(join_token)))

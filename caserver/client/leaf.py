@@ -9,7 +9,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
-from caserver.client.trust import Trust
+from caserver.client.model.trust import Trust
 from caserver.errors import CaserverError
 from caserver.fields import Secret
 from caserver.pki import diagnosis, keys

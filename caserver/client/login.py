@@ -8,20 +8,24 @@ from __future__ import annotations
 import errno
 import json
 import logging
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Protocol
 
+from cryptography.hazmat.primitives.asymmetric import ec
+
 from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.host_keys import adopt, read_key
+from caserver.client.host_keys import adopt, plain_key, read_key
 from caserver.client.host_proofs import PATH, Proofs, UnknownHost
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import is_outage
-from caserver.environment import Clock, Entropy
+from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.fields import Secret
+from caserver.pki.host_proof import make_proof
 from caserver.text_files import Unreadable, read_text
 
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
@@ -40,10 +44,12 @@ class Call(Protocol):
 
 
 class Request(Protocol):
-    """One way to log in."""
+    """Makes the request of one login."""
 
-    def send(self, call: Call) -> Answer:
-        """Return the answer with the token, or raise ClientError."""
+    path: str
+
+    def members(self) -> Mapping[str, str]:
+        """Return the members of the body; ClientError if a file cannot be read."""
         ...
 
 
@@ -56,10 +62,9 @@ class AuthMethodLogin:
         self._auth_method = auth_method
         self._file = bearer_token_file
 
-    def send(self, call: Call) -> Answer:
-        """Send auth method and JWT."""
-        members = {"AuthMethod": self._auth_method, "BearerToken": _text(self._file)}
-        return call("POST", self.path, body=json.dumps(members).encode())
+    def members(self) -> Mapping[str, str]:
+        """Return auth method and JWT."""
+        return {"AuthMethod": self._auth_method, "BearerToken": _text(self._file)}
 
 
 class HostLogin:
@@ -79,11 +84,18 @@ class HostLogin:
         self._token_file, self._key_file = join_token_file, key_file
         self._clock, self._entropy = clock or SYSTEM.clock, entropy or SYSTEM.entropy
         self._spent = ""  # a join token that is not tried again while the key works
+        self._proved_at = 0  # by ``members``
+
+    def members(self) -> Mapping[str, str]:
+        """Return a new proof and the join token, for programs that send them. Only ``send`` is safe on a copied disk."""
+        self._proved_at = max(epoch_seconds(self._clock), self._proved_at + 1)
+        proof = make_proof(host_key(self._key_file, self._entropy), self._proved_at)
+        return {"Proof": proof, "JoinToken": self._token()}
 
     def send(self, call: Call) -> Answer:
         """Join if the join token is new. Otherwise, or if that fails, prove the present key."""
         proofs, stored = Proofs(call, self._clock), read_key(self._key_file)
-        token = _text(self._token_file, missing="") if self._token_file else ""
+        token = self._token()
         if stored is None:
             return self._join(proofs, token)
         if token not in {"", self._spent} and not stored.is_for(token):
@@ -102,6 +114,9 @@ class HostLogin:
             self._spent = ""
             raise
 
+    def _token(self) -> str:
+        return _text(self._token_file, missing="") if self._token_file else ""
+
     def _join(self, proofs: Proofs, token: str) -> Answer:
         if not token:
             raise ClientError(f"this host has neither a key in {self._key_file} nor a join token; give it a new one")
@@ -111,6 +126,11 @@ class HostLogin:
             raise ClientError(f"{problem}; {proofs.clocks or 'replace or remove that file'}")
         adopt(self._key_file, joined[0])
         return joined[1]
+
+
+def host_key(file: Path, entropy: Entropy) -> ec.EllipticCurvePrivateKey:
+    """Return the key of this host, and create it if it is missing; ClientError if that fails."""
+    return (read_key(file) or plain_key(file, entropy)).key
 
 
 def former_host_hint(host: str) -> str:
@@ -189,12 +209,17 @@ class Login:
             return
         self._retry_at = now + self._backoff.next(at_most=_OUTAGE_RETRY if is_outage(self._problem) else _RETRY[1])
         try:
-            self._take(self._request.send(self._call), now)
+            self._take(self._send(), now)
         except ClientError as exc:
             self._problem = exc
             if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.UNAUTHORIZED:  # ACLs are off
                 self._secret, self._renew_at = None, now + _WITHOUT_ACLS
                 self._ends_at = self._renew_at
+
+    def _send(self) -> Answer:
+        if isinstance(self._request, HostLogin):  # it may need several requests
+            return self._request.send(self._call)
+        return self._call("POST", self._request.path, body=json.dumps(self._request.members()).encode())
 
     def _take(self, answer: Answer, now: float) -> None:
         try:

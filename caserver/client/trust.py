@@ -1,39 +1,23 @@
-"""A client's memory of its CA, in the form of the state file. Every release must read it; ``model`` has the rules."""
+"""Names that release 0.2.0 offered for a client's trust in its CA. ``model`` has the rules."""
 
 from __future__ import annotations
 
-import hashlib
+from msgspec.structs import replace
 
-from msgspec import Struct
+from caserver.client.model import roots
+from caserver.client.model.answer import DEV, Root, Shown, fingerprint
+from caserver.client.model.clocks import Now
+from caserver.client.model.roots import REMOVED_MAX
+from caserver.client.model.stored import from_trust, to_trust
+from caserver.client.model.trust import Handover, Trust
 
-
-class Handover(Struct, frozen=True):
-    """The deadlines of roots that a restore has lost, in epoch seconds."""
-
-    move_at: float  # replace no leaf before
-    drop_at: float  # trust the lost roots until
-    window: float = 0.0  # seconds after ``move_at`` over which new leaves are spread
-    is_final: bool = False  # otherwise the lost roots stay as long as a leaf needs them
+__all__ = ["DEV", "REMOVED_MAX", "Handover", "Root", "Shown", "Trust", "fingerprint", "followed"]
 
 
-class Trust(Struct, frozen=True):
-    """The names of the roots that a client trusts or refuses."""
-
-    trust_domain: str
-    roots: frozenset[str] = frozenset()  # fingerprints; empty if they are unknown
-    index: int = 0  # at which these roots were first seen; 0 if only the files of services name them
-    origin: str = ""
-    removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone for an unknown reason
-    withdrawn: tuple[str, ...] = ()  # fingerprints or their beginnings; they never return
-    named: dict[str, float] = {}  # withdrawn root -> time at which a server first named it
-    restored: int | None = None  # index of the latest restore, if the cluster names it
-    handover: Handover | None = None
-
-    def has_dropped(self, der: bytes) -> bool:
-        """Whether the CA has withdrawn a root, or may have."""
-        return fingerprint(der) in self.removed or fingerprint(der).startswith(self.withdrawn)
-
-
-def fingerprint(der: bytes) -> str:
-    """Return the name of a root in ``Trust``."""
-    return hashlib.sha256(der).hexdigest()
+def followed(trust: Trust | None, shown: Shown, wanted: str = "") -> Trust:
+    """Return the trust in the listed roots; ClientError if they must not be used. ``wanted`` is the user's trust domain."""
+    now = Now(shown.time, shown.time)
+    before = roots.ca_of(shown, from_trust(trust, None, now) if trust else None, wanted)
+    ca = roots.followed(before, shown, now, is_late=False)
+    records = {name: each for name, each in ca.records.items() if not isinstance(each, roots.Lost)}
+    return to_trust(replace(ca, records=records), 0.0)

@@ -13,7 +13,7 @@ import structlog
 from msgspec import Struct
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
-from caserver.client.trust import fingerprint
+from caserver.client.model.answer import fingerprint
 from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.certificates import format_time
 from caserver.workload.attestation import Source

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Callable, Mapping
 from email.utils import parsedate_to_datetime
 
 import msgspec
@@ -10,12 +12,16 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError
-from caserver.client.trust import fingerprint
 from caserver.errors import InvalidConfig
 from caserver.pki import diagnosis
 from caserver.pki.certificates import load_certificate
 
 DEV = "dev"  # the origin of every server that runs with -dev
+
+
+def fingerprint(der: bytes) -> str:
+    """Return the name under which a client remembers a root."""
+    return hashlib.sha256(der).hexdigest()
 
 
 class Root(diagnosis.Root, frozen=True):
@@ -74,6 +80,27 @@ class Shown(Struct, frozen=True, rename="pascal"):
     def intermediates(self) -> tuple[str, ...]:
         """The certificates that follow leaves of any root, in PEM."""
         return tuple(pem for each in self.roots for pem in each.intermediates or ())
+
+    def is_of(self, domain: str, origin: str, trusted: frozenset[str], is_dropped: Callable[[Root], bool]) -> bool:
+        """Return whether the answer is of a known CA, at any time of its life. ``trusted`` are fingerprints."""
+        if self.trust_domain != domain:
+            return False
+        if not trusted or not trusted.isdisjoint(each.name for each in self.roots):
+            return True
+        if origin and self.origin:
+            return origin == self.origin
+        if any(map(is_dropped, self.roots)):
+            return True
+        # A CA that removes our roots, or is restored, changes the index of every other root. A new CA has changed none.
+        return not all(0 < each.create_index == each.modify_index for each in self.roots)
+
+    def is_restored_since(self, index: int, restored: int | None) -> bool:
+        """Return whether the CA was restored after an answer with these values."""
+        return self.index < index or (None not in (restored, self.restored) and self.restored != restored)
+
+    def latest_lacking(self, withdrawals: Mapping[str, float]) -> float:
+        """Return the time of the latest of these withdrawals that the answer lacks; 0 if there is none."""
+        return max((at for name, at in withdrawals.items() if name not in (self.withdrawn or ())), default=0.0)
 
 
 def read_shown(answer: Answer) -> Shown:

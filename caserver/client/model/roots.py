@@ -109,16 +109,7 @@ class KnownCA(Struct, frozen=True):
 
     def is_shown(self, shown: Shown) -> bool:
         """Return whether an answer is of this CA, at any time of its life."""
-        if shown.trust_domain != self.trust_domain:
-            return False
-        if not self.trusted or not self.trusted.isdisjoint(each.name for each in shown.roots):
-            return True
-        if self.origin and shown.origin:
-            return self.origin == shown.origin
-        if any(self.has_dropped(each.name) for each in shown.roots):
-            return True
-        # A CA that removes our roots, or is restored, changes the index of every other root. A new CA has changed none.
-        return not all(0 < each.create_index == each.modify_index for each in shown.roots)
+        return shown.is_of(self.trust_domain, self.origin, self.trusted, lambda root: self.has_dropped(root.name))
 
 
 def ca_of(shown: Shown, ours: KnownCA | None, wanted: str) -> KnownCA:
@@ -140,7 +131,7 @@ def ca_of(shown: Shown, ours: KnownCA | None, wanted: str) -> KnownCA:
 def classify(ca: KnownCA, shown: Shown) -> News:
     """Return the events between the last answer and this one."""
     news = News(0)
-    if shown.index < ca.index or (None not in (ca.restored, shown.restored) and shown.restored != ca.restored):
+    if shown.is_restored_since(ca.index, ca.restored):
         news |= News.RESTORE
     if shown.withdrawn is None or not all(map(ca.has_dropped, shown.withdrawn)):
         news |= News.WITHDRAWAL
@@ -224,7 +215,7 @@ def _newly_barred(ca: KnownCA, shown: Shown, now: Now) -> dict[str, Barred]:
 def _forgotten_at(ca: KnownCA, shown: Shown) -> float:
     """Return the time of the latest withdrawal that a new restore lacks; 0 if there is none."""
     barred = ca.having(Barred) if News.RESTORE in classify(ca, shown) else {}
-    return max((each.at or 0.0 for name, each in barred.items() if name not in (shown.withdrawn or ())), default=0.0)
+    return shown.latest_lacking({name: each.at or 0.0 for name, each in barred.items()})
 
 
 def _repeats_withdrawal(ca: KnownCA, shown: Shown, *, is_late: bool) -> bool:

@@ -11,9 +11,10 @@ from statistics import mode
 from msgspec import Struct
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.model.answer import fingerprint
 from caserver.client.model.clocks import Now
 from caserver.client.model.roots import STEP, Barred, KnownCA, Listed, Lost, Record, Removed
-from caserver.client.trust import Handover, Trust, fingerprint
+from caserver.client.model.trust import Handover, Trust
 
 
 class Files(Struct, frozen=True):

@@ -170,4 +170,4 @@ def test_unusable_files_are_named(tmp_path: Path) -> None:
         (HostLogin(tmp_path, tmp_path / "key2"), str(tmp_path)),
     ):
         with pytest.raises(ClientError, match=file):
-            request.send(Cluster().call)
+            Login(Cluster().call, request).token()

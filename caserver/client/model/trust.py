@@ -1,0 +1,46 @@
+"""A client's memory of its CA, in the form of the state file. Every release must read it."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from caserver.client.model.answer import Shown, fingerprint
+
+
+class Handover(Struct, frozen=True):
+    """The deadlines of roots that a restore has lost, in epoch seconds."""
+
+    move_at: float  # replace no leaf before
+    drop_at: float  # trust the lost roots until
+    window: float = 0.0  # seconds after ``move_at`` over which new leaves are spread
+    is_final: bool = False  # otherwise the lost roots stay as long as a leaf needs them
+
+
+class Trust(Struct, frozen=True):
+    """The names of the roots that a client trusts or refuses."""
+
+    trust_domain: str
+    roots: frozenset[str] = frozenset()  # fingerprints; empty if they are unknown
+    index: int = 0  # at which these roots were first seen; 0 if only the files of services name them
+    origin: str = ""
+    removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone for an unknown reason
+    withdrawn: tuple[str, ...] = ()  # fingerprints or their beginnings; they never return
+    named: dict[str, float] = {}  # withdrawn root -> time at which a server first named it
+    restored: int | None = None  # index of the latest restore, if the cluster names it
+    handover: Handover | None = None
+
+    def has_dropped(self, der: bytes) -> bool:
+        """Whether the CA has withdrawn a root, or may have."""
+        return fingerprint(der) in self.removed or fingerprint(der).startswith(self.withdrawn)
+
+    def is_same_ca(self, shown: Shown) -> bool:
+        """Whether an answer is of this CA, at any time of its life."""
+        return shown.is_of(self.trust_domain, self.origin, self.roots, lambda root: self.has_dropped(root.der))
+
+    def is_restored(self, shown: Shown) -> bool:
+        """Whether the CA was restored since the last answer."""
+        return shown.is_restored_since(self.index, self.restored)
+
+    def forgotten_at(self, shown: Shown) -> float:
+        """Return the time of the latest withdrawal that a new restore lacks; 0 if there is none."""
+        return shown.latest_lacking(self.named) if self.is_restored(shown) else 0.0

@@ -1,0 +1,105 @@
+"""A program that uses the modules below ``caserver.client`` of release 0.2.0 works."""
+
+from pathlib import Path
+
+import pytest
+
+from caserver.client import ClientError, Secret
+from caserver.client.handover import LATE_STEP, STEP, with_lost_roots
+from caserver.client.leaf import Identities, TrustBundle, read_leaf
+from caserver.client.login import AuthMethodLogin, HostLogin, Login, host_key
+from caserver.client.renewal import Renewals
+from caserver.client.trust import Root, Shown, fingerprint, followed
+from caserver.pki import diagnosis
+from caserver.pki.certificates import describe
+from tests.releases import interface
+from tests.testkit.fakes import ManualClock, SeededEntropy
+from tests.testkit.keys import key_pem
+from tests.testkit.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, leaf, order, root
+from tests.unit.client.login_test import Cluster
+
+TIME, HOUR = NOW.timestamp(), 3600
+OLD, NEW = root("ec-256"), root("ec-384")
+WEB = read_leaf(leaf(OLD, "ec-256", order("web", hours=72)), Secret(key_pem(LEAF_KEY)))
+
+
+def shown(*pems, index=9, withdrawn=(), restored=0, origin="1", time=TIME):
+    roots = tuple(Root("id", each, None, describe(each).signing_key_id, each == pems[-1], 3, index) for each in pems)
+    return Shown(TRUST_DOMAIN, roots, index, origin, withdrawn, restored, time)
+
+
+OLD_DER, NEW_DER = (each.der for each in shown(OLD, NEW).roots)
+
+
+def test_every_name_and_signature_is_still_there():
+    listed = interface.read(Path(__file__).with_name("former_modules.txt"))
+    modules = {".".join(each.split()[1].split(".")[:3]) for each in listed}
+
+    assert interface.broken(listed, {line for each in modules for line in interface.module(each)}) == []
+
+
+def test_trust_follows_its_ca_and_refuses_a_withdrawn_root():
+    first = followed(None, shown(OLD))
+    trust = followed(first, shown(NEW, index=12, withdrawn=(fingerprint(OLD_DER)[:8],)))
+    backup, foreign = shown(OLD, index=5, restored=5), shown(NEW, origin="2")
+
+    assert (trust.roots, trust.has_dropped(OLD_DER)) == ({fingerprint(NEW_DER)}, True)
+    assert (first.is_same_ca(shown(NEW)), first.is_same_ca(foreign)) == (True, False)
+    assert (trust.is_restored(backup), trust.is_restored(shown(NEW, index=12))) == (True, False)
+    assert (trust.forgotten_at(backup), first.forgotten_at(backup)) == (TIME, 0)
+    with pytest.raises(ClientError, match="has removed"):
+        followed(trust, backup)
+    with pytest.raises(ClientError, match="another CA"):
+        followed(first, foreign)
+
+
+@pytest.mark.parametrize(("is_late", "wait"), [(False, STEP), (True, LATE_STEP)])
+def test_a_lost_root_is_handed_over(is_late, wait):
+    def after(held, time):
+        answer = shown(NEW, index=5, restored=5, time=time)
+        trust = followed(held.trust, answer)
+        assert trust.roots == {fingerprint(NEW_DER)}
+        bundle, trust = with_lost_roots(held, answer, trust, window=10, is_late=is_late)
+        return Identities(bundle=bundle, trust=trust)
+
+    held = after(Identities(bundle=TrustBundle(TRUST_DOMAIN, (OLD_DER,)), trust=followed(None, shown(OLD))), TIME)
+
+    assert held.trust.handover.move_at == TIME + wait
+    assert after(held, TIME + 2 * STEP + 9).bundle.roots == (NEW_DER, OLD_DER)
+    assert after(held, TIME + 2 * STEP + 10).bundle.roots == (NEW_DER,)
+
+
+def test_renewals_are_planned():
+    renewals = Renewals(["web", "db"], SeededEntropy())
+    renewals.received(WEB, TIME)
+    assert (renewals.services, renewals.due(TIME, 9)) == ({"web", "db"}, ["db"])
+    renewals.failed("db", TIME, 50 * HOUR)
+    assert TIME + 32 * HOUR < renewals.next_due() < TIME + 40 * HOUR
+    renewals.follow([WEB], diagnosis.TrustBundle(TRUST_DOMAIN, shown(OLD, NEW).roots), (), 30, TIME)
+    assert TIME < renewals.next_due() < TIME + 30
+    renewals.postpone([WEB], TIME + 60, 0)
+    assert renewals.next_due() == TIME + 60
+
+
+def test_a_request_of_the_program_logs_in():
+    class Own:
+        path = "/own"
+
+        def members(self):
+            return {"Name": "web"}
+
+    cluster = Cluster()
+
+    assert Login(cluster.call, Own()).token().reveal() == "t1"
+    assert cluster.asked == [("POST", "/own", {"Name": "web"})]
+
+
+def test_the_logins_name_their_members(tmp_path):
+    (token := tmp_path / "token").write_text("secret\n")
+    host = HostLogin(token, tmp_path / "new/key", clock=ManualClock())
+    first, key = host.members(), host_key(tmp_path / "new/key", SeededEntropy(5))
+
+    assert AuthMethodLogin("m1", token).members() == {"AuthMethod": "m1", "BearerToken": "secret"}
+    assert first["JoinToken"] == "secret"
+    assert first["Proof"].rpartition(".")[0] != host.members()["Proof"].rpartition(".")[0]
+    assert key.private_numbers() == host_key(tmp_path / "new/key", SeededEntropy(6)).private_numbers()
