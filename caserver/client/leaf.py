@@ -63,6 +63,7 @@ class Identities(Struct, frozen=True):
     leaves: Mapping[str, Leaf] = {}  # by service; without those that no server has signed yet
     trust: Trust | None = None  # None until the first leaf
     untouched: frozenset[str] = frozenset()  # services whose files may be newer than ``bundle``, until a server answers
+    unused: Mapping[str, Leaf] = {}  # of services without ``leaves``: expired, unless the clock is wrong
 
 
 def is_accepted(leaf: Leaf, bundle: diagnosis.TrustBundle) -> bool:

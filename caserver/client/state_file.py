@@ -28,7 +28,8 @@ def read_state(path: Path) -> Identities:
 
 def write_state(path: Path, identities: Identities) -> None:
     """Save identities with their keys, unless the file has them; OSError if that fails."""
-    stored = {"version": 0, "bundle": identities.bundle, "leaves": identities.leaves, "trust": identities.trust}
+    leaves = {**identities.unused, **identities.leaves}
+    stored = {"version": 0, "bundle": identities.bundle, "leaves": leaves, "trust": identities.trust}
     data = msgspec.json.encode(stored, enc_hook=Secret.reveal)
     with contextlib.suppress(OSError):
         if read_regular(path, own=True) == data:

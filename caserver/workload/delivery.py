@@ -114,25 +114,25 @@ class Delivery:
                 leaf = found[0]  # a service that gets no new leaf still needs the new roots
         if leaf is None or bundle is None or workload.service in identities.untouched:
             return await self._workers.run(_found, workload, identities, "")
-        is_same = (before.leaf, before.bundle) == (leaf, bundle)
-        if directory is not None and (error := await self._write(workload, directory, leaf, bundle, is_same=is_same)):
+        revision = identities.trust.revision if identities.trust else 0
+        if directory is not None and (error := await self._write(workload, directory, leaf, bundle, revision)):
             if error != before.error:
                 _log.error("cannot write the files", service=workload.service, directory=directory, error=error)
             return await self._workers.run(_found, workload, identities, error)
         if before.leaf != leaf or before.error:
             files = {} if directory is None else {"directory": directory}
             _log.info("leaf in use", service=workload.service, valid_until=format_time(leaf.not_after), **files)
-        return before if is_same else Held(leaf, bundle, bundle.accepts(leaf))
+        return before if (before.leaf, before.bundle) == (leaf, bundle) else Held(leaf, bundle, bundle.accepts(leaf))
 
-    async def _write(
-        self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, *, is_same: bool
-    ) -> str:
+    async def _write(self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: int) -> str:
         """Write the files if they are new or damaged; return why that failed, or an empty text."""
+        before = self.held(workload)
+        is_same = (before.leaf, before.bundle) == (leaf, bundle)
         if is_same and await self._workers.run(are_written, workload, directory, leaf, bundle):
             return ""
         try:
-            is_first = self.held(workload).leaf is None and await self._workers.run(read_files, workload) is None
-            version = await self._workers.run(write_files, workload, directory, leaf, bundle)
+            is_first = before.leaf is None and await self._workers.run(read_files, workload) is None
+            version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision)
             written = Held(leaf, bundle, bundle.accepts(leaf))
             self._order_commands(workload, directory, version, written, is_first=is_first)
         except (OSError, ValueError) as exc:

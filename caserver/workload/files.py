@@ -45,6 +45,7 @@ _DRAFT = f"{_PREFIX}draft"  # a version until it is complete
 _APPLIED = f"{_PREFIX}applied"  # a link to the version for which the command has succeeded
 # A link that names the first and the last version with other roots since ``exec_roots`` succeeded, and its value then.
 _ROOTS_CHANGED, _ROOTS_APPLIED = f"{_PREFIX}roots-changed", f"{_PREFIX}roots-applied"
+_REVISION = f"{_PREFIX}revision"  # a link that names the revision of the roots, for comparison with the state file
 
 
 def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
@@ -74,6 +75,14 @@ def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> bool:
         return False
 
 
+def written_revision(workload: Workload) -> int | None:
+    """Return the revision of the roots with which the files were written; None if it is unknown."""
+    try:
+        return None if workload.directory is None else int((workload.directory / _REVISION).readlink().name)
+    except (OSError, ValueError):
+        return None
+
+
 def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> bool:
     """Whether a service finds this identity in each of its files."""
     try:
@@ -84,7 +93,7 @@ def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
     return linked and _holds(directory / _CURRENT, texts, password)
 
 
-def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> str:
+def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: int = 0) -> str:
     """Write the files unless they are there, and return the name of their version.
 
     OSError if the files cannot be written, or the password not be read; ValueError if it is empty.
@@ -99,6 +108,7 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
             if (former or workload.roots_command) and _written_roots(directory) != set(bundle.roots):
                 first = _roots_change(top).partition(" ")[0][: len(version)] or version
                 _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
+            _link(top, _REVISION, str(revision))  # after a crash, the files must not look older than they are
             with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
                 os.unlink(_APPLIED, dir_fd=top)
             shutil.rmtree(version, ignore_errors=True, dir_fd=top)

@@ -12,7 +12,7 @@ from caserver.client.model.stored import Files, recalled
 from caserver.client.state_file import read_state, write_state
 from caserver.environment import Clock, Workers, within
 from caserver.workload.delivery import HANGS_AFTER
-from caserver.workload.files import is_unchanged, opened, read_files
+from caserver.workload.files import is_unchanged, opened, read_files, written_revision
 from caserver.workload.settings import Settings, Workload
 
 
@@ -24,7 +24,7 @@ def recall(settings: Settings, running: Identities) -> Identities:
 
 def _files(workload: Workload) -> Files | None:
     found = read_files(workload)
-    return found and Files(*found, is_unchanged(workload, *found))
+    return found and Files(*found, is_unchanged(workload, *found), written_revision(workload))
 
 
 async def recall_in_time(settings: Settings, running: Identities, clock: Clock, workers: Workers) -> Identities:

@@ -15,7 +15,7 @@ from caserver.client.model.chains import Anchors
 from caserver.client.model.clocks import SKEW, Now, ServerClock
 from caserver.client.model.leaves import Held, Service
 from caserver.client.model.roots import STEP, KnownCA, ca_of, followed, handed_over
-from caserver.client.model.stored import from_trust, to_trust
+from caserver.client.model.stored import from_trust, revised, to_trust
 from caserver.pki.certificates import format_time
 
 _NO_ROOTS = TrustBundle("", ())
@@ -78,7 +78,7 @@ def begin(
 ) -> Memory:
     """Return the first memory. ``before`` are the identities before a reload, or with version 0 those of a former process."""
     found = before or Identities()
-    held = {name: Held.of(leaf, is_unwanted=renew) for name, leaf in found.leaves.items()}
+    held = {name: Held.of(leaf, is_unwanted=renew) for name, leaf in {**found.unused, **found.leaves}.items()}
     memory = Memory(
         services={name: Service(waiting=held.get(name), order_by=-inf if renew else inf) for name in services},
         wanted=wanted,
@@ -182,12 +182,14 @@ def _decided(memory: Memory, now: Now) -> Memory:
     """Derive trust bundle, leaves and due times."""
     ca, time, identities = memory.ca or memory.next_ca, memory.clock.at(now), memory.identities
     if ca is not None and memory.shown is not None and not (memory.ca and memory.next_ca):  # a server has confirmed it
-        trust = to_trust(memory.ca, memory.clock.ahead(now)) if memory.ca else None
+        trust = revised(to_trust(memory.ca, memory.clock.ahead(now)), identities.trust) if memory.ca else None
         identities = Identities(identities.version, ca.bundle, identities.leaves, trust)
     offered = memory.shown.intermediates if memory.shown else None
     anchors = Anchors(identities.bundle or _NO_ROOTS, memory.listed, offered)
     services = {name: leaves.chosen(each, anchors, now, time) for name, each in memory.services.items()}
-    identities = replace(identities, leaves={name: each.used.presented for name, each in services.items() if each.used})
+    used = {name: each.used.presented for name, each in services.items() if each.used}
+    unused = {name: each.waiting.issued for name, each in services.items() if each.waiting and not each.used}
+    identities = replace(identities, leaves=used, unused=unused)
     identities = replace(identities, version=identities.version + (identities != memory.identities))
     lost = ca.lost if ca else None
     due = {name: leaves.due_at(each, lost, now, time) for name, each in services.items()}

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from statistics import mode
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
 from caserver.client.model.answer import fingerprint
@@ -23,6 +24,12 @@ class Files(Struct, frozen=True):
     leaf: Leaf
     bundle: TrustBundle
     is_unchanged: bool  # since the agent wrote them, as far as it can tell
+    revision: int | None  # of ``Trust`` at that time, if it is known
+
+    def is_older(self, trust: Trust) -> bool:
+        """Return whether the roots have certainly changed since the files were written."""
+        is_behind = self.revision is not None and self.revision < trust.revision
+        return is_behind or any(map(trust.has_dropped, self.bundle.roots))
 
 
 def to_trust(ca: KnownCA, offset: float) -> Trust:
@@ -39,6 +46,12 @@ def to_trust(ca: KnownCA, offset: float) -> Trust:
         restored=ca.restored,
         handover=Handover(lost.move_at + offset, lost.drop_at + offset, lost.window, lost.is_final) if lost else None,
     )
+
+
+def revised(trust: Trust, before: Trust | None) -> Trust:
+    """Return ``trust`` with its revision."""
+    before = before or Trust("")
+    return replace(trust, revision=before.revision + (trust.roots != before.roots))
 
 
 def from_trust(trust: Trust, bundle: TrustBundle | None, now: Now) -> KnownCA:
@@ -61,7 +74,7 @@ def recalled(running: Identities, saved: Identities, services: Mapping[str, File
     if trust is None:
         return running
     files = {name: each for name, each in files.items() if each.leaf.trust_domain == trust.trust_domain}
-    found = {**saved.leaves, **{name: each.leaf for name, each in files.items()}, **running.leaves}
+    found = {**running.unused, **saved.leaves, **{name: each.leaf for name, each in files.items()}, **running.leaves}
     leaves = {name: leaf for name, leaf in found.items() if leaf.trust_domain == trust.trust_domain}
     if not trust.index:  # no server has shown roots, so a service gets only those that it has already
         bundles = {files[name].bundle if name in files else None for name in services}
@@ -70,9 +83,7 @@ def recalled(running: Identities, saved: Identities, services: Mapping[str, File
         return Identities(running.version, running.bundle, leaves, trust, running.untouched)
     # A full disk may have left the state file behind. A root that newer files lack may be withdrawn.
     newer = {
-        name: {*each.bundle.roots}
-        for name, each in files.items()
-        if each.is_unchanged and not any(map(trust.has_dropped, each.bundle.roots))
+        name: {*each.bundle.roots} for name, each in files.items() if each.is_unchanged and not each.is_older(trust)
     }
     sources = filter(None, (saved.bundle, *(each.bundle for each in files.values())))
     given = (der for each in sources for der in each.roots)

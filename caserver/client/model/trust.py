@@ -28,6 +28,7 @@ class Trust(Struct, frozen=True):
     named: dict[str, float] = {}  # withdrawn root -> time at which a server first named it
     restored: int | None = None  # index of the latest restore, if the cluster names it
     handover: Handover | None = None
+    revision: int = 0  # rises with each change of ``roots``, also after a restore
 
     def has_dropped(self, der: bytes) -> bool:
         """Whether the CA has withdrawn a root, or may have."""

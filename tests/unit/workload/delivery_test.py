@@ -16,7 +16,7 @@ from caserver.client.trust import Trust
 from caserver.environment import InlineWorkers
 from caserver.workload.commands import Command, Commands
 from caserver.workload.delivery import Delivery
-from caserver.workload.files import read_files
+from caserver.workload.files import read_files, written_revision
 from caserver.workload.settings import Workload
 from tests.testkit.fakes import ManualClock, settle
 from tests.testkit.identities import Host
@@ -83,6 +83,13 @@ async def test_a_service_gets_each_change_and_its_command(tmp_path: Path) -> Non
 
         assert read_files(web(tmp_path)) == (host.identities.leaves["web"], host.identities.bundle)
         assert rig.ran == [RELOAD, RELOAD]
+
+
+async def test_the_files_name_the_revision_of_their_roots(tmp_path):
+    host = Host("web")
+    host.publish(replace(host.identities, trust=Trust(TRUST_DOMAIN, revision=7)))
+    async with delivering(host, web(tmp_path)):
+        assert written_revision(web(tmp_path)) == 7
 
 
 async def test_a_shared_command_waits_for_the_leaf_that_a_withdrawal_breaks(tmp_path):

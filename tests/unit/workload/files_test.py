@@ -79,7 +79,7 @@ def test_one_rename_exchanges_all_files(web: Workload, host: Host) -> None:
     third = write(web, host)
     assert not first.exists()
     assert second.exists()
-    links = {"cert.pem", "key.pem", "roots.pem", "combined.pem", "current"}
+    links = {"cert.pem", "key.pem", "roots.pem", "combined.pem", "current", ".caserver-revision"}
     assert names(web) == {*links, second.name, third.name}
 
 

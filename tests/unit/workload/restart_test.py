@@ -77,10 +77,10 @@ def two_services(tmp_path, kind_of_db="socket", **flags):
     return read_settings([], client=ClientSettings(), flags=flags, workloads=workloads)
 
 
-def write(settings, identities, service="web", roots=slice(None)):
+def write(settings, identities, service="web", roots=slice(None), **more):
     (workload,) = (each for each in settings.workloads if each.service == service)
     bundle = replace(identities.bundle, roots=identities.bundle.roots[roots])
-    write_files(workload, workload.directory, identities.leaves[service], bundle)
+    write_files(workload, workload.directory, identities.leaves[service], bundle, **more)
 
 
 @pytest.mark.parametrize("mode", ["a", "w"], ids=["added", "replaced"])
@@ -113,12 +113,30 @@ def test_a_service_that_forges_a_version_adds_no_root_also_after_two_starts(tmp_
     assert recall(settings, known) == known
 
 
-def test_a_stale_state_file_does_not_bring_a_withdrawn_root_back(tmp_path):
+def revised(host, revision):
+    known = confirmed(host)
+    return replace(known, trust=replace(known.trust, revision=revision))
+
+
+def test_files_from_before_a_rotation_take_no_root_from_other_services(tmp_path):
+    settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+    write(settings, host.identities, revision=9)
+    host.add_root()
+    remember(settings, known := revised(host, 10))
+
+    assert recall(settings, Identities()) == known
+
+
+@pytest.mark.parametrize("marker", [None, "2", "3", "x", "\u00b2"])
+def test_a_stale_state_file_does_not_bring_a_withdrawn_root_back(tmp_path, marker):
     settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
     host.add_root()
-    remember(settings, confirmed(host))
+    remember(settings, revised(host, 2))
     host.add_root()
     write(settings, host.identities, roots=slice(1, None))
+    (link := tmp_path / "web/.caserver-revision").unlink()
+    if marker:  # former releases write none
+        link.symlink_to(marker)
     found = recall(settings, Identities())
 
     assert (found.bundle.roots, found.untouched) == (host.identities.bundle.roots[1:2], {"web"})
@@ -150,3 +168,12 @@ async def test_a_hanging_disk_delays_a_start_but_not_a_reload():
 
     assert (reload.result(), start.done()) == (running, False)
     start.cancel()
+
+
+def test_a_leaf_that_a_wrong_clock_rejects_outlasts_a_reload_and_a_restart(tmp_path):
+    settings = settings_of("socket", tmp_path, state_file=f"{tmp_path}/state")
+    running = replace(KNOWN, leaves={}, unused=KNOWN.leaves)
+    assert recall(settings, running) == KNOWN
+    remember(settings, running)
+
+    assert recall(settings, Identities()) == KNOWN

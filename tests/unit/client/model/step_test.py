@@ -252,10 +252,17 @@ def test_a_renewal_on_request_believes_the_servers_unless_they_reject_the_presen
     assert (client.sign().leaf != before) == is_taken
 
 
+def test_the_revision_rises_with_each_change_of_the_roots():
+    client = Client()
+    changes = ((OLD,), (OLD, NEW), (OLD, NEW), (NEW,))
+
+    assert [client.restart().after(1, roots=each).memory.identities.trust.revision for each in changes] == [1, 2, 2, 3]
+
+
 def test_a_start_under_a_clock_ahead_loses_no_leaf():
     client = Client()
     before, client.host = client.leaf, YEAR
-    assert not client.restart().memory.identities.leaves
+    assert not client.restart().restart().memory.identities.leaves
     client.host = 0
 
     assert client.take(None).leaf == before
