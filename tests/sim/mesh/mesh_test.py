@@ -79,3 +79,13 @@ def test_a_planted_bug_is_found(bug):
 
     assert simulate(plan).violation == ""
     assert simulate(plan, PLANTED[bug]).violation.startswith(f"{invariant}: ")
+
+
+def test_ready_names_the_repair_of_a_return_under_a_clock_ahead():
+    def servers_ahead(world):
+        return faults.wrong_clocks(world, world.cluster.linked, DAY)
+
+    episodes = [Episode(change=changes.rotate, seconds=0), Episode([servers_ahead], changes.undo, lead=70)]
+    report = simulate(Plan(1, episodes))
+
+    assert (report.violation, report.counts["ready names undo"]) == ("", 1)
