@@ -177,3 +177,13 @@ def test_a_leaf_that_a_wrong_clock_rejects_outlasts_a_reload_and_a_restart(tmp_p
     remember(settings, running)
 
     assert recall(settings, Identities()) == KNOWN
+
+
+def test_files_that_were_written_again_are_newer_than_a_stale_state_file(tmp_path):
+    settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+    write(settings, host.identities, revision=1)
+    host.add_root()
+    remember(settings, revised(host, 2))
+    write(settings, host.identities, roots=slice(1, None), revision=3)
+
+    assert recall(settings, Identities()).bundle.roots == host.identities.bundle.roots[1:]

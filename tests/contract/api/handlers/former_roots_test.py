@@ -152,6 +152,13 @@ def test_withdraw_stops_if_the_outcome_of_its_first_step_is_unknown(capsys) -> N
     assert [each.target for each in server.asked] == [f"{CA}/withdraw?root=aa&shorten=true"]
 
 
+def test_both_steps_of_withdraw_name_the_datacenter() -> None:
+    with scripted_server() as server:
+        server.answers_in_turn('{"Effect": "nothing"}')
+        assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "-datacenter=dc2", "aa"], {}) == 0
+    assert ["dc=dc2" in each.target for each in server.asked] == [True, True]
+
+
 async def test_a_shortened_chain_has_a_higher_index_and_the_same_key() -> None:
     async with running(leader="n2") as world:
         (first,), path = await roots(world), "/v1/agent/connect/ca/leaf/web"

@@ -221,6 +221,13 @@ async def test_the_plan_warns_of_a_lifetime_that_outlasts_a_link(mesh: Mesh) -> 
     assert (await mesh.do("720h")).warnings == ()
 
 
+async def test_the_plan_warns_if_only_one_of_two_links_is_too_short(mesh: Mesh) -> None:
+    for step in ("rotate", "240h", "rotate", "72h"):
+        await mesh.do(step)
+    (warning,) = (await mesh.do("100h")).warnings
+    assert "can outlive their cross-signed certificate" in warning
+
+
 async def test_a_link_of_an_expiring_root_is_carried_until_its_last_minutes(mesh: Mesh) -> None:
     await mesh.node.configure(operator_root("ec-256", days=33), ForceWithoutCrossSigning=True)
     old = active(mesh.node)

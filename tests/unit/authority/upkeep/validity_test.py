@@ -6,7 +6,10 @@ from caserver.acl.permissions import Caller
 from caserver.environment import epoch_seconds
 from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
 from caserver.state.lifecycle import listed_until
+from tests.testkit.external import FakeVault
+from tests.testkit.fakes import ManualClock
 from tests.testkit.nodes import DAY, active, leading_node, operator_root
+from tests.unit.authority.upkeep.forecast_test import VAULT
 from tests.unit.providers.third_provider_test import CONFIG, accepted_by, with_device
 
 
@@ -81,3 +84,26 @@ async def test_a_rotation_and_its_undo_in_the_future():
         await node.change(RotateRoot())
         assert await is_repaired(node)
         assert max(listed_until(node.state, epoch_seconds(node.clock)).values()) == active(node).activated_at + 10 * DAY
+
+
+@pytest.mark.parametrize(("ahead", "is_reported"), [(300, False), (900, True)])
+async def test_an_early_activation_is_reported_as_long_as_its_link_is_not_valid(ahead, is_reported):
+    async with leading_node() as node:
+        former, own = active(node), operator_root("ec-384")
+        await jump(node, ahead)
+        await node.configure(own)
+        await jump(node, -ahead)
+        assert ("RotatedInFuture" in dict(node.authority.degraded)) == is_reported
+        assert await accepted_by(node, former) != is_reported
+
+
+async def test_an_own_root_that_replaced_vault_in_the_future_is_not_given_up():
+    clock = ManualClock()
+    async with leading_node(clock=clock, server=FakeVault(clock)) as node:
+        await node.configure(VAULT, provider="vault")
+        former, own = active(node), operator_root("ec-384")
+        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "set-config -config-file=FILE"
+        await node.configure(VAULT, provider="vault")
+        await node.configure(own)
+        assert await is_repaired(node)
+        assert await accepted_by(node, former)
