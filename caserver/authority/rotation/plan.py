@@ -88,7 +88,7 @@ def plan_change(
             *_warnings(effect, state, wanted, stored, inspection, now),
             *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),
             *(_java_warnings(inspection, rotation) if is_new else ()),
-            *(_lifetime_warnings(state, wanted, stored, now) if rotation is None else ()),
+            *(_lifetime_warnings(state, wanted, stored, now) if rotation is None or rotation.cross_signed else ()),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),

@@ -228,6 +228,14 @@ async def test_the_plan_warns_if_only_one_of_two_links_is_too_short(mesh: Mesh) 
     assert "can outlive their cross-signed certificate" in warning
 
 
+async def test_a_rotation_with_a_longer_lifetime_warns_of_the_link_before(mesh: Mesh) -> None:
+    await mesh.do("rotate")
+    await mesh.wait(DAY)
+    plan = await mesh.node.configure({**operator_root("ec-384"), "LeafCertTTL": "240h"})
+
+    assert any("raise LeafCertTTL after" in each for each in plan.warnings)
+
+
 async def test_a_link_of_an_expiring_root_is_carried_until_its_last_minutes(mesh: Mesh) -> None:
     await mesh.node.configure(operator_root("ec-256", days=33), ForceWithoutCrossSigning=True)
     old = active(mesh.node)
