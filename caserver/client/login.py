@@ -217,9 +217,10 @@ class Login:
                 self._ends_at = self._renew_at
 
     def _send(self) -> Answer:
-        if isinstance(self._request, HostLogin):  # it may need several requests
-            return self._request.send(self._call)
-        return self._call("POST", self._request.path, body=json.dumps(self._request.members()).encode())
+        request = self._request
+        if isinstance(request, HostLogin) and type(request).members is HostLogin.members:  # a subclass may have its own
+            return request.send(self._call)
+        return self._call("POST", request.path, body=json.dumps(request.members()).encode())
 
     def _take(self, answer: Answer, now: float) -> None:
         try:

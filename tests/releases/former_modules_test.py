@@ -81,9 +81,13 @@ def test_renewals_are_planned():
     assert renewals.next_due() == TIME + 60
 
 
-def test_a_request_of_the_program_logs_in():
-    class Own:
+@pytest.mark.parametrize("base", [object, HostLogin])
+def test_a_request_of_the_program_logs_in(base):
+    class Own(base):
         path = "/own"
+
+        def __init__(self):
+            pass
 
         def members(self):
             return {"Name": "web"}
