@@ -114,7 +114,7 @@ class Delivery:
                 leaf = found[0]  # a service that gets no new leaf still needs the new roots
         if leaf is None or bundle is None or workload.service in identities.untouched:
             return await self._workers.run(_found, workload, identities, "")
-        revision = identities.trust.revision if identities.trust else 0
+        revision = identities.trust.revision if identities.trust else ""
         if directory is not None and (error := await self._write(workload, directory, leaf, bundle, revision)):
             if error != before.error:
                 _log.error("cannot write the files", service=workload.service, directory=directory, error=error)
@@ -124,7 +124,7 @@ class Delivery:
             _log.info("leaf in use", service=workload.service, valid_until=format_time(leaf.not_after), **files)
         return before if (before.leaf, before.bundle) == (leaf, bundle) else Held(leaf, bundle, bundle.accepts(leaf))
 
-    async def _write(self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: int) -> str:
+    async def _write(self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str) -> str:
         """Write the files if they are new or damaged; return why that failed, or an empty text."""
         before = self.held(workload)
         is_same = (before.leaf, before.bundle) == (leaf, bundle)

@@ -75,12 +75,12 @@ def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> bool:
         return False
 
 
-def written_revision(workload: Workload) -> int | None:
-    """Return the revision of the roots with which the files were written; None if it is unknown."""
+def written_revision(workload: Workload) -> str:
+    """Return the revision of the roots with which the files were written; empty if it is unknown."""
     try:
-        return None if workload.directory is None else int((workload.directory / _REVISION).readlink().name)
-    except (OSError, ValueError):
-        return None
+        return "" if workload.directory is None else (workload.directory / _REVISION).readlink().name
+    except OSError:
+        return ""
 
 
 def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> bool:
@@ -93,7 +93,7 @@ def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
     return linked and _holds(directory / _CURRENT, texts, password)
 
 
-def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: int = 0) -> str:
+def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str = "") -> str:
     """Write the files unless they are there, and return the name of their version.
 
     OSError if the files cannot be written, or the password not be read; ValueError if it is empty.
@@ -108,7 +108,7 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
             if (former or workload.roots_command) and _written_roots(directory) != set(bundle.roots):
                 first = _roots_change(top).partition(" ")[0][: len(version)] or version
                 _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
-            _link(top, _REVISION, str(revision))  # after a crash, the files must not look older than they are
+            _link(top, _REVISION, revision or "unknown")  # after a crash, the files must not look older than they are
             with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
                 os.unlink(_APPLIED, dir_fd=top)
             shutil.rmtree(version, ignore_errors=True, dir_fd=top)
@@ -118,6 +118,9 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
             for name in os.listdir(top):  # noqa: PTH208 - Path knows no descriptors
                 if name.startswith(_PREFIX) and name not in (version, former):
                     shutil.rmtree(name, ignore_errors=True, dir_fd=top)
+        elif revision not in ("", _target(top, _REVISION)):
+            with contextlib.suppress(OSError):  # the files are right
+                _link(top, _REVISION, revision)
         for name in _NAMES:
             is_wanted, is_there = name in texts or password is not None, _target(top, name) == f"{_CURRENT}/{name}"
             if is_wanted and not is_there:

@@ -17,6 +17,8 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.roots import STEP, Barred, KnownCA, Listed, Lost, Record, Removed
 from caserver.client.model.trust import Handover, Trust
 
+_REVISIONS_MAX = 16  # older files count as newer, which can only take roots away
+
 
 class Files(Struct, frozen=True):
     """The identity in the files of a service."""
@@ -24,12 +26,11 @@ class Files(Struct, frozen=True):
     leaf: Leaf
     bundle: TrustBundle
     is_unchanged: bool  # since the agent wrote them, as far as it can tell
-    revision: int | None  # of ``Trust`` at that time, if it is known
+    revision: str  # of ``Trust`` at that time; empty if it is unknown
 
     def is_older(self, trust: Trust) -> bool:
         """Return whether the roots have certainly changed since the files were written."""
-        is_behind = self.revision is not None and self.revision < trust.revision
-        return is_behind or any(map(trust.has_dropped, self.bundle.roots))
+        return self.revision in trust.revisions[:-1] or any(map(trust.has_dropped, self.bundle.roots))
 
 
 def to_trust(ca: KnownCA, offset: float) -> Trust:
@@ -49,9 +50,12 @@ def to_trust(ca: KnownCA, offset: float) -> Trust:
 
 
 def revised(trust: Trust, before: Trust | None) -> Trust:
-    """Return ``trust`` with its revision."""
+    """Return ``trust`` with its revisions. A counter would begin again in an agent that runs without the state file."""
     before = before or Trust("")
-    return replace(trust, revision=before.revision + (trust.roots != before.roots))
+    if before.revisions and trust.roots == before.roots:
+        return replace(trust, revisions=before.revisions)
+    name = fingerprint(repr((before.revision, trust.index, sorted(trust.roots))).encode())[:16]
+    return replace(trust, revisions=(*before.revisions, name)[-_REVISIONS_MAX:])
 
 
 def from_trust(trust: Trust, bundle: TrustBundle | None, now: Now) -> KnownCA:

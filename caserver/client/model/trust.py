@@ -28,7 +28,12 @@ class Trust(Struct, frozen=True):
     named: dict[str, float] = {}  # withdrawn root -> time at which a server first named it
     restored: int | None = None  # index of the latest restore, if the cluster names it
     handover: Handover | None = None
-    revision: int = 0  # rises with each change of ``roots``, also after a restore
+    revisions: tuple[str, ...] = ()  # a name for each of the latest values of ``roots``, oldest first
+
+    @property
+    def revision(self) -> str:
+        """The name of the present roots with their history; empty in the file of a former release."""
+        return self.revisions[-1] if self.revisions else ""
 
     def has_dropped(self, der: bytes) -> bool:
         """Whether the CA has withdrawn a root, or may have."""

@@ -115,19 +115,20 @@ def test_a_service_that_forges_a_version_adds_no_root_also_after_two_starts(tmp_
 
 def revised(host, revision):
     known = confirmed(host)
-    return replace(known, trust=replace(known.trust, revision=revision))
+    return replace(known, trust=replace(known.trust, revisions=tuple(map(str, range(1, revision + 1)))))
 
 
 def test_files_from_before_a_rotation_take_no_root_from_other_services(tmp_path):
     settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
-    write(settings, host.identities, revision=9)
+    write(settings, host.identities, revision="of a lost state file")
+    write(settings, host.identities, revision="9")
     host.add_root()
     remember(settings, known := revised(host, 10))
 
     assert recall(settings, Identities()) == known
 
 
-@pytest.mark.parametrize("marker", [None, "2", "3", "x", "\u00b2"])
+@pytest.mark.parametrize("marker", [None, "2", "3"])
 def test_a_stale_state_file_does_not_bring_a_withdrawn_root_back(tmp_path, marker):
     settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
     host.add_root()
@@ -181,9 +182,9 @@ def test_a_leaf_that_a_wrong_clock_rejects_outlasts_a_reload_and_a_restart(tmp_p
 
 def test_files_that_were_written_again_are_newer_than_a_stale_state_file(tmp_path):
     settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
-    write(settings, host.identities, revision=1)
+    write(settings, host.identities, revision="1")
     host.add_root()
     remember(settings, revised(host, 2))
-    write(settings, host.identities, roots=slice(1, None), revision=3)
+    write(settings, host.identities, roots=slice(1, None), revision="3")
 
     assert recall(settings, Identities()).bundle.roots == host.identities.bundle.roots[1:]

@@ -252,11 +252,15 @@ def test_a_renewal_on_request_believes_the_servers_unless_they_reject_the_presen
     assert (client.sign().leaf != before) == is_taken
 
 
-def test_the_revision_rises_with_each_change_of_the_roots():
+def test_each_change_of_the_roots_has_a_revision_that_names_its_history():
     client = Client()
     changes = ((OLD,), (OLD, NEW), (OLD, NEW), (NEW,))
 
-    assert [client.restart().after(1, roots=each).memory.identities.trust.revision for each in changes] == [1, 2, 2, 3]
+    found = [client.restart().after(1, roots=each).memory.identities.trust for each in changes]
+    without_state_file = Client(roots=(NEW,)).memory.identities.trust
+
+    assert [len(each.revisions) for each in found] == [1, 2, 2, 3]
+    assert len({*found[-1].revisions, without_state_file.revision}) == 4
 
 
 def test_a_start_under_a_clock_ahead_loses_no_leaf():
