@@ -25,6 +25,12 @@ _RESTART = (
     "restart it with the present roots; if it reads them only at its start, as etcd and Mosquitto do, "
     "set exec_roots: caserver help workload"
 )
+_UNVERIFIED = Check(
+    "peer",
+    "not checked: the handshake accepts your certificate, but also an invalid one",
+    "some services, such as nginx, refuse only the request; send one: curl --cert FILE --key FILE",
+    is_warning=True,
+)
 
 
 def check_peer_roots(
@@ -54,6 +60,7 @@ def check_peer_roots(
     )
     if own and accepts([_with_wrong_signature(own[0])]):
         remedy = "its handshake also accepts an invalid certificate; check that it verifies its clients"
+        found["peer"] = _UNVERIFIED
     elif own:
         found |= _by_handshakes(bundle, active, own, accepts, leaf_ttl, now)
     unknown = Check(

@@ -92,6 +92,12 @@ def test_a_service_that_requires_client_certificates(
     assert doctor.problems(*ours) == {}
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1:93979", "https://127.0.0.1:1"])
+def test_an_address_that_is_not_host_and_port(cluster, capsys, address):
+    assert main(["connect", "ca", "doctor", f"-http-addr={cluster.leader().url}", f"-tls={address}"], {}) != 0
+    assert "use -tls=host:port" in capsys.readouterr().err
+
+
 def test_a_port_without_tls(cluster: Cluster, doctor: Doctor) -> None:
     address = cluster.leader().url.removeprefix("http://")
 

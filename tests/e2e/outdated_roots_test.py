@@ -28,10 +28,10 @@ def test_outdated_roots_are_found_before_they_break_anything(tmp_path, capsys, p
         (tmp_path / name).write_text(issued["CertPEM"] + issued["PrivateKeyPEM"])
         return f"-cert={tmp_path / name}", f"-key={tmp_path / name}"
 
-    def doctor(*flags):
+    def doctor(*flags, name="peer roots"):
         address = f"-tls={LOOPBACK}:{machine.port(port)}"
         main(["connect", "ca", "doctor", f"-http-addr={node.url}", "-format=json", address, *flags], {})
-        return [each for each in json.loads(capsys.readouterr().out)["Checks"] if each["Name"] == "peer roots"]
+        return [each for each in json.loads(capsys.readouterr().out)["Checks"] if each["Name"] == name]
 
     with ExitStack() as stack:
         (node,) = stack.enter_context(Cluster(tmp_path, ["n1"], dev=True)).start_ready()
@@ -45,6 +45,8 @@ def test_outdated_roots_are_found_before_they_break_anything(tmp_path, capsys, p
             stack.enter_context(getattr(units, program)(machine)).wait_until_started()
         old, root = leaf("old"), node.get("/v1/connect/ca/roots").json()["ActiveRootID"]
         assert [each["Remedy"] for each in doctor(*old)] == [""]
+        (peer,) = doctor(*old, name="peer")
+        assert peer["Result"].startswith("not checked") == (program == "nginx")  # it refuses only the request
 
         node.put("/v1/connect/ca/distrust").json()
         (outdated,), (without_leaf,) = doctor(*leaf("new")), doctor()

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from caserver.pki.diagnosis import Check, TrustBundle
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
+_PORT_MAX = 65535
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 
@@ -148,7 +149,7 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     if error is not None and not chain:
         return [diagnosis.check_connection(error, address)]
     checks = diagnosis.check_certificate(chain, bundle, now)
-    checks += [diagnosis.check_acceptance(error, address, now)] if key else []
+    acceptance = [diagnosis.check_acceptance(error, address, now)] if key else []
 
     def accepts(other: peer_roots.Chain) -> bool:
         again, _, refusal = _connect(parsed, "".join(each.public_bytes(Encoding.PEM).decode() for each in other), key)
@@ -157,11 +158,13 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
         return refusal is None
 
     try:
-        return checks + peer_roots.check_peer_roots(
+        found = peer_roots.check_peer_roots(
             bundle, now, request=request, served_pem=chain, own_pem="" if error else own, accepts=accepts
         )
     except OSError as exc:
-        return [*checks, diagnosis.check_connection(exc, address)]
+        found = [diagnosis.check_connection(exc, address)]
+    doubted = {each.name for each in found}
+    return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
 
 
 def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, OSError | None]:
@@ -175,14 +178,19 @@ def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, 
     address, requests = parsed.text("tls"), certificate_requests(context)
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
+    if "/" in host or not (port.isdecimal() and 0 < int(port) <= _PORT_MAX):  # the system would wrap a larger one
+        raise UsageError(f'cannot connect to "{address}": use -tls=host:port')
     try:
         plain = socket.create_connection((host, int(port)), _TIMEOUT)
         name = parsed.text("server-name") or host
         connection = context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
     except OSError as exc:
         return "", b"", exc
-    except (ValueError, OverflowError) as exc:
-        raise UsageError(f'cannot connect to "{address}": use -tls=host:port') from exc
+    except ValueError as exc:
+        name = (
+            f', and a valid name in -server-name="{parsed.text("server-name")}"' if parsed.text("server-name") else ""
+        )
+        raise UsageError(f'cannot connect to "{address}": use -tls=host:port{name}') from exc
     with connection:
         try:
             connection.do_handshake()

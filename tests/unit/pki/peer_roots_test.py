@@ -59,7 +59,7 @@ def test_without_evidence_nothing_counts_as_checked():
     for (found,) in (
         checks(),
         checks(FIRST, own=OLD),
-        checks(FIRST, own=NEW, verifies=False),
+        checks(FIRST, own=NEW, verifies=False)[:1],
         checks(namesake, former=[namesake]),
     ):
         assert (found.result[:11], found.is_warning) == ("not checked", True)
