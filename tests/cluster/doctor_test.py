@@ -98,6 +98,18 @@ def test_an_address_that_is_not_host_and_port(cluster, capsys, address):
     assert "use -tls=host:port" in capsys.readouterr().err
 
 
+def test_a_service_that_asks_for_no_certificate_has_accepted_none(cluster, leaf, root, tmp_path, capsys):
+    (file := tmp_path / "web.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+    context = presenting(leaf, root)
+    context.verify_mode = ssl.CERT_NONE
+    with serving(reading, context) as url:
+        flags = f"-tls={url.removeprefix('https://')}", f"-cert={file}", f"-key={file}"
+        main(["connect", "ca", "doctor", f"-http-addr={cluster.leader().url}", *flags], {})
+    out = capsys.readouterr().out
+
+    assert ("asks for no client certificate" in out, "accepts your" in out) == (True, False)
+
+
 def test_a_port_without_tls(cluster: Cluster, doctor: Doctor) -> None:
     address = cluster.leader().url.removeprefix("http://")
 

@@ -149,7 +149,7 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     if error is not None and not chain:
         return [diagnosis.check_connection(error, address)]
     checks = diagnosis.check_certificate(chain, bundle, now)
-    acceptance = [diagnosis.check_acceptance(error, address, now)] if key else []
+    acceptance = [diagnosis.check_acceptance(error, address, now)] if key and (request or error) else []
 
     def accepts(other: peer_roots.Chain) -> bool:
         again, _, refusal = _connect(parsed, "".join(each.public_bytes(Encoding.PEM).decode() for each in other), key)
