@@ -50,6 +50,7 @@ class Delivery:
         self._commands = commands
         self._clock, self._workers = clock, workers
         self._held: dict[Workload, Held] = {}
+        self._revisions: dict[str, str] = {}  # of the roots in the files of each service
         self._tasks: dict[str, asyncio.Task[Held]] = {}  # the latest delivery to each service
 
     async def run(self) -> None:
@@ -128,7 +129,8 @@ class Delivery:
         """Write the files if they are new or damaged; return why that failed, or an empty text."""
         before = self.held(workload)
         is_same = (before.leaf, before.bundle) == (leaf, bundle)
-        if is_same and await self._workers.run(are_written, workload, directory, leaf, bundle):
+        is_known = is_same and self._revisions.get(workload.service) == revision
+        if is_known and await self._workers.run(are_written, workload, directory, leaf, bundle):
             return ""
         try:
             is_first = before.leaf is None and await self._workers.run(read_files, workload) is None
@@ -137,7 +139,8 @@ class Delivery:
             self._order_commands(workload, directory, version, written, is_first=is_first)
         except (OSError, ValueError) as exc:
             return str(exc)
-        if is_same:
+        self._revisions[workload.service] = revision
+        if is_known:
             _log.warning("files written again", service=workload.service, directory=directory)
         return ""
 

@@ -78,7 +78,7 @@ def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> bool:
 def written_revision(workload: Workload) -> str:
     """Return the revision of the roots with which the files were written; empty if it is unknown."""
     try:
-        return "" if workload.directory is None else (workload.directory / _REVISION).readlink().name
+        return "" if workload.directory is None else (workload.directory / _REVISION).readlink().name.strip("-")
     except OSError:
         return ""
 
@@ -108,7 +108,7 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
             if (former or workload.roots_command) and _written_roots(directory) != set(bundle.roots):
                 first = _roots_change(top).partition(" ")[0][: len(version)] or version
                 _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
-            _link(top, _REVISION, revision or "unknown")  # after a crash, the files must not look older than they are
+            _link(top, _REVISION, revision or "-")  # after a crash, the files must not look older than they are
             with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
                 os.unlink(_APPLIED, dir_fd=top)
             shutil.rmtree(version, ignore_errors=True, dir_fd=top)

@@ -28,9 +28,12 @@ class Files(Struct, frozen=True):
     is_unchanged: bool  # since the agent wrote them, as far as it can tell
     revision: str  # of ``Trust`` at that time; empty if it is unknown
 
-    def is_older(self, trust: Trust) -> bool:
-        """Return whether the roots have certainly changed since the files were written."""
-        return self.revision in trust.revisions[:-1] or any(map(trust.has_dropped, self.bundle.roots))
+    def may_be_newer(self, trust: Trust) -> bool:
+        """Return whether the agent may have written the files after it stored ``trust``."""
+        if self.revision and trust.revisions and self.revision != trust.revision:
+            is_withdrawn = (fingerprint(der).startswith(trust.withdrawn) for der in self.bundle.roots)
+            return self.revision not in trust.revisions and not any(is_withdrawn)
+        return self.is_unchanged and not any(map(trust.has_dropped, self.bundle.roots))
 
 
 def to_trust(ca: KnownCA, offset: float) -> Trust:
@@ -54,7 +57,8 @@ def revised(trust: Trust, before: Trust | None) -> Trust:
     before = before or Trust("")
     if before.revisions and trust.roots == before.roots:
         return replace(trust, revisions=before.revisions)
-    name = fingerprint(repr((before.revision, trust.index, sorted(trust.roots))).encode())[:16]
+    history = before.revision, trust.index, trust.restored, trust.withdrawn, sorted(trust.roots)
+    name = fingerprint(repr(history).encode())[:16]
     return replace(trust, revisions=(*before.revisions, name)[-_REVISIONS_MAX:])
 
 
@@ -86,9 +90,7 @@ def recalled(running: Identities, saved: Identities, services: Mapping[str, File
     if running.trust and running.bundle:
         return Identities(running.version, running.bundle, leaves, trust, running.untouched)
     # A full disk may have left the state file behind. A root that newer files lack may be withdrawn.
-    newer = {
-        name: {*each.bundle.roots} for name, each in files.items() if each.is_unchanged and not each.is_older(trust)
-    }
+    newer = {name: {*each.bundle.roots} for name, each in files.items() if each.may_be_newer(trust)}
     sources = filter(None, (saved.bundle, *(each.bundle for each in files.values())))
     given = (der for each in sources for der in each.roots)
     known = (der for der in dict.fromkeys(given) if fingerprint(der) in trust.roots)

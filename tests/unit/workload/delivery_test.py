@@ -88,8 +88,12 @@ async def test_a_service_gets_each_change_and_its_command(tmp_path: Path) -> Non
 async def test_the_files_name_the_revision_of_their_roots(tmp_path):
     host = Host("web")
     host.publish(replace(host.identities, trust=Trust(TRUST_DOMAIN, revisions=("a", "b"))))
-    async with delivering(host, web(tmp_path)):
+    async with delivering(host, web(tmp_path)) as rig:
         assert written_revision(web(tmp_path)) == "b"
+        host.publish(replace(host.identities, trust=Trust(TRUST_DOMAIN, revisions=("c",))))
+        await rig.clock.advance(10)
+
+        assert (written_revision(web(tmp_path)), rig.ran) == ("c", [RELOAD])
 
 
 async def test_a_shared_command_waits_for_the_leaf_that_a_withdrawal_breaks(tmp_path):

@@ -188,3 +188,19 @@ def test_files_that_were_written_again_are_newer_than_a_stale_state_file(tmp_pat
     write(settings, host.identities, roots=slice(1, None), revision="3")
 
     assert recall(settings, Identities()).bundle.roots == host.identities.bundle.roots[1:]
+
+
+@pytest.mark.parametrize("doubt", ["other settings", "a root that has returned"])
+def test_files_of_an_unknown_revision_count_as_newer(tmp_path, doubt):
+    settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+    known = revised(host, 2)
+    host.add_root()
+    write(settings, host.identities, roots=slice(1, None), revision="3")
+    if doubt == "other settings":
+        settings = replace(settings, workloads=tuple(replace(each, key_mode=0o440) for each in settings.workloads))
+    else:
+        known = replace(known, trust=replace(known.trust, removed={fingerprint(host.identities.bundle.roots[1]): 4}))
+    remember(settings, known)
+    found = recall(settings, Identities())
+
+    assert (found.bundle, found.untouched) == (None, {"web"})
