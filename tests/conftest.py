@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 from tests.testkit import seeds
@@ -51,6 +52,8 @@ settings.load_profile("steady")
 def pytest_configure() -> None:
     gc.set_threshold(20_000)  # each full collection scans all modules and thousands of tests
     os.environ["SSL_CERT_FILE"] = os.devnull  # no test needs public roots, which aiohttp parses twice in every server
+    # By default, structlog draws a traceback with rich, which blocks the event loop for seconds.
+    structlog.get_config()["processors"][-1].exception_formatter = structlog.dev.plain_traceback
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

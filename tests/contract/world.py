@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import ssl
 import zlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -139,7 +140,7 @@ async def waiting(world: World, path: str) -> asyncio.Task[Response]:
 async def closed(writer: asyncio.StreamWriter) -> None:
     """Close a connection and wait until it is closed."""
     writer.close()
-    with suppress(ConnectionError):
+    with suppress(ConnectionError, ssl.SSLError):  # an answer may still be under way
         await writer.wait_closed()
 
 
