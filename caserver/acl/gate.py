@@ -141,7 +141,11 @@ class Gate:
         token = self._token(state, secret)
         if token is None or token.expires_at is None:
             return token
-        return None if token.is_expired(self._clock.now().timestamp()) else token
+        return None if token.is_expired(self.now()) else token
+
+    def now(self) -> float:
+        """Return the epoch seconds by which tokens expire: those of the majority, if this server's clock is wrong."""
+        return self._clock.now().timestamp() - self._log.leadership.clock_outvoted
 
     def record(self, refusal: Refusal) -> None:
         """Record a refusal."""

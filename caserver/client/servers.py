@@ -394,6 +394,6 @@ def _is_of_one_server(error: ClientError, now: float) -> bool:
     """Whether another server may answer better. All servers share tokens and signing limits."""
     if not isinstance(error, UnexpectedResponse):
         return True
-    if is_unknown_token(error):  # each server lets tokens expire by its own clock
+    if is_unknown_token(error):  # a server without a majority, or of a former release, goes by its own clock
         return (error._date or now) > now + _AHEAD  # noqa: SLF001 - not offered to programs
     return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR and error.retry_after is None

@@ -48,6 +48,10 @@ class NodeGate:
         """Return ``Gate.is_valid``."""
         return self._gate.is_valid(token)
 
+    def now(self) -> float:
+        """Return ``Gate.now``."""
+        return self._gate.now()
+
     def would_refuse(self, caller: Caller, permission: Permission) -> bool:
         """Whether the copy refuses the caller now, without catching up."""
         return self._gate.refusal(caller, permission) is not None

@@ -123,7 +123,7 @@ async def bootstrap(node: NodeView, call: Call) -> Reply:
 async def list_tokens(node: NodeView, call: Call) -> Reply:
     """Return all valid tokens without secrets; ``?policy=`` and ``?authmethod=`` select some."""
     acl = await read_acls(node, call)
-    flags, now = call.options.flags, node.clock.now().timestamp()
+    flags, now = call.options.flags, node.gate.now()
     wanted = flags.get("policy", "").lower()
     method = flags.get("authmethod", "").lower()
     found = (
@@ -158,7 +158,7 @@ async def get_token(node: NodeView, call: Call) -> Reply:
     accessor_id = id_of(call.tail, "token ID")
     acl = await read_acls(node, call)
     token = acl.tokens.get(accessor_id)
-    if token is None or token.is_expired(node.clock.now().timestamp()):
+    if token is None or token.is_expired(node.gate.now()):
         raise PermissionDenied(UNKNOWN_TOKEN)
     return acl_reply(node, call, TokenAnswer.of(token, acl), acl)
 
