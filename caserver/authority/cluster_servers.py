@@ -8,6 +8,7 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
+from caserver.authority.clock_guard import LIMIT
 from caserver.environment import Clock
 from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
 from caserver.internode.addresses import ServerAddress
@@ -70,7 +71,8 @@ class ClusterServers:
         status = await self._raft.status()
         if not status.leadership.is_leader:
             raise NotLeader("this server is not the leader")
-        found = replace(servers(status, now=self._clock.now().timestamp()), problems=self._problems())
+        problems = (*self._problems(), *_wrong_clocks(status))
+        found = replace(servers(status, now=self._clock.now().timestamp()), problems=problems)
         return found if self._log.state.level >= AddPeer.operation.level else ServersRead(found.servers, found.problems)
 
     async def _read_certificates(self, _caller: Caller, _request: ReadCertificates) -> ForecastRead:
@@ -167,6 +169,17 @@ def failure_tolerance(found: ServersRead) -> int:
     """Return the number of healthy voters that may fail before the quorum is lost."""
     voters = sum(each.healthy and each.voter for each in found.servers)
     return max(0, voters - (len(found.servers) // 2 + 1))
+
+
+def _wrong_clocks(status: RaftStatus) -> list[tuple[str, str]]:
+    """Report the followers whose clocks differ from that of the leader, unless the leader doubts its own."""
+    if abs(status.leadership.clock_offset) > LIMIT:
+        return []
+    return [
+        ("ClockSkew", f"the wall clock of the follower {name} differs by {peer.clock_ahead:+.0f} s")
+        for name, peer in sorted(status.peers.items())
+        if peer.listed and peer.connected and abs(peer.clock_ahead) > LIMIT
+    ]
 
 
 def _server(status: RaftStatus, name: str, peer: PeerStatus, now: float) -> ServerStatus:

@@ -23,6 +23,7 @@ class PeerStatus(Struct, frozen=True):
     last_term: int  # of that entry; 0 if it is compacted away here
     release: str = ""  # of caserver; empty while it is not connected
     listed: bool = True
+    clock_ahead: float = 0.0  # seconds of its wall clock ahead of ours; 0 while that is unknown
 
 
 class RaftStatus(Struct, frozen=True):
@@ -60,6 +61,7 @@ def peer_status(core: Core, members: Members, peer: str, *, has: int, now: float
         last_index=match,
         last_term=0 if entry is None else entry[2],
         listed=peer in members.others,
+        clock_ahead=view.clock_ahead or 0.0,
     )
 
 

@@ -12,6 +12,7 @@ import pytest
 from caserver.errors import Unavailable
 from caserver.fields import Secret
 from caserver.operations.ca import ChangeConfiguration
+from caserver.operations.cluster import ReadServers
 from caserver.raft.ports import Leadership
 from caserver.state.model import CAState
 from tests.testkit.in_process import InProcessCluster, Member, in_process_cluster
@@ -94,6 +95,37 @@ async def test_a_follower_with_a_wrong_clock_reports_it_and_the_leader_signs() -
         )
         assert await followers[0].sign()
         assert "ClockSkew" not in dict(leader.authority.degraded)
+
+
+async def wrong_clocks(member, *, count):
+    async with asyncio.timeout(REPORTED):
+        while True:  # no event tells that a clock was reported
+            problems = (await member.execute(ReadServers())).problems
+            if len(found := [reason for code, reason in problems if code == "ClockSkew"]) == count:
+                return found
+            await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("seconds", [DAY, -DAY])
+async def test_every_server_names_a_follower_with_a_wrong_clock(seconds):
+    async with a_cluster() as (_, leader, (wrong, other)):
+        wrong.set_wall(seconds)
+
+        for member in (leader, other, wrong):
+            (reason,) = await wrong_clocks(member, count=1)
+            assert reason.startswith(f"the wall clock of the follower {wrong.name} differs by {seconds:+.0f}"[:-3])
+        wrong.set_wall(0.0)
+        await wrong_clocks(other, count=0)
+
+
+async def test_a_leader_with_a_wrong_clock_blames_no_follower():
+    async with a_cluster() as (_, leader, _):
+        leader.set_wall(DAY)
+        async with asyncio.timeout(REPORTED):
+            while (await leader.raft.status()).leadership.clock_outvoted < DAY / 2:  # noqa: ASYNC110 - as above
+                await asyncio.sleep(0.05)
+
+        assert [code for code, _ in (await leader.execute(ReadServers())).problems] == ["ClockSkew"]
 
 
 async def test_leadership_moves_to_a_server_with_a_correct_clock() -> None:
