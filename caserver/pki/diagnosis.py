@@ -315,13 +315,13 @@ def check_connection(error: OSError, address: str) -> Check:
     return Check("connection", problem, remedy)
 
 
-def check_acceptance(error: OSError | None, address: str, now: datetime) -> Check:
-    """Explain whether a server accepted our own certificate."""
+def check_acceptance(error: OSError | None, address: str, now: datetime, own: Sequence[Check] = ()) -> Check:
+    """Explain whether a server accepted our certificate. ``own`` are the checks of that certificate."""
     if error is None:
         return Check("peer", f"{address} accepts your certificate")
     problem = f"{address} rejects your certificate ({getattr(error, 'reason', None) or error})"
-    remedy = (
-        "check it with -cert, without -tls; if it is good, the service has a stale trust bundle: "
-        "let it fetch /v1/connect/ca/roots again, or restart it"
-    )
+    for each in own:
+        if each.fails_at is not None and each.fails_at <= now and not each.is_warning:
+            return Check("peer", f"{problem}, and the fault is in -cert: {each.result}", each.remedy, now)
+    remedy = "the service may have a stale trust bundle: let it fetch /v1/connect/ca/roots again, or restart it"
     return Check("peer", problem, remedy, now)

@@ -128,7 +128,8 @@ def _outdated(active: Root, needed: Chain, leaf_ttl: timedelta, now: datetime) -
 
 
 def _removed(name: str) -> Check:
-    return Check(_NAME, f"the service still trusts a root that the CA has withdrawn or removed: {name}", _RESTART)
+    problem = f"the service still trusts a root that the CA has withdrawn or removed: {name}"
+    return Check(_NAME, problem, f"{_RESTART}. Just after a restore, wait: agents keep a lost root for two minutes")
 
 
 def _with_wrong_signature(leaf: x509.Certificate) -> x509.Certificate:

@@ -92,6 +92,23 @@ def test_a_service_that_requires_client_certificates(
     assert doctor.problems(*ours) == {}
 
 
+def test_a_rejection_for_a_fault_of_our_certificate_does_not_blame_the_service(doctor, leaf, root, tmp_path):
+    with Cluster(tmp_path / "other", ["n1"], dev=True).start_ready() as other:
+        foreign = other.nodes[0].get("/v1/agent/connect/ca/leaf/web").json()
+    (file := tmp_path / "web.pem").write_text(foreign["CertPEM"] + foreign["PrivateKeyPEM"])
+
+    with serving(reading, presenting(leaf, root)) as url:
+        found = doctor.problems(f"-tls={url.removeprefix('https://')}", f"-cert={file}", f"-key={file}")
+    assert list(found) == ["peer"]
+    assert "the fault is in -cert: " in found["peer"]
+
+
+@pytest.mark.parametrize("flag", ["tls", "cert", "csr"])
+def test_an_empty_flag_does_not_check_the_ca_instead(cluster, capsys, flag):
+    assert main(["connect", "ca", "doctor", f"-http-addr={cluster.leader().url}", f"-{flag}="], {}) != 0
+    assert f"-{flag} is empty" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("address", ["127.0.0.1:93979", "https://127.0.0.1:1"])
 def test_an_address_that_is_not_host_and_port(cluster, capsys, address):
     assert main(["connect", "ca", "doctor", f"-http-addr={cluster.leader().url}", f"-tls={address}"], {}) != 0

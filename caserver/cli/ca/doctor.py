@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _PORT_MAX = 65535
+_SUBJECTS = ("tls", "cert", "csr")  # flags that name something else than the CA to check
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 
@@ -40,7 +41,7 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     bundle, now = decode(answer.body, type=diagnosis.TrustBundle), server_now(answer.headers) or here
     checks = [diagnosis.check_clock(here, now)]
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
-    if not bundle.roots or not any(map(parsed.text, ("tls", "cert", "csr"))):
+    if not bundle.roots or not any(map(parsed.text, _SUBJECTS)):
         checks += [diagnosis.check_bundle(bundle, now), *_check_cluster(api)]
     elif parsed.text("tls"):
         checks += _check_service(parsed, key, _with_distrusted(api, bundle), now)
@@ -60,6 +61,8 @@ def _check_flags(parsed: Parsed) -> None:
         raise UsageError("check -csr alone")
     if parsed.text("key") and not (parsed.text("cert") or parsed.text("csr")):
         raise UsageError("-key needs -cert or -csr")
+    if (named := [each for each in _SUBJECTS if each in parsed.given]) and not any(map(parsed.text, named)):
+        raise UsageError(f"-{named[0]} is empty: give it a value, or leave it out to check the CA")
 
 
 def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
@@ -149,7 +152,9 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     if error is not None and not chain:
         return [diagnosis.check_connection(error, address)]
     checks = diagnosis.check_certificate(chain, bundle, now)
-    acceptance = [diagnosis.check_acceptance(error, address, now)] if key and (request or error) else []
+    acceptance = []
+    if key and (request or error):
+        acceptance = [diagnosis.check_acceptance(error, address, now, diagnosis.check_certificate(own, bundle, now))]
 
     def accepts(other: peer_roots.Chain) -> bool:
         again, _, refusal = _connect(parsed, "".join(each.public_bytes(Encoding.PEM).decode() for each in other), key)
