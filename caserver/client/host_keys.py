@@ -16,7 +16,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.client.client import ClientError
-from caserver.client.files import replacing
+from caserver.client.files import DRAFT, replacing
 from caserver.environment import Entropy
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
@@ -83,7 +83,7 @@ def usable_keys(*files: Path) -> list[StoredKey]:
 def adopt(key_file: Path, accepted: StoredKey) -> None:
     """Make a key that of the host, and remove all pending ones."""
     _write(key_file, accepted)
-    discard(*_pending_files(key_file, ""))
+    discard(*_pending_files(key_file, ""), *_pending_files(key_file, "", DRAFT))  # a crash may have left a draft
 
 
 def discard(*files: Path) -> None:
@@ -97,9 +97,9 @@ def _name(join_token: str) -> str:
     return hashlib.sha256(join_token.encode()).hexdigest()[:16]
 
 
-def _pending_files(key_file: Path, name: str) -> list[Path]:
+def _pending_files(key_file: Path, name: str, suffix: str = "") -> list[Path]:
     token = name or "?" * len(_name(""))  # not "*": the key of another agent may be host.key.2
-    return sorted(key_file.parent.glob(f"{glob.escape(key_file.name)}.{token}-*{_PENDING}"))
+    return sorted(key_file.parent.glob(f"{glob.escape(key_file.name)}.{token}-*{_PENDING}{suffix}"))
 
 
 def _parsed(file: Path, text: Secret) -> StoredKey:

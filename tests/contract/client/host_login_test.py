@@ -87,6 +87,19 @@ async def test_a_join_outlasts_losses_and_restarts(machine, faults, gives_reason
     assert [each.name for each in (machine.directory / "keys").iterdir()] == ["host.key"]
 
 
+async def test_a_join_removes_a_key_that_a_crash_left_half_written(machine):
+    await machine.invite("db")
+    machine.faults = ["request lost"]
+    with pytest.raises(ConnectionFailed):
+        await machine.service()
+    (pending,) = (machine.directory / "keys").glob("*.caserver-pending")
+    pending.rename(f"{pending}.caserver-new")
+    machine.restart()
+
+    assert await machine.service() == "db"
+    assert [each.name for each in (machine.directory / "keys").iterdir()] == ["host.key"]
+
+
 @pytest.mark.parametrize(("own_token", "service"), [(True, "api"), (False, "web")])
 async def test_a_disk_that_was_copied_during_a_join_gains_nothing_when_that_ends(machine, own_token, service):
     await machine.invite("db")
