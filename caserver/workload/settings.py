@@ -249,7 +249,9 @@ def _command(fields: Fields, key: str) -> tuple[str, ...]:
         except ValueError as exc:
             fields.fault(key, f"cannot be split into arguments: {exc}", "give a list of texts")
             return ()
-    if given and shutil.which(given[0]) is None:
+    if given and not given[0]:
+        fields.fault(key, "the name of the program is empty", "give its path, or remove the setting")
+    elif given and shutil.which(given[0]) is None:
         fields.fault(key, f"there is no program {given[0]}", "give its path; it is started without a shell")
     return given
 

@@ -212,6 +212,7 @@ def test_an_operator_in_quotes_or_inside_a_word_is_an_argument(command: object, 
     ("given", "fault"),
     [
         ({"exec_roots": "true && true"}, 'exec_roots: "&&" needs a shell'),
+        ({"exec_roots": [""]}, "exec_roots: the name of the program is empty"),
         ({"exec_roots": [], "exec_roots_spread": "1m"}, "exec_roots_spread: has no meaning without exec_roots"),
         ({"exec_roots_spread": "2h"}, "exec_roots_spread: .*1h"),
         ({"exec_roots_spread": 60}, 'exec_roots_spread: 60 has no unit.*"60s"'),
