@@ -30,7 +30,7 @@ class Files(Struct, frozen=True):
 
     def may_be_newer(self, trust: Trust) -> bool:
         """Return whether the agent may have written the files after it stored ``trust``."""
-        if self.revision and trust.revisions and self.revision != trust.revision:
+        if self.revision and self.revision != trust.revision:
             is_withdrawn = (fingerprint(der).startswith(trust.withdrawn) for der in self.bundle.roots)
             return self.revision not in trust.revisions and not any(is_withdrawn)
         return self.is_unchanged and not any(map(trust.has_dropped, self.bundle.roots))
@@ -57,8 +57,11 @@ def revised(trust: Trust, before: Trust | None) -> Trust:
     before = before or Trust("")
     if before.revisions and trust.roots == before.roots:
         return replace(trust, revisions=before.revisions)
-    history = before.revision, trust.index, trust.restored, trust.withdrawn, sorted(trust.roots)
-    name = fingerprint(repr(history).encode())[:16]
+    return _with_revision(trust, before, (trust.index, trust.restored, trust.withdrawn, sorted(trust.roots)))
+
+
+def _with_revision(trust: Trust, before: Trust, cause: object) -> Trust:
+    name = fingerprint(repr((before.revision, cause)).encode())[:16]
     return replace(trust, revisions=(*before.revisions, name)[-_REVISIONS_MAX:])
 
 
@@ -97,6 +100,8 @@ def recalled(running: Identities, saved: Identities, services: Mapping[str, File
     roots = tuple(der for der in known if all(der in each for each in newer.values()))
     untouched = frozenset(name for name, each in newer.items() if each != {*roots})
     bundle = TrustBundle(trust.trust_domain, roots) if roots else None
+    if unknown := {files[name].revision for name in newer} - {"", *trust.revisions}:
+        trust = _with_revision(trust, trust, sorted(unknown))  # so the files stay newer when they are written again
     return Identities(running.version, bundle, leaves, trust, untouched)
 
 

@@ -10,13 +10,14 @@ from caserver.client.client import ClientSettings
 from caserver.client.leaf import Identities
 from caserver.client.trust import Trust, fingerprint
 from caserver.workload.delivery import HANGS_AFTER
-from caserver.workload.files import write_files
+from caserver.workload.files import read_files, write_files, written_revision
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings, read_settings
 from tests.testkit import mesh
 from tests.testkit.fakes import ManualClock
 from tests.testkit.identities import Host
 from tests.testkit.mesh import TRUST_DOMAIN
+from tests.unit.workload.delivery_test import delivering
 
 
 def confirmed(host):
@@ -144,9 +145,32 @@ def test_a_stale_state_file_does_not_bring_a_withdrawn_root_back(tmp_path, marke
     assert recall(settings, found) == found
 
 
-def test_files_from_before_a_withdrawal_get_the_roots_of_the_state_file(tmp_path):
+@pytest.mark.parametrize(("has_revisions", "starts"), [(True, 0), (True, 1), (False, 0), (False, 1)])
+async def test_an_outdated_state_file_returns_no_root_at_any_start(tmp_path, has_revisions, starts):
     settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+    host.add_root()
+    _, kept = host.identities.bundle.roots
+    remember(settings, revised(host, 2) if has_revisions else confirmed(host))
+    write(settings, host.identities, roots=slice(1, None), revision="3")
+    other_mode = replace(settings, workloads=tuple(replace(each, key_mode=0o440) for each in settings.workloads))
+
+    for each in (*[settings] * starts, other_mode):  # with another mode, the files look edited
+        host.publish(recall(each, Identities()))
+        async with delivering(host, each.workloads[0]):
+            assert read_files(each.workloads[0])[1].roots == (kept,)
+
+
+def test_files_that_were_written_without_a_revision_have_none(tmp_path):
+    settings, host = two_services(tmp_path), Host("web", "db")
     write(settings, host.identities)
+
+    assert written_revision(settings.workloads[0]) == ""
+
+
+@pytest.mark.parametrize("revision", ["", "forgotten"])
+def test_files_from_before_a_withdrawal_get_the_roots_of_the_state_file(tmp_path, revision):
+    settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+    write(settings, host.identities, revision=revision)
     host.add_root()
     old, new = host.identities.bundle.roots
     trust = Trust(TRUST_DOMAIN, frozenset({fingerprint(new)}), 9, withdrawn=(fingerprint(old)[:8],))
