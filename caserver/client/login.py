@@ -218,7 +218,8 @@ class Login:
 
     def _send(self) -> Answer:
         request = self._request
-        if isinstance(request, HostLogin) and type(request).members is HostLogin.members:  # a subclass may have its own
+        # A subclass may have its own path or members.
+        if isinstance(request, HostLogin) and (request.path, type(request).members) == (PATH, HostLogin.members):
             return request.send(self._call)
         return self._call("POST", request.path, body=json.dumps(request.members()).encode())
 

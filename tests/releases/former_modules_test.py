@@ -98,6 +98,16 @@ def test_a_request_of_the_program_logs_in(base):
     assert cluster.asked == [("POST", "/own", {"Name": "web"})]
 
 
+def test_a_host_logs_in_at_the_path_of_its_subclass(tmp_path):
+    class Own(HostLogin):
+        path = "/own"
+
+    cluster = Cluster()
+    Login(cluster.call, Own(None, tmp_path / "key")).token()
+
+    assert [path for _, path, _ in cluster.asked] == ["/own"]
+
+
 def test_the_logins_name_their_members(tmp_path):
     (token := tmp_path / "token").write_text("secret\n")
     host = HostLogin(token, tmp_path / "new/key", clock=ManualClock())
