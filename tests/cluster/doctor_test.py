@@ -103,10 +103,10 @@ def test_a_rejection_for_a_fault_of_our_certificate_does_not_blame_the_service(d
     assert "the fault is in -cert: " in found["peer"]
 
 
-@pytest.mark.parametrize("flag", ["tls", "cert", "csr"])
-def test_an_empty_flag_does_not_check_the_ca_instead(cluster, capsys, flag):
-    assert main(["connect", "ca", "doctor", f"-http-addr={cluster.leader().url}", f"-{flag}="], {}) != 0
-    assert f"-{flag} is empty" in capsys.readouterr().err
+@pytest.mark.parametrize("flag", ["-tls", "-cert", "-csr"])
+def test_an_empty_flag_gets_a_warning(cluster, capsys, flag):
+    assert main(["connect", "ca", "doctor", f"-http-addr={cluster.leader().url}", f"{flag}="], {}) == 0
+    assert capsys.readouterr().err == f"Warning: {flag} is empty, so it is not checked\n"
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:93979", "https://127.0.0.1:1"])

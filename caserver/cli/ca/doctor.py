@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
+import sys
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _PORT_MAX = 65535
-_SUBJECTS = ("tls", "cert", "csr")  # flags that name something else than the CA to check
+_SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 
@@ -56,13 +57,14 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 
 def _check_flags(parsed: Parsed) -> None:
-    """Raise UsageError for flags of which some would be ignored."""
+    """Raise UsageError for flags of which some would be ignored, and warn of empty ones."""
     if parsed.text("csr") and (parsed.text("tls") or parsed.text("cert")):
         raise UsageError("check -csr alone")
     if parsed.text("key") and not (parsed.text("cert") or parsed.text("csr")):
         raise UsageError("-key needs -cert or -csr")
-    if (named := [each for each in _SUBJECTS if each in parsed.given]) and not any(map(parsed.text, named)):
-        raise UsageError(f"-{named[0]} is empty: give it a value, or leave it out to check the CA")
+    for each in _SUBJECTS:
+        if parsed.given.get(each) == "":  # not an error: scripts pass optional values this way
+            sys.stderr.write(f"Warning: -{each} is empty, so it is not checked\n")
 
 
 def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
