@@ -145,7 +145,8 @@ class Gate:
 
     def now(self) -> float:
         """Return the epoch seconds by which tokens expire: those of the majority, if this server's clock is wrong."""
-        return self._clock.now().timestamp() - self._log.leadership.clock_outvoted
+        majority = self._log.leadership.majority_clock
+        return self._clock.now().timestamp() if majority is None else self._clock.monotonic() + majority
 
     def record(self, refusal: Refusal) -> None:
         """Record a refusal."""

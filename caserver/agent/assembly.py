@@ -139,7 +139,7 @@ def assemble(
     recent = RecentEvents(clock, server=config.node_name)
     audit = Audit(trail, recent=recent, accessor=gate.accessor, keyring=keyring)
     audited_log = audit.of_log(log)
-    writes = ACLWrites(audited_log, gate=gate, clock=clock)
+    writes = ACLWrites(audited_log, gate=gate)
     tokens = Tokens(
         audited_log,
         gate=gate,

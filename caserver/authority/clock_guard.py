@@ -18,9 +18,10 @@ import structlog
 
 from caserver.environment import Clock
 from caserver.errors import Unavailable
+from caserver.raft.ports import CLOCK_SKEW_MAX
 from caserver.state.log import Log
 
-LIMIT = 30.0  # seconds
+LIMIT = CLOCK_SKEW_MAX
 STEADY = 60.0  # seconds
 CHECK_EVERY = 5.0  # seconds
 _SAMPLE_EVERY = 1.0  # seconds; minimum between two samples

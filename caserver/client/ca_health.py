@@ -24,7 +24,7 @@ REMEDIES = {
     "LogStalled": "repair the disk; the other servers go on",
     "KeyNotHeld": "add the former secret to the list and restart",
     "RootDistrusted": "run the command with -dry-run to see which services break, then without",
-    "ClockSkew": "set the clock right; signing resumes after a steady minute",
+    "ClockSkew": "set the clock right; a leader signs again after a steady minute",
     "CANotInitialized": "wait a moment; then look for CATrouble",
     "CATrouble": "follow the reason: correct ca_config or write a configuration",
     "CARootExpired": "rotate the root (caserver help operations)",

@@ -457,6 +457,7 @@ class Engine:
             seen_at=now,
             clock_offset=further,
             clock_outvoted=nearer,
+            majority_clock=members.majority_clock(),
             peers={peer: view.linked for peer, view in listed.items()},
             addresses={name: address for name, address in addresses.items() if address is not None},
             list_index=members.configuration.index,

@@ -26,7 +26,7 @@ from caserver.raft.compaction import Compaction
 from caserver.raft.entries import FIRST_INDEX, Configuration, Promotion, control, control_in
 from caserver.raft.messages import ServerList, ServerReport, Stage
 from caserver.raft.peers import Outbox, PeerView
-from caserver.raft.ports import KeyReport, Marker
+from caserver.raft.ports import CLOCK_SKEW_MAX, KeyReport, Marker
 from caserver.raft.seam import Core
 from caserver.raft.storage.journal import Journal
 
@@ -231,6 +231,7 @@ class Members:
         view = self.peers[peer]
         self.changes += 1
         view.clock_ahead, view.keys = (report.wall_ms - self._wall_ms()) / 1000, report.keys
+        view.wall_offset = report.wall_ms / 1000 - self._clock.monotonic()
         view.snapshot_index = report.snapshot_index
         if (report.stage, report.run_id) == (view.stage, view.run_id):
             return False
@@ -278,6 +279,13 @@ class Members:
         ahead = sorted([0.0, *(each for each in connected if each is not None)])
         nearer, further = sorted((ahead[(len(ahead) - 1) // 2], ahead[len(ahead) // 2]), key=abs)
         return 0.0 - further, 0.0 - nearer
+
+    def majority_clock(self) -> float | None:
+        """Seconds from the monotonic clock to the wall clock of a majority that contradicts ours; otherwise None."""
+        _, outvoted = self.clock_offsets()
+        if abs(outvoted) <= CLOCK_SKEW_MAX:
+            return None
+        return next(view.wall_offset for view in self.peers.values() if view.clock_ahead == -outvoted)
 
     # -- getting a vote
 

@@ -23,6 +23,7 @@ class PeerView(Struct):
     linked: bool = False  # this server's report was sent on the current link
     linked_at: float = 0.0
     clock_ahead: float | None = None  # seconds of its wall clock ahead of ours; None: not heard on this link
+    wall_offset: float = 0.0  # seconds from our monotonic clock to its wall clock
     keys: KeyReport | None = None  # heard on this link
     snapshot_index: int = 0  # of its newest snapshot
     committed: Configuration | None = None  # its list of servers, heard on this link

@@ -21,6 +21,8 @@ Command_contra = TypeVar("Command_contra", contravariant=True)
 State_co = TypeVar("State_co", covariant=True)
 Result_co = TypeVar("Result_co", covariant=True)
 
+CLOCK_SKEW_MAX = 30.0  # seconds by which right wall clocks may differ
+
 KeyIds = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=256)], ...], msgspec.Meta(max_length=32)]
 
 
@@ -139,6 +141,8 @@ class Leadership:
     # are two medians: ``clock_offset`` uses the one further away, ``clock_outvoted`` the nearer one.
     clock_offset: float = field(default=0.0, compare=False)
     clock_outvoted: float = field(default=0.0, compare=False)
+    # Seconds from the monotonic clock to the wall clock of the majority, while that contradicts this server's.
+    majority_clock: float | None = field(default=None, compare=False)
     peers: Mapping[str, bool] = field(default_factory=dict, compare=False)  # the other listed servers -> connected
     # Of this server, the listed ones and the connected ones, as far as they are known.
     addresses: Mapping[str, ServerAddress] = field(default_factory=dict, compare=False)

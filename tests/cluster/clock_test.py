@@ -106,15 +106,16 @@ async def wrong_clocks(member, *, count):
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.parametrize("seconds", [DAY, -DAY])
+@pytest.mark.parametrize("seconds", [DAY, -45.0])
 async def test_every_server_names_a_follower_with_a_wrong_clock(seconds):
     async with a_cluster() as (_, leader, (wrong, other)):
         wrong.set_wall(seconds)
 
         for member in (leader, other, wrong):
             (reason,) = await wrong_clocks(member, count=1)
-            assert reason.startswith(f"the wall clock of the follower {wrong.name} differs by {seconds:+.0f}"[:-3])
-        wrong.set_wall(0.0)
+            *_, name, _, _, difference, _ = reason.split()
+            assert (name, float(difference)) == (wrong.name, pytest.approx(seconds, abs=10))
+        wrong.set_wall(10.0)
         await wrong_clocks(other, count=0)
 
 

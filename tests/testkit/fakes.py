@@ -261,6 +261,7 @@ class FakeLog:
         self.held = 0  # proposals that wait until ``release``
         self.clock_offset = 0.0
         self.outvoted = True  # whether the offset comes from a majority of clocks
+        self.majority_clock: float | None = None
         self.keys: dict[str, KeyReport] = {}  # reports of the servers about their cluster secrets
         self.links: dict[str, bool] = {}  # overrides for single peers
         self.releases: dict[str, Release] = {}  # overrides for single servers
@@ -289,6 +290,7 @@ class FakeLog:
             is_leader=shared.leader == self.node,
             clock_offset=self.clock_offset,
             clock_outvoted=self.clock_offset if self.outvoted else 0.0,
+            majority_clock=self.majority_clock,
             peers={name: linked for name, linked in peers.items() if name not in shared.unlisted},
             is_listed=self.node not in shared.unlisted,
             is_removed=self.is_removed,

@@ -14,7 +14,6 @@ import structlog
 from caserver.acl.gate import Gate
 from caserver.acl.permissions import Caller
 from caserver.authority.access.limits import admitted
-from caserver.environment import Clock, epoch_seconds
 from caserver.errors import ACLDisabled, CommitUnknown, Conflict, NotInitialized
 from caserver.operations.acl import ModeStored, PolicyWritten, TokenWritten
 from caserver.operations.ca import Removed
@@ -45,16 +44,15 @@ _FINDERS: Mapping[type[Answer], Callable[[ACLState, str], object]] = {
 class ACLWrites:
     """Decides and commits the writes of ``Tokens`` and ``Logins``."""
 
-    def __init__(self, log: Log, *, gate: Gate, clock: Clock) -> None:
+    def __init__(self, log: Log, *, gate: Gate) -> None:
         self._log = log
         self._gate = gate
-        self._clock = clock
         self._pending = 0  # bytes that the commands on their way add to the state
 
     @property
     def now(self) -> int:
-        """Epoch seconds."""
-        return epoch_seconds(self._clock)
+        """Epoch seconds, by the clock that ends tokens."""
+        return int(self._gate.now())
 
     async def manage(self, decide: Decide, caller: Caller, request: Request[Any]) -> Answer:
         """Do a write that needs ACLs to be on."""

@@ -24,7 +24,7 @@ from caserver.net.listening import Limits
 from caserver.node.archive import encoded_state, unpack
 from caserver.node.frames import decode_request, encode_answer
 from caserver.node.snapshots import verified
-from caserver.raft.ports import Committed, Leadership, NotCommitted
+from caserver.raft.ports import CLOCK_SKEW_MAX, Committed, Leadership, NotCommitted
 from caserver.raft.status import PeerStatus, RaftStatus
 from caserver.state.codec import encode_state
 from caserver.state.machine import CAStateMachine
@@ -213,6 +213,7 @@ class _Log:
         leader = cluster.leader if cluster.leader in linked else None
         ahead = sorted(own.clock.error - each.clock.error for each in linked)
         nearer, further = sorted((ahead[(len(ahead) - 1) // 2], ahead[len(ahead) // 2]), key=abs)
+        majority = own.clock.now().timestamp() - nearer - own.clock.monotonic()
         self.leadership = Leadership(
             node=own.name,
             leader=leader and leader.name,
@@ -220,6 +221,7 @@ class _Log:
             is_leader=leader is own,
             clock_offset=further,
             clock_outvoted=nearer,
+            majority_clock=majority if abs(nearer) > CLOCK_SKEW_MAX else None,
             peers={name: each in linked for name, each in cluster.servers.items() if each is not own},
             addresses={name: ServerAddress(name, 8300, 8303) for name in NAMES},
             releases=dict.fromkeys(NAMES, Release(release(), cluster.known_level)),

@@ -167,20 +167,11 @@ def test_an_expired_or_deleted_token_is_invalid() -> None:
 def test_a_token_expires_by_the_clock_of_the_majority(error):
     rig = Rig()
     rig.give('operator = "read"', expires_at=rig.now + 60)
+    rig.log.majority_clock = rig.now - rig.clock.monotonic()
     rig.clock.set_wall(error)
-    rig.log.clock_offset = error
 
     assert rig.gate.refusal(CALLER, OPERATOR_READ) is None
     rig.clock.jump(60)
-    assert str(rig.gate.refusal(CALLER, OPERATOR_READ)) == "ACL not found"
-
-
-def test_one_other_clock_does_not_prolong_a_token():
-    rig = Rig()
-    rig.give('operator = "read"', expires_at=rig.now + 60)
-    rig.clock.jump(60)
-    rig.log.clock_offset, rig.log.outvoted = 60, False
-
     assert str(rig.gate.refusal(CALLER, OPERATOR_READ)) == "ACL not found"
 
 

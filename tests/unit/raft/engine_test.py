@@ -339,6 +339,21 @@ def test_a_clock_is_compared_with_the_median():
     assert found == {"A": -30 * 86400, "B": 0, "C": 0}
 
 
+@pytest.mark.parametrize(("names", "error"), [("ABC", 0.0), ("ABC", 20.0), ("AB", 10800.0)])
+def test_a_clock_that_no_majority_contradicts_stays_in_force(names, error):
+    lab, _ = offsets(names, {"A": error})
+    assert {node.engine.leadership().majority_clock for node in lab.nodes.values()} == {None}
+
+
+@pytest.mark.parametrize("error", [45.0, -10800.0])
+def test_the_clock_of_the_majority_is_right_also_before_peers_see_a_correction(error):
+    lab, _ = offsets("ABC", {"A": error})
+    own = lab.clocks["A"]
+    for own.skew in (error, 0.0):
+        time = own.monotonic() + lab["A"].engine.leadership().majority_clock
+        assert abs(time - lab.clocks["B"].now().timestamp()) < 1
+
+
 def test_with_two_servers_both_clocks_are_in_doubt():
     _, found = offsets("AB", {"A": -30 * 86400.0})
     assert found == {"A": -30 * 86400, "B": 30 * 86400}

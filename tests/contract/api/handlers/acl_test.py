@@ -280,6 +280,21 @@ async def test_an_expired_token_is_invalid_at_once(world: World) -> None:
     assert token["AccessorID"] not in (await get(world, "/v1/acl/tokens")).text
 
 
+@pytest.mark.parametrize("error", [10800, -10800])
+async def test_a_server_with_a_wrong_clock_creates_and_shows_tokens_by_that_of_the_majority(world, error):
+    world.log.majority_clock = world.clock.now().timestamp() - world.clock.monotonic() - error
+    token = await made_token(world, WEB, ExpirationTTL="5m")
+
+    async def is_shown():
+        own = await get(world, "/v1/acl/token/self", token["SecretID"])
+        read, listed = await get(world, f"/v1/acl/token/{token['AccessorID']}"), await get(world, "/v1/acl/tokens")
+        return {own.status == 200, read.status == 200, token["AccessorID"] in listed.text}
+
+    assert await is_shown() == {True}
+    world.log.majority_clock += 301
+    assert await is_shown() == {False}
+
+
 async def test_a_blocking_query_on_tokens_waits_for_a_change(world: World) -> None:
     index = int((await get(world, "/v1/acl/tokens")).headers["X-Consul-Index"])
 
