@@ -57,11 +57,8 @@ def revised(trust: Trust, before: Trust | None) -> Trust:
     before = before or Trust("")
     if before.revisions and trust.roots == before.roots:
         return replace(trust, revisions=before.revisions)
-    return _with_revision(trust, before, (trust.index, trust.restored, trust.withdrawn, sorted(trust.roots)))
-
-
-def _with_revision(trust: Trust, before: Trust, cause: object) -> Trust:
-    name = fingerprint(repr((before.revision, cause)).encode())[:16]
+    history = before.revision, trust.index, trust.restored, trust.withdrawn, sorted(trust.roots)
+    name = fingerprint(repr(history).encode())[:16]
     return replace(trust, revisions=(*before.revisions, name)[-_REVISIONS_MAX:])
 
 
@@ -94,14 +91,14 @@ def recalled(running: Identities, saved: Identities, services: Mapping[str, File
         return Identities(running.version, running.bundle, leaves, trust, running.untouched)
     # A full disk may have left the state file behind. A root that newer files lack may be withdrawn.
     newer = {name: {*each.bundle.roots} for name, each in files.items() if each.may_be_newer(trust)}
+    left = trust.roots.intersection(*(map(fingerprint, each) for each in newer.values()))
+    if left and left != trust.roots:  # forget the others, or a later start could bring them back
+        trust = revised(replace(trust, roots=left), trust)
     sources = filter(None, (saved.bundle, *(each.bundle for each in files.values())))
     given = (der for each in sources for der in each.roots)
-    known = (der for der in dict.fromkeys(given) if fingerprint(der) in trust.roots)
-    roots = tuple(der for der in known if all(der in each for each in newer.values()))
+    roots = tuple(der for der in dict.fromkeys(given) if fingerprint(der) in left)
     untouched = frozenset(name for name, each in newer.items() if each != {*roots})
     bundle = TrustBundle(trust.trust_domain, roots) if roots else None
-    if unknown := {files[name].revision for name in newer} - {"", *trust.revisions}:
-        trust = _with_revision(trust, trust, sorted(unknown))  # so the files stay newer when they are written again
     return Identities(running.version, bundle, leaves, trust, untouched)
 
 

@@ -145,17 +145,24 @@ def test_a_stale_state_file_does_not_bring_a_withdrawn_root_back(tmp_path, marke
     assert recall(settings, found) == found
 
 
-@pytest.mark.parametrize(("has_revisions", "starts"), [(True, 0), (True, 1), (False, 0), (False, 1)])
-async def test_an_outdated_state_file_returns_no_root_at_any_start(tmp_path, has_revisions, starts):
-    settings, host = two_services(tmp_path, state_file=f"{tmp_path}/state"), Host("web", "db")
+@pytest.mark.parametrize("is_disk_full", [True, False])
+@pytest.mark.parametrize("has_revisions", [True, False])
+@pytest.mark.parametrize(("revision", "starts"), [("3", 0), ("3", 1), ("", 1)])
+async def test_an_outdated_state_file_returns_no_root_at_any_start(
+    tmp_path, revision, starts, has_revisions, is_disk_full
+):
+    settings, host = two_services(tmp_path, "directory", state_file=f"{tmp_path}/state"), Host("web", "db")
     host.add_root()
     _, kept = host.identities.bundle.roots
     remember(settings, revised(host, 2) if has_revisions else confirmed(host))
-    write(settings, host.identities, roots=slice(1, None), revision="3")
+    write(settings, host.identities, "db", revision="2" if has_revisions else "")
+    write(settings, host.identities, roots=slice(1, None), revision=revision)
     other_mode = replace(settings, workloads=tuple(replace(each, key_mode=0o440) for each in settings.workloads))
 
     for each in (*[settings] * starts, other_mode):  # with another mode, the files look edited
-        host.publish(recall(each, Identities()))
+        host.publish(found := recall(each, Identities()))
+        if not is_disk_full:
+            remember(each, found)
         async with delivering(host, each.workloads[0]):
             assert read_files(each.workloads[0])[1].roots == (kept,)
 
