@@ -140,8 +140,12 @@ async def waiting(world: World, path: str) -> asyncio.Task[Response]:
 async def closed(writer: asyncio.StreamWriter) -> None:
     """Close a connection and wait until it is closed."""
     writer.close()
-    with suppress(ConnectionError, ssl.SSLError):  # an answer may still be under way
-        await writer.wait_closed()
+    try:
+        with suppress(ConnectionError):
+            await writer.wait_closed()
+    except ssl.SSLError as exc:
+        if exc.reason != "APPLICATION_DATA_AFTER_CLOSE_NOTIFY":  # an answer may still be under way
+            raise
 
 
 def parsed(raw: bytes) -> Response:
