@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from caserver.pki.diagnosis import Check, TrustBundle
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
-_PORT_MAX = 65535
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
@@ -176,6 +175,7 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
 
 def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, OSError | None]:
     """Return the certificates (PEM) that a TLS server presents, its request for ours, and why it ended the connection."""
+    from caserver.config.servers import PORT_MAX  # noqa: PLC0415 - as above
     from caserver.pki.tls import backend_context, certificate_requests, presented_chain  # noqa: PLC0415 - as above
 
     try:
@@ -185,7 +185,7 @@ def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, 
     address, requests = parsed.text("tls"), certificate_requests(context)
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
-    if "/" in host or not (port.isdecimal() and 0 < int(port) <= _PORT_MAX):  # the system would wrap a larger one
+    if "/" in host or not (port.isdecimal() and 0 < int(port) <= PORT_MAX):  # the system would wrap a larger one
         raise UsageError(f'cannot connect to "{address}": use -tls=host:port')
     try:
         plain = socket.create_connection((host, int(port)), _TIMEOUT)
