@@ -13,12 +13,12 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from tests.testkit import seeds
-from tests.testkit.cluster import Cluster
-from tests.testkit.preloaded import Templates
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.processes.preloaded import Templates
 
 if TYPE_CHECKING:
-    from tests.testkit.openbao import Server
-    from tests.testkit.vault import VaultLab
+    from tests.testkit.programs.openbao import Server
+    from tests.testkit.programs.vault import VaultLab
 
 LONGEST = (
     "fault/drill",
@@ -85,7 +85,7 @@ def preloaded_servers() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def openbao(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     """Start one OpenBao in memory for all tests. Each test must use its own paths."""
-    from tests.testkit.openbao import in_memory
+    from tests.testkit.programs.openbao import in_memory
 
     with in_memory(tmp_path_factory.mktemp("openbao")) as server:
         yield server
@@ -94,7 +94,7 @@ def openbao(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.fixture(scope="session")
 def hashicorp(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     """Start one HashiCorp Vault in memory, shared like ``openbao``."""
-    from tests.testkit.openbao import in_memory
+    from tests.testkit.programs.openbao import in_memory
 
     program = shutil.which("vault")
     if program is None:
@@ -113,7 +113,7 @@ def vault_server(request: pytest.FixtureRequest) -> Server:
 @pytest.fixture
 def vault(vault_server: Server) -> Iterator[VaultLab]:
     """Create Vault providers on the shared server."""
-    from tests.testkit.vault import VaultLab
+    from tests.testkit.programs.vault import VaultLab
 
     lab = VaultLab(vault_server)
     yield lab

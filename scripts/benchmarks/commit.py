@@ -24,7 +24,7 @@ from caserver.internode.addresses import ServerAddress
 from caserver.raft.ports import Committed, Leadership
 from caserver.raft.thread import RaftSettings, RaftThread
 from scripts.benchmarks.floor import COMMAND, KEYRING, NAMES, ROUNDS, floor
-from tests.testkit.cluster import LOOPBACK, agent_command, free_ports
+from tests.testkit.processes.cluster import LOOPBACK, agent_command, free_ports
 
 IN_FLIGHT = 64
 SETTLE = 1.0  # seconds between the election and the first measurement

@@ -43,7 +43,7 @@ from scripts.benchmarks.fleet_connection import Address
 from scripts.benchmarks.fleet_host import Host, Shared
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
-from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
+from tests.testkit.processes.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
 
 SETTINGS = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
 SETTINGS |= {"http_unauthenticated_per_second": 500}

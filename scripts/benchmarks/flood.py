@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, wait_for
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, wait_for
 
 DESCRIPTORS = 4096  # of each process; a server takes half as many connections
 PER_ADDRESS = 200  # limits.http_max_conns_per_client

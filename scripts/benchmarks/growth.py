@@ -34,7 +34,7 @@ from scripts.benchmarks.commit import processor_seconds
 from scripts.benchmarks.ledger import MEGABYTE, issued, measure_entries, measure_ledger
 from scripts.benchmarks.results import Curve
 from scripts.benchmarks.waiters import memory
-from tests.testkit.cluster import Cluster, Node, keygen, wait_for
+from tests.testkit.processes.cluster import Cluster, Node, keygen, wait_for
 
 TO_A_MILLION = (1_000, 10_000, 100_000, 1_000_000)
 TO_TEN_THOUSAND = (10, 100, 1_000, 10_000)

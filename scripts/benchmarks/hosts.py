@@ -23,7 +23,7 @@ from caserver.operations.request import Request
 from caserver.pki.host_proof import make_proof
 from caserver.state.codec import encode_state
 from caserver.state.commands import ExpireLeaves
-from tests.testkit.fleets import leader_with, with_fleet
+from tests.testkit.builders.fleets import leader_with, with_fleet
 
 SAMPLE = 200  # hosts that are measured
 

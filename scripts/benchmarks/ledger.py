@@ -21,7 +21,7 @@ from caserver.state.commands import Command, ExpireLeaves, IssueLeaves, Result
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import HOUR, CAState, LeafBatch
 from scripts.benchmarks.floor import KEYRING
-from tests.testkit.states import initialized
+from tests.testkit.builders.states import initialized
 
 MEGABYTE = 1e6
 LIFE = 72 * HOUR

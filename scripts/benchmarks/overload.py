@@ -25,7 +25,7 @@ from urllib.parse import urlsplit
 from scripts.benchmarks.targets import Mesh, start_caserver
 from scripts.benchmarks.waiters import memory
 from scripts.benchmarks.wrk import Load, command, measure
-from tests.testkit.cluster import MANAGEMENT
+from tests.testkit.processes.cluster import MANAGEMENT
 
 CLIENTS = 1000
 BEFORE = 5  # seconds of the probe without load, and with half of it

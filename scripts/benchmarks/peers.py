@@ -17,10 +17,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.testkit.changing import replace_all, steady_load
-from tests.testkit.cluster import Cluster
-from tests.testkit.torture_load import CONNECT, Timed
-from tests.testkit.torture_verdict import judge
+from tests.testkit.processes.changing import replace_all, steady_load
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.trials.torture_load import CONNECT, Timed
+from tests.testkit.trials.torture_verdict import judge
 
 SETTINGS = {"performance": {"raft_multiplier": 3}}  # the default of a server
 

@@ -11,7 +11,7 @@ import subprocess
 import time
 from contextlib import suppress
 
-from tests.testkit.cluster import LOOPBACK, agent_command, free_ports, give_back
+from tests.testkit.processes.cluster import LOOPBACK, agent_command, free_ports, give_back
 
 STARTS = 10
 PAUSE = 0.001  # seconds between two requests

@@ -23,8 +23,10 @@ from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
 from scripts.benchmarks.wrk import Failed, Load, Varied, write_requests
-from tests.testkit import openbao
-from tests.testkit.cluster import (
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.keys import key_pem
+from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     LOOPBACK,
     MANAGEMENT,
@@ -35,10 +37,8 @@ from tests.testkit.cluster import (
     is_free,
     wait_for,
 )
-from tests.testkit.consul import ConsulCluster, find_program
-from tests.testkit.invariants import verifies
-from tests.testkit.keys import key_pem
-from tests.testkit.web_certs import WebCA
+from tests.testkit.programs import openbao
+from tests.testkit.programs.consul import ConsulCluster, find_program
 
 WORKS = {
     "new-leaf": "new leaf through the leader",

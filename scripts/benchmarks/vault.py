@@ -23,8 +23,8 @@ from cryptography import x509
 
 from caserver.providers.ports import Prepared, Provider, SignedLeaf, SigningOrder
 from caserver.providers.vault.factory import POOL_SIZE
-from tests.testkit import openbao
-from tests.testkit.vault import VaultLab, listed, now, order
+from tests.testkit.programs import openbao
+from tests.testkit.programs.vault import VaultLab, listed, now, order
 
 BATCH = 256  # leaves of one turn
 SAMPLE = 25  # certificates verified at the end

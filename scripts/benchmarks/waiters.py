@@ -22,8 +22,8 @@ from pathlib import Path
 
 from scripts.benchmarks.commit import processor_seconds
 from scripts.benchmarks.flood import request_bytes
-from tests.testkit.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, SLOW_POLL, Cluster, Node, wait_for
-from tests.testkit.web_certs import client_context
+from tests.testkit.builders.web_certs import client_context
+from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, SLOW_POLL, Cluster, Node, wait_for
 
 ROOTS = "/v1/connect/ca/roots"
 GAUGE = "caserver.http.blocked_queries"

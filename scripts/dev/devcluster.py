@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from scripts.dev import devcluster_vault as vault
-from tests.testkit.cluster import Cluster, Node, NotInTime
+from tests.testkit.processes.cluster import Cluster, Node, NotInTime
 
 NODES_MAX = 9
 PORTS = [port + 1000 * number for number in range(NODES_MAX) for port in (8500, 8300, 8303)]

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.testkit import openbao, openssl
-from tests.testkit.cluster import Cluster, Node, run_cli, wait_for
+from tests.testkit.processes.cluster import Cluster, Node, run_cli, wait_for
+from tests.testkit.programs import openbao, openssl
 
 ROOT, NEXT_ROOT, INTERMEDIATE = "connect-root", "connect-root-2", "connect-intermediate"
 ROTATED = 'CA rotated to new root under provider "vault"'

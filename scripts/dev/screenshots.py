@@ -11,8 +11,8 @@ from pathlib import Path
 
 from playwright.sync_api import Page, expect
 
-from tests.testkit.browser import running_browser
-from tests.testkit.cluster import ROOT, Cluster, free_ports
+from tests.testkit.processes.cluster import ROOT, Cluster, free_ports
+from tests.testkit.programs.browser import running_browser
 
 AREAS = "accounts billing cart catalog checkout delivery fraud gateway identity inventory invoices ledger orders payments pricing search"
 PARTS = "api batch cache events web"

@@ -9,9 +9,9 @@ import traceback
 from functools import partial
 from pathlib import Path
 
-from tests.testkit.drill_site import drill_site
-from tests.testkit.drills import DRILLS, drill
-from tests.testkit.service_mesh import rotate
+from tests.testkit.traffic.service_mesh import rotate
+from tests.testkit.trials.drill_site import drill_site
+from tests.testkit.trials.drills import DRILLS, drill
 
 
 def main() -> int:

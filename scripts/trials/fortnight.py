@@ -10,9 +10,9 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from tests.testkit.fortnight.site import Site, missing
-from tests.testkit.fortnight.trial import LONG, SHORT, Trial
-from tests.testkit.other_releases import installed
+from tests.testkit.processes.other_releases import installed
+from tests.testkit.trials.fortnight.site import Site, missing
+from tests.testkit.trials.fortnight.trial import LONG, SHORT, Trial
 
 
 def main() -> int:

@@ -22,8 +22,8 @@ from pathlib import Path
 
 from caserver.api.routes.table import ROUTES
 from scripts.trials.parsers import TARGETS, checks
-from tests.testkit.cluster import Cluster
-from tests.testkit.fuzz import fuzz
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.traffic.fuzz import fuzz
 
 MUTATIONS = 9  # of each request
 REQUESTS = 50_000

@@ -7,8 +7,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.testkit.cluster import Cluster
-from tests.testkit.service_mesh import rotate, service_mesh
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.traffic.service_mesh import rotate, service_mesh
 
 
 def main() -> int:

@@ -7,9 +7,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.testkit.cluster import Cluster
-from tests.testkit.openbao import in_memory
-from tests.testkit.soak import soak
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.programs.openbao import in_memory
+from tests.testkit.trials.soak import soak
 
 
 def main() -> int:

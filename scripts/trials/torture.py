@@ -26,12 +26,12 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.testkit import netns
-from tests.testkit.bad_disk import control_disks
-from tests.testkit.cluster import Cluster
-from tests.testkit.torture_faults import FAULTS, NAMES, NAMESPACE_FAULTS, Fault, Scene
-from tests.testkit.torture_load import CONNECT, TortureLoad
-from tests.testkit.torture_verdict import judge
+from tests.testkit.processes import netns
+from tests.testkit.processes.bad_disk import control_disks
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.trials.torture_faults import FAULTS, NAMES, NAMESPACE_FAULTS, Fault, Scene
+from tests.testkit.trials.torture_load import CONNECT, TortureLoad
+from tests.testkit.trials.torture_verdict import judge
 
 TERMINATED = 143  # exit code after SIGTERM
 UNAVAILABLE = 77  # exit code without namespaces

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
-from tests.testkit.nodes import csr_for
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.rigs.nodes import csr_for
 
 SIGN = "/v1/connect/ca/sign"
 

@@ -13,9 +13,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.pki.host_proof import make_proof
-from tests.testkit import jwts
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.builders import jwts
 from tests.testkit.keys import private_key
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 
 LEAF = "/v1/agent/connect/ca/leaf/web"
 

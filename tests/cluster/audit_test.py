@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.testkit.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, Node, run_cli, wait_for
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from tests.testkit.cluster import Cluster, run_cli, wait_for
+from tests.testkit.processes.cluster import Cluster, run_cli, wait_for
 
 
 def back_up(node, directory):

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import Cluster, wait_for
-from tests.testkit.invariants import verifies
-from tests.testkit.nodes import csr_for
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.cluster import Cluster, wait_for
+from tests.testkit.rigs.nodes import csr_for
 
 ROOTS = "/v1/connect/ca/roots"
 

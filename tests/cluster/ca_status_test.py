@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from tests.testkit.cluster import Cluster, agent_command, dies_with_us
+from tests.testkit.processes.cluster import Cluster, agent_command, dies_with_us
 
 
 def test_watching_a_follower_survives_the_loss_of_the_leader(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ from caserver.internode.addresses import ServerAddress
 from caserver.raft.ports import AddServer, ChangeAnswer, Committed, RemoveServer, Verdict
 from caserver.raft.thread import RaftSettings, RaftThread
 from tests.cluster.streams_test import WITHIN, until
-from tests.testkit.cluster import LOOPBACK, free_ports, give_back
-from tests.testkit.raftlab import KEYRING, Register
+from tests.testkit.processes.cluster import LOOPBACK, free_ports, give_back
+from tests.testkit.rigs.raftlab import KEYRING, Register
 
 
 class Servers:

@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from tests.cluster.recover_test import exported, import_everywhere, imported, stop, told
-from tests.testkit.changing import check_load, check_removed, replace_all, steady_load
-from tests.testkit.cluster import CONFIGURATION, Cluster, run_cli
-from tests.testkit.torture_load import CONNECT
+from tests.testkit.processes.changing import check_load, check_removed, replace_all, steady_load
+from tests.testkit.processes.cluster import CONFIGURATION, Cluster, run_cli
+from tests.testkit.trials.torture_load import CONNECT
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 NAMES = (f"m{number}" for number in itertools.count(1))

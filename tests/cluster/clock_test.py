@@ -15,7 +15,7 @@ from caserver.operations.ca import ChangeConfiguration
 from caserver.operations.cluster import ReadServers
 from caserver.raft.ports import Leadership
 from caserver.state.model import CAState
-from tests.testkit.in_process import InProcessCluster, Member, in_process_cluster
+from tests.testkit.rigs.in_process import InProcessCluster, Member, in_process_cluster
 
 DAY = 24 * 3600.0
 REPORTED = 60.0  # seconds until a server knows the clocks of the others

@@ -9,7 +9,7 @@ import pytest
 from caserver.acl.permissions import Caller
 from caserver.errors import PermissionDenied
 from caserver.operations.ca import ChangeDenial
-from tests.testkit.in_process import Member, in_process_cluster
+from tests.testkit.rigs.in_process import Member, in_process_cluster
 
 
 async def test_every_server_deletes_the_cached_key_of_a_denied_service() -> None:

@@ -16,9 +16,9 @@ import pytest
 from caserver.cli import main
 from caserver.fields import Secret
 from caserver.pki.tls import TLS12, TLS13, server_context
-from tests.testkit import mesh
-from tests.testkit.cluster import Cluster, wait_for
-from tests.testkit.scripted_tcp import read_request, serving
+from tests.testkit.builders import mesh
+from tests.testkit.doubles.scripted_tcp import read_request, serving
+from tests.testkit.processes.cluster import Cluster, wait_for
 
 
 @pytest.fixture(scope="module")

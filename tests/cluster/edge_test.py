@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import LOOPBACK, Cluster, Node, Reply, free_ports, run_cli, wait_for
-from tests.testkit.web_certs import Pair, WebCA, client_context, served_names
+from tests.testkit.builders.web_certs import Pair, WebCA, client_context, served_names
+from tests.testkit.processes.cluster import LOOPBACK, Cluster, Node, Reply, free_ports, run_cli, wait_for
 
 RELOADS = 10
 LEAF = "/v1/agent/connect/ca/leaf/web"

@@ -24,7 +24,7 @@ from caserver.state.commands import (
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState, Index, RootID, StoredConfiguration
 from caserver.state.sealing import erases
-from tests.testkit.states import CLUSTER_ID, DAY, HMAC_KEY, NOW, ROOT_IDS, new_root, stored
+from tests.testkit.builders.states import CLUSTER_ID, DAY, HMAC_KEY, NOW, ROOT_IDS, new_root, stored
 
 Node = RaftThread[Command, CAState, Result]
 NAMES = ("a", "b", "c")

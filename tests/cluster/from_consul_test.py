@@ -7,11 +7,11 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.contract.authority.vault_intermediate_test import sign_into
-from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, ROOT, Cluster, run_cli
-from tests.testkit.company import Company
-from tests.testkit.consul import ConsulCluster, find_program
-from tests.testkit.invariants import verifies
-from tests.testkit.openbao import unique
+from tests.testkit.builders.company import Company
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, ROOT, Cluster, run_cli
+from tests.testkit.programs.consul import ConsulCluster, find_program
+from tests.testkit.programs.openbao import unique
 
 PROGRAM = find_program()
 INITIAL = "0b0e7f0e-5f0a-4c57-9d3e-6a1d2c3b4a59"

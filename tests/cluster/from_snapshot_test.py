@@ -7,8 +7,8 @@ import pytest
 
 from caserver.cli import main
 from tests.cluster.snapshot_test import OTHER_SECRET, SECRET, roots, saved
-from tests.testkit.cluster import Cluster, run_cli
-from tests.testkit.invariants import verifies
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.cluster import Cluster, run_cli
 
 SINGLE = {"cluster_secret": SECRET}
 

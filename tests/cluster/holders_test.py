@@ -1,7 +1,7 @@
 """Holders that are behind after a rotation, on real servers that restart, hang and die."""
 
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
-from tests.testkit.workload_agent import WorkloadAgent
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
+from tests.testkit.processes.workload_agent import WorkloadAgent
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 

@@ -28,11 +28,11 @@ from caserver.workload import joining
 from caserver.workload.access import Access, ClocksDiffer, servers_of
 from caserver.workload.settings import read_settings
 from tests.cluster.keyring_test import Load, roll
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
-from tests.testkit.fakes import ManualClock
-from tests.testkit.invariants import verifies
-from tests.testkit.web_certs import WebCA
-from tests.testkit.workload_agent import WorkloadAgent
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
+from tests.testkit.processes.workload_agent import WorkloadAgent
 
 THREE = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 

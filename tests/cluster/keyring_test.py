@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import cast
 
 from caserver.internode.keyring import Keyring
-from tests.testkit import openssl
-from tests.testkit.cluster import ENDS_WITHIN, Cluster, Node, keygen, run_cli, wait_for
-from tests.testkit.invariants import Witness, check_invariants
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.cluster import ENDS_WITHIN, Cluster, Node, keygen, run_cli, wait_for
+from tests.testkit.programs import openssl
 
 PAUSE_MAX = 15.0  # seconds without a signature on a busy machine; half a second is normal
 BETWEEN = 0.02  # seconds between two requests of a client

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import ENDS_WITHIN, ROOT, Cluster, run_cli, wait_for
 from tests.testkit.manual import DOCS, blocks, section
+from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT, Cluster, run_cli, wait_for
 
 README = (ROOT / "README.md").read_text()
 CONSOLE = re.compile(r"^```console\n(.+?)^```", re.MULTILINE | re.DOTALL)

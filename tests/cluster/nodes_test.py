@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit import openssl
-from tests.testkit.cluster import Cluster, Node, run_cli, wait_for
-from tests.testkit.invariants import Witness, check_invariants
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.cluster import Cluster, Node, run_cli, wait_for
+from tests.testkit.programs import openssl
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.testkit.in_process import InProcessCluster, Member, in_process_cluster
+from tests.testkit.rigs.in_process import InProcessCluster, Member, in_process_cluster
 
 LEAF_TTL = timedelta(hours=72)
 

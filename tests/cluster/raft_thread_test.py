@@ -14,7 +14,7 @@ from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.raft.ports import Committed, Leadership, NotCommitted, Seals
 from caserver.raft.thread import RaftSettings, RaftThread
-from tests.testkit.raftlab import Register, corrupting
+from tests.testkit.rigs.raftlab import Register, corrupting
 
 Thread = RaftThread[str, tuple[str, ...], int]
 State = tuple[str, ...]

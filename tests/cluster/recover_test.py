@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from caserver.cli import main
-from tests.testkit import openssl
-from tests.testkit.cluster import ANSWERS_WITHIN, Cluster, Node, run_cli, wait_for
-from tests.testkit.invariants import Witness, check_invariants
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.cluster import ANSWERS_WITHIN, Cluster, Node, run_cli, wait_for
+from tests.testkit.programs import openssl
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 

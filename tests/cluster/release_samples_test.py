@@ -10,12 +10,20 @@ import pytest
 
 from caserver.cli import main
 from tests.releases.samples import FIRST_CLUSTER, REMOVALS, SAMPLES, address_of
-from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, Cluster, agent_command, dies_with_us, free_ports, wait_for
-from tests.testkit.company import Company
-from tests.testkit.invariants import verifies
-from tests.testkit.nodes import split_chain
-from tests.testkit.paths import verify_chain
-from tests.testkit.workload_agent import WorkloadAgent
+from tests.testkit.builders.company import Company
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.judges.paths import verify_chain
+from tests.testkit.processes.cluster import (
+    CONFIGURATION,
+    MANAGEMENT,
+    Cluster,
+    agent_command,
+    dies_with_us,
+    free_ports,
+    wait_for,
+)
+from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.rigs.nodes import split_chain
 
 LEAF = "/v1/agent/connect/ca/leaf/api"
 

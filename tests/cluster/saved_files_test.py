@@ -11,9 +11,10 @@ import pytest
 
 from caserver.cli import main
 from caserver.pki.certificates import load_certificate, uri_sans
-from tests.testkit import openssl, saved
-from tests.testkit.cluster import Cluster, Node, free_ports, give_back, keygen
-from tests.testkit.nodes import CLUSTER_ID, TRUST_DOMAIN
+from tests.testkit.builders import saved
+from tests.testkit.processes.cluster import Cluster, Node, free_ports, give_back, keygen
+from tests.testkit.programs import openssl
+from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
 TOKEN = "7b1f2a3c-1111-4222-8333-444455556666"
 WEB = f"spiffe://{TRUST_DOMAIN}/ns/default/dc/dc1/svc/web"

@@ -8,10 +8,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.testkit.cluster import Cluster, Node, Reply, run_cli, wait_for
-from tests.testkit.invariants import Witness, check_invariants, verifies
-from tests.testkit.load import change_ttl, under_load
-from tests.testkit.nodes import csr_for
+from tests.testkit.judges.invariants import Witness, check_invariants, verifies
+from tests.testkit.processes.cluster import Cluster, Node, Reply, run_cli, wait_for
+from tests.testkit.rigs.nodes import csr_for
+from tests.testkit.traffic.load import change_ttl, under_load
 
 KEYRING = "/v1/operator/keyring"
 SECRET = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="

@@ -18,7 +18,7 @@ from caserver.internode.membership import Membership
 from caserver.raft.links.frames import FRAME_BYTES_MAX, frame
 from caserver.raft.links.streams import Limits, Streams
 from caserver.raft.messages import Message, SnapshotChunk, Vote, encode
-from tests.testkit.resource_limits import no_more_descriptors
+from tests.testkit.rigs.resource_limits import no_more_descriptors
 
 NAMES = ("n1", "n2", "n3")
 KEYRING = Keyring([bytes(range(32))])

@@ -16,7 +16,17 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from caserver.cli import main
-from tests.testkit.cluster import HELD_FOR, LOOPBACK, READY_WITHIN, ROOT, Cluster, Node, free_ports, keygen, wait_for
+from tests.testkit.processes.cluster import (
+    HELD_FOR,
+    LOOPBACK,
+    READY_WITHIN,
+    ROOT,
+    Cluster,
+    Node,
+    free_ports,
+    keygen,
+    wait_for,
+)
 
 # Runs an agent, and calls pysyncobj's load functions from another thread.
 UNPICKLING = """

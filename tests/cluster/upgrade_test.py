@@ -11,8 +11,9 @@ import pytest
 from caserver.environment import release
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.raft.engine import SNAPSHOT_EVERY
-from tests.testkit.changing import check_load, replace_all, steady_load
-from tests.testkit.cluster import (
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.changing import check_load, replace_all, steady_load
+from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     ANSWERS_WITHIN,
     ENDS_WITHIN,
@@ -22,9 +23,7 @@ from tests.testkit.cluster import (
     run_cli,
     wait_for,
 )
-from tests.testkit.handshake import Proxy, shake
-from tests.testkit.invariants import verifies
-from tests.testkit.other_releases import (
+from tests.testkit.processes.other_releases import (
     FORMER,
     FORMER_LEVEL,
     FORMER_VERSION,
@@ -34,8 +33,9 @@ from tests.testkit.other_releases import (
     installed,
     prefix,
 )
-from tests.testkit.torture_load import CONNECT
-from tests.testkit.workload_agent import WorkloadAgent
+from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.traffic.handshake import Proxy, shake
+from tests.testkit.trials.torture_load import CONNECT
 
 CURRENT: dict[str, str] = {}
 FINISH = "run `caserver operator upgrade finish`"

@@ -10,9 +10,9 @@ from caserver.providers.ports import ProviderFactory
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
 from tests.contract.authority.vault_rotation_test import matrix
-from tests.testkit.in_process import InProcessCluster, in_process_cluster
-from tests.testkit.proxies import Habit, Mesh, Sidecar, meshed
-from tests.testkit.vault import THREADS, VaultLab
+from tests.testkit.programs.vault import THREADS, VaultLab
+from tests.testkit.rigs.in_process import InProcessCluster, in_process_cluster
+from tests.testkit.traffic.proxies import Habit, Mesh, Sidecar, meshed
 
 # Each kind of rotation in both directions. ``tests/contract/authority/vault_rotation_test.py`` has every pair, without load.
 WALK = (

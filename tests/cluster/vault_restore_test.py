@@ -20,10 +20,10 @@ from caserver.operations.ca import DistrustRoot, IssuedLeaf, WithdrawRoot
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
 from caserver.state.model import CARoot, CAState
-from tests.testkit import openssl
-from tests.testkit.in_process import WITHIN, InProcessCluster, Member, in_process_cluster
-from tests.testkit.openbao import Server, unique
-from tests.testkit.vault import THREADS, VaultLab
+from tests.testkit.programs import openssl
+from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.programs.vault import THREADS, VaultLab
+from tests.testkit.rigs.in_process import WITHIN, InProcessCluster, Member, in_process_cluster
 
 RETRY = 0.1  # seconds
 

@@ -19,8 +19,9 @@ from spiffe import WorkloadApiClient
 from spiffe.workloadapi.errors import FetchX509SvidError
 
 from caserver.net.listening import OPENING_SECONDS
-from tests.testkit import jwts
-from tests.testkit.cluster import (
+from tests.testkit.builders import jwts
+from tests.testkit.doubles.fake_ca import FakeCA, serving
+from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     MANAGEMENT,
     Cluster,
@@ -31,8 +32,7 @@ from tests.testkit.cluster import (
     run_cli,
     wait_for,
 )
-from tests.testkit.fake_ca import FakeCA, serving
-from tests.testkit.workload_agent import WorkloadAgent
+from tests.testkit.processes.workload_agent import WorkloadAgent
 
 CONFIGURATION = """
 servers = ["127.0.0.1:1", "{server}"]

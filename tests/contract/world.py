@@ -25,11 +25,11 @@ from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.node.frames import decode_request, encode_answer
-from tests.testkit.assembled import OFF, assembled
-from tests.testkit.fake_raft import ChangingRaft
-from tests.testkit.fakes import FakeLog, FakeReset, ManualClock, SeededEntropy, settle
-from tests.testkit.formats import parse_initial
-from tests.testkit.nodes import WithoutHandshakes
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.fake_raft import ChangingRaft
+from tests.testkit.doubles.fakes import FakeLog, FakeReset, ManualClock, SeededEntropy, settle
+from tests.testkit.rigs.assembled import OFF, assembled
+from tests.testkit.rigs.nodes import WithoutHandshakes
 
 CLUSTER_ID = "838f036d-2872-2c69-9558-34f8baacf38a"
 KEYRING = Keyring([bytes(range(32))])

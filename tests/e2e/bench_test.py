@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import ROOT
+from tests.testkit.processes.cluster import ROOT
 
 
 def bench(*arguments: str) -> str:

@@ -13,10 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit import callers
-from tests.testkit.callers import HTTP, Callers, Dialogue, shake, wait_until_accepted
-from tests.testkit.cluster import ROOT, Cluster, Node, wait_for
-from tests.testkit.examples import (
+from tests.testkit.processes.cluster import ROOT, Cluster, Node, wait_for
+from tests.testkit.programs.examples import (
     ENVOY,
     POSTGRESQL,
     Machine,
@@ -28,6 +26,8 @@ from tests.testkit.examples import (
     run_nginx,
     run_postgresql,
 )
+from tests.testkit.traffic import callers
+from tests.testkit.traffic.callers import HTTP, Callers, Dialogue, shake, wait_until_accepted
 
 PAUSE = 0.1  # seconds between two connections of a client
 MANUAL = ROOT / "caserver" / "docs" / "workload.md"

@@ -6,8 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.testkit.fortnight.site import Site, missing
-from tests.testkit.fortnight.trial import SHORT, Trial
+from tests.testkit.trials.fortnight.site import Site, missing
+from tests.testkit.trials.fortnight.trial import SHORT, Trial
 
 
 @pytest.mark.skipif(bool(missing()), reason=f"needs {', '.join(missing())}")

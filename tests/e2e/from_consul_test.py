@@ -9,13 +9,13 @@ from dataclasses import replace
 
 import pytest
 
-from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, wait_for
-from tests.testkit.consul import ConsulCluster, find_program
 from tests.testkit.keys import key_pem
 from tests.testkit.manual import blocks
-from tests.testkit.moving import Address, FromInit, connecting, registered, shake_all_kinds
-from tests.testkit.nodes import split_chain
+from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, wait_for
+from tests.testkit.programs.consul import ConsulCluster, find_program
+from tests.testkit.rigs.nodes import split_chain
 from tests.testkit.seeds import seeded
+from tests.testkit.traffic.moving import Address, FromInit, connecting, registered, shake_all_kinds
 
 CONSUL = find_program()
 DATACENTER = "east"

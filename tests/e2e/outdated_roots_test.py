@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from caserver.cli import main
-from tests.testkit import units
-from tests.testkit.cluster import LOOPBACK, Cluster, run_cli
-from tests.testkit.examples import Machine, run_nginx
+from tests.testkit.processes.cluster import LOOPBACK, Cluster, run_cli
+from tests.testkit.programs import units
+from tests.testkit.programs.examples import Machine, run_nginx
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users")
 

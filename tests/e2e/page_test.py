@@ -12,8 +12,8 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Route, expect
 
 from caserver.internode.releases import HIGHEST_LEVEL
-from tests.testkit.browser import CHROMIUM, running_browser
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.programs.browser import CHROMIUM, running_browser
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
 

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit import hosts, netns
-from tests.testkit.cluster import ROOT, wait_for
-from tests.testkit.hosts import Host
 from tests.testkit.manual import blocks, section
+from tests.testkit.processes import hosts, netns
+from tests.testkit.processes.cluster import ROOT, wait_for
+from tests.testkit.processes.hosts import Host
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -16,8 +16,8 @@ import pytest
 from cryptography import x509
 
 from caserver.client import Identity
-from tests.testkit.cluster import LOOPBACK, dies_with_us, free_ports, give_back, wait_for
-from tests.testkit.fake_ca import FakeCA, serving
+from tests.testkit.doubles.fake_ca import FakeCA, serving
+from tests.testkit.processes.cluster import LOOPBACK, dies_with_us, free_ports, give_back, wait_for
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "deploy" / "examples"
 PORT = "8443"  # in the examples

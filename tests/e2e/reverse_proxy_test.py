@@ -17,13 +17,22 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from caserver.client import Client, ClientError, ClientSettings, Identity, Secret
-from tests.testkit.browser import CHROMIUM, running_browser
-from tests.testkit.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, free_ports, give_back, run_cli, wait_for
-from tests.testkit.examples import Machine, run_nginx
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.manual import section
-from tests.testkit.scripted import scripted_server
-from tests.testkit.web_certs import WebCA
-from tests.testkit.workload_agent import WorkloadAgent
+from tests.testkit.processes.cluster import (
+    ACL_SETTINGS,
+    LOOPBACK,
+    MANAGEMENT,
+    Cluster,
+    free_ports,
+    give_back,
+    run_cli,
+    wait_for,
+)
+from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.programs.browser import CHROMIUM, running_browser
+from tests.testkit.programs.examples import Machine, run_nginx
 
 pytestmark = pytest.mark.skipif(
     os.geteuid() != 0 or not (CHROMIUM and all(map(shutil.which, ("nginx", "haproxy", "node")))),

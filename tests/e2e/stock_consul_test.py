@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.contract.consul.differences import NO_ROUTE
-from tests.testkit import jwts
-from tests.testkit.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
-from tests.testkit.consul import find_program
+from tests.testkit.builders import jwts
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.programs.consul import find_program
 
 CLIENT = find_program()
 pytestmark = pytest.mark.skipif(CLIENT is None, reason="no Consul 1.8 client; scripts/consul downloads one")

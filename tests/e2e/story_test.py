@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.testkit import openssl
-from tests.testkit.cluster import Cluster, Node, run_cli
-from tests.testkit.handshake import Proxy, refuses, shake
-from tests.testkit.invariants import Witness, check_invariants
-from tests.testkit.nodes import split_chain
-from tests.testkit.openssl import OwnRoot
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.cluster import Cluster, Node, run_cli
+from tests.testkit.programs import openssl
+from tests.testkit.programs.openssl import OwnRoot
+from tests.testkit.rigs.nodes import split_chain
+from tests.testkit.traffic.handshake import Proxy, refuses, shake
 
 ROTATED = 'CA rotated to new root under provider "consul"'
 DEFAULTS = {"IntermediateCertTTL": "8760h", "LeafCertTTL": "72h", "RotationPeriod": "2160h"}

@@ -22,10 +22,10 @@ from caserver.operations.ca import (
     UndoRotation,
 )
 from caserver.state.commands import ActivateRoot, Initialize, SetConfiguration, SetIntermediate
-from tests.testkit.company import Company
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import FakeLog, Killed, ManualClock, Tripwire, settle
-from tests.testkit.nodes import KEYRING, Node, active, build_node, operator_root, running, why_not
+from tests.testkit.builders.company import Company
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, Killed, ManualClock, Tripwire, settle
+from tests.testkit.rigs.nodes import KEYRING, Node, active, build_node, operator_root, running, why_not
 
 VAULT_A, VAULT_B = (
     {

@@ -9,11 +9,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.testkit import openssl
-from tests.testkit.cluster import Cluster, run_cli, wait_for
-from tests.testkit.examples import hurried
-from tests.testkit.nodes import split_chain
-from tests.testkit.service_mesh import WITH_GO, service_mesh
+from tests.testkit.processes.cluster import Cluster, run_cli, wait_for
+from tests.testkit.programs import openssl
+from tests.testkit.programs.examples import hurried
+from tests.testkit.rigs.nodes import split_chain
+from tests.testkit.traffic.service_mesh import WITH_GO, service_mesh
 
 HANDSHAKES = 16  # of each client after each step; four with each server
 PAUSE = 0.08

@@ -7,7 +7,7 @@ import socket
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.testkit.cluster import LOOPBACK, Cluster, Node
+from tests.testkit.processes.cluster import LOOPBACK, Cluster, Node
 
 LIMIT = 256  # descriptors of the server
 

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from caserver.cli import main
-from tests.testkit.bad_disk import control_disks, control_file, fill
-from tests.testkit.cluster import CONFIGURATION, HELD_FOR, LOOPBACK, READY_WITHIN, Cluster, Node, wait_for
-from tests.testkit.invariants import Witness, check_invariants
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.bad_disk import control_disks, control_file, fill
+from tests.testkit.processes.cluster import CONFIGURATION, HELD_FOR, LOOPBACK, READY_WITHIN, Cluster, Node, wait_for
 
 SECRET = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 DISK_BYTES = 1 << 20

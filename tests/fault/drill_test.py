@@ -5,9 +5,9 @@ import shutil
 
 import pytest
 
-from tests.testkit.drill_site import drill_site
-from tests.testkit.drills import SHORT, can_fill_a_disk, drill
-from tests.testkit.prometheus import PANELS, RULES
+from tests.testkit.programs.prometheus import PANELS, RULES
+from tests.testkit.trials.drill_site import drill_site
+from tests.testkit.trials.drills import SHORT, can_fill_a_disk, drill
 
 PAUSE = 0.2  # seconds between two connections of a client; the machine is busy with other tests
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.testkit.cluster import CONFIGURATION, Cluster
-from tests.testkit.invariants import Witness, check_invariants
-from tests.testkit.load import change_ttl, under_load
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.cluster import CONFIGURATION, Cluster
+from tests.testkit.traffic.load import change_ttl, under_load
 
 
 def test_clients_see_no_error_when_leaders_are_killed(tmp_path: Path) -> None:

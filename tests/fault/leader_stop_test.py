@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.testkit.cluster import Cluster, run_cli
-from tests.testkit.invariants import check_invariants
-from tests.testkit.load import under_load
+from tests.testkit.judges.invariants import check_invariants
+from tests.testkit.processes.cluster import Cluster, run_cli
+from tests.testkit.traffic.load import under_load
 
 ROUNDS = 3
 

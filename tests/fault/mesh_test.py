@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import Cluster
-from tests.testkit.examples import hurried
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.programs.examples import hurried
 from tests.testkit.seeds import seeded
-from tests.testkit.service_mesh import rotate, service_mesh
+from tests.testkit.traffic.service_mesh import rotate, service_mesh
 
 HANDSHAKES = 50  # of each client
 

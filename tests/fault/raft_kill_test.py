@@ -7,7 +7,7 @@ import sys
 from asyncio.subprocess import PIPE, Process
 from pathlib import Path
 
-from tests.testkit.cluster import free_ports, give_back
+from tests.testkit.processes.cluster import free_ports, give_back
 
 NAMES = "abc"
 ROUNDS = 4
@@ -28,7 +28,7 @@ class Processes:
 
     async def start(self, life: int) -> None:
         for name in NAMES:
-            program = [sys.executable, "-m", "tests.testkit.raft_process"]
+            program = [sys.executable, "-m", "tests.testkit.processes.raft_process"]
             process = await asyncio.create_subprocess_exec(
                 *program, str(self._directory), name, str(life), *self._peers, stdin=PIPE, stdout=PIPE, limit=1 << 24
             )

@@ -11,7 +11,7 @@ import pytest
 from caserver.raft.engine import Proposal
 from caserver.raft.messages import ServerReport, Stage
 from caserver.raft.ports import Committed, NotCommitted, Outcome
-from tests.testkit.raftlab import Lab
+from tests.testkit.rigs.raftlab import Lab
 from tests.testkit.seeds import seeded
 
 STEPS = 3000

@@ -9,8 +9,8 @@ from caserver.raft.ports import Committed
 from caserver.raft.storage.data_dir import MARKER_FILE, Marker
 from caserver.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
 from tests.fault.raft_simulation_test import Chaos
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import KEYRING, Lab, Register
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import KEYRING, Lab, Register
 
 KEYS = KEYRING.file_keys(EXPORT)
 STEPS = 1000

@@ -16,7 +16,7 @@ from caserver.node.snapshots import Backups
 from caserver.state.model import RESTORE_IDLE, CAState
 from tests.contract.api.handlers.snapshot_test import ANOTHER_ROOT, change
 from tests.contract.world import KEYRING, World, running
-from tests.testkit.fakes import FakeLog, settle
+from tests.testkit.doubles.fakes import FakeLog, settle
 
 PIECE = 4000  # characters of one command: two pieces
 STEPS = range(1, 7)  # before and after each of three proposals

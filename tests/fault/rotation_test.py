@@ -7,8 +7,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.testkit.cluster import CONFIGURATION, Cluster, Node, Reply, wait_for
-from tests.testkit.invariants import Witness, check_invariants
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.cluster import CONFIGURATION, Cluster, Node, Reply, wait_for
 
 DELAYS = (0.0, 0.01, 0.02, 0.04, 0.08)  # seconds from the request to the kill; a rotation takes about 50 ms
 SIZES = (384, 521)  # bits of the root key; each change rotates

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import Cluster
-from tests.testkit.openbao import Server
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.programs.openbao import Server
 from tests.testkit.seeds import seeded
-from tests.testkit.soak import soak
+from tests.testkit.trials.soak import soak
 
 SERVICES = 30
 ROTATIONS = 2

@@ -9,8 +9,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from tests.testkit.bad_disk import HANGS, control_disks, control_file
-from tests.testkit.cluster import CONFIGURATION, ENDS_WITHIN, LOOPBACK, Cluster, Node, wait_for
+from tests.testkit.processes.bad_disk import HANGS, control_disks, control_file
+from tests.testkit.processes.cluster import CONFIGURATION, ENDS_WITHIN, LOOPBACK, Cluster, Node, wait_for
 
 
 def hang(node: Node) -> None:

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from tests.testkit import netns
-from tests.testkit.cluster import ROOT
+from tests.testkit.processes import netns
+from tests.testkit.processes.cluster import ROOT
 from tests.testkit.seeds import seeded
 
 FAULTS: tuple[str, ...] = (

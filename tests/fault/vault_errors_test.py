@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from caserver.pki.csr import make_csr
-from tests.testkit.cluster import CONFIGURATION, Cluster, Node, Reply, wait_for
-from tests.testkit.invariants import verifies
+from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import private_key
-from tests.testkit.openbao import Server, on_disk, unique
-from tests.testkit.vault import imported, own_root
+from tests.testkit.processes.cluster import CONFIGURATION, Cluster, Node, Reply, wait_for
+from tests.testkit.programs.openbao import Server, on_disk, unique
+from tests.testkit.programs.vault import imported, own_root
 
 OK, BAD, BAD_GATEWAY, UNAVAILABLE = (
     int(http.client.OK),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.testkit.cluster import Cluster
-from tests.testkit.openbao import Server
+from tests.testkit.processes.cluster import Cluster
+from tests.testkit.programs.openbao import Server
 from tests.testkit.seeds import seeded
-from tests.testkit.vault_kills import kill_leaders
+from tests.testkit.trials.vault_kills import kill_leaders
 
 
 def test_killed_leaders_lose_no_leaf_and_leave_nothing_in_vault(tmp_path: Path, openbao: Server) -> None:

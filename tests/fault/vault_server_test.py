@@ -15,10 +15,10 @@ from caserver.fields import Secret
 from caserver.providers.ports import Provider, SignedLeaf
 from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.state.configuration import CAConfiguration
-from tests.testkit.cluster import LOOPBACK
-from tests.testkit.openbao import Server, TLSFiles, in_memory, on_disk, unique
-from tests.testkit.vault import VaultLab, listed, now, order
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.processes.cluster import LOOPBACK
+from tests.testkit.programs.openbao import Server, TLSFiles, in_memory, on_disk, unique
+from tests.testkit.programs.vault import VaultLab, listed, now, order
 
 WITHIN = 60.0
 

@@ -6,9 +6,9 @@ import json
 from functools import partial
 from pathlib import Path
 
-from tests.testkit.cluster import Cluster, Node, wait_for
-from tests.testkit.invariants import Witness, check_invariants
-from tests.testkit.load import change_ttl, under_load
+from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.processes.cluster import Cluster, Node, wait_for
+from tests.testkit.traffic.load import change_ttl, under_load
 
 
 def degradations(node: Node) -> list[str]:

@@ -12,8 +12,8 @@ from caserver.state import configuration, model
 from caserver.state.model import Index
 from tests.contract.acl_world import get, guarded
 from tests.contract.world import KEYRING, running
-from tests.testkit.formats import parse_initial
-from tests.testkit.scripted import scripted_server
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.scripted import scripted_server
 
 
 async def test_an_agent_describes_its_settings():

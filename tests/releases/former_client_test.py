@@ -10,8 +10,8 @@ import caserver.client
 from caserver.client import Client, ClientSettings
 from tests.contract.acl_world import MASTER, guarded
 from tests.contract.world import running
-from tests.testkit.cluster import ROOT
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.processes.cluster import ROOT
 
 
 def program(client):

@@ -13,9 +13,9 @@ from caserver.client.trust import Root, Shown, fingerprint, followed
 from caserver.pki import diagnosis
 from caserver.pki.certificates import describe
 from tests.releases import interface
-from tests.testkit.fakes import ManualClock, SeededEntropy
+from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, leaf, order, root
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.testkit.keys import key_pem
-from tests.testkit.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, leaf, order, root
 from tests.unit.client.login_test import Cluster
 
 TIME, HOUR = NOW.timestamp(), 3600

@@ -150,7 +150,7 @@ def _settings():
     from caserver.config.former_keys import SOURCES
     from caserver.providers.vault.settings import AUTH_KINDS
     from caserver.state.configuration import known_keys
-    from tests.testkit.formats import FORMATS
+    from tests.testkit.builders.formats import FORMATS
 
     ignored = (f"{table}.{key}".lstrip(".") for table, keys in IGNORED.items() for key in keys)
     for key in (*KEYS.scalars, *KEYS.open_tables, *KEYS.renamed, *JOIN_KEYS, *ignored):

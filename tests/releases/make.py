@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.releases.samples import address_of
-from tests.testkit import openbao
-from tests.testkit.cluster import (
+from tests.testkit.builders.company import Company
+from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     CONFIGURATION,
     MANAGEMENT,
@@ -27,8 +27,8 @@ from tests.testkit.cluster import (
     keygen,
     wait_for,
 )
-from tests.testkit.company import Company
-from tests.testkit.nodes import operator_root
+from tests.testkit.programs import openbao
+from tests.testkit.rigs.nodes import operator_root
 
 CA = "/v1/connect/ca"
 START, DAYS = datetime(2020, 1, 1, tzinfo=UTC), 36500  # of the roots that tests sign with

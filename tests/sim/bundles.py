@@ -17,8 +17,8 @@ from caserver.pki.chain import CROSS_SIGNED_MAX
 from caserver.state.chains import given_chain
 from caserver.state.lifecycle import linked_roots
 from caserver.state.model import CAState
-from tests.testkit.nodes import split_chain
-from tests.testkit.paths import verify_chain, verify_whole_chain
+from tests.testkit.judges.paths import verify_chain, verify_whole_chain
+from tests.testkit.rigs.nodes import split_chain
 
 _BACKDATED = 60  # seconds by which a leaf may begin before it is issued
 

@@ -52,11 +52,11 @@ from tests.sim.loop import Process, VirtualLoop
 from tests.sim.network import SimHop, SimNetwork, Wires
 from tests.sim.server import SimServer
 from tests.sim.witness import Witness
-from tests.testkit.assembled import OFF, agent_settings, assembled
-from tests.testkit.checker import FakeChecker
-from tests.testkit.fakes import SeededEntropy
-from tests.testkit.formats import parse_initial
-from tests.testkit.nodes import verify_chains
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.checker import FakeChecker
+from tests.testkit.doubles.fakes import SeededEntropy
+from tests.testkit.rigs.assembled import OFF, agent_settings, assembled
+from tests.testkit.rigs.nodes import verify_chains
 
 T = TypeVar("T")
 HANDSHAKES = 0.1  # share of proofs with real handshakes

@@ -25,7 +25,7 @@ from caserver.pki.host_proof import make_proof
 from caserver.state.acl import new_id
 from caserver.state.login import AuthMethod, BindingRule, JWTConfig
 from tests.sim.service_tokens import Grant, ServiceToken
-from tests.testkit import jwts
+from tests.testkit.builders import jwts
 
 if TYPE_CHECKING:
     from tests.sim.node import Life

@@ -11,8 +11,8 @@ from caserver.state.commands import ActivateRoot, Applied, BeginChange, Command,
 from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
-from tests.testkit import states
-from tests.testkit.states import (
+from tests.testkit.builders import states
+from tests.testkit.builders.states import (
     DAY,
     NOW,
     ROOT_IDS,

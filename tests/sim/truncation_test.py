@@ -29,7 +29,7 @@ import pytest
 from caserver.raft.messages import AppendEntries
 from tests.sim.planted import PLANTED
 from tests.sim.world import TRUNCATING, simulate
-from tests.testkit.raftlab import Lab, committed
+from tests.testkit.rigs.raftlab import Lab, committed
 
 
 @pytest.fixture

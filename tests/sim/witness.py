@@ -54,7 +54,7 @@ from caserver.state.model import CAState
 from tests.sim.bundles import Bundles
 from tests.sim.defects import DefectWatch
 from tests.sim.lists import Lists
-from tests.testkit.nodes import split_chain
+from tests.testkit.rigs.nodes import split_chain
 
 if TYPE_CHECKING:
     from tests.sim.loop import Process, SimTask, VirtualLoop

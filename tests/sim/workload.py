@@ -34,8 +34,8 @@ from tests.sim.defects import is_expected, named, traced
 from tests.sim.node import DATACENTER, Life, Setting
 from tests.sim.service_logins import LoginClients
 from tests.sim.service_tokens import TokenClients
-from tests.testkit.company import Company
-from tests.testkit.fakes import SeededEntropy
+from tests.testkit.builders.company import Company
+from tests.testkit.doubles.fakes import SeededEntropy
 
 RESTORES = 0.06  # share of requests that save or restore a snapshot, if enabled
 KEYS = 4  # for each service

@@ -42,7 +42,7 @@ from tests.sim.node import EPOCH, Life, Node, Parts, Setting, hash_of
 from tests.sim.server import SimServer
 from tests.sim.witness import Violation, Witness
 from tests.sim.workload import Clients, GaveUp
-from tests.testkit.fakes import SeededEntropy
+from tests.testkit.doubles.fakes import SeededEntropy
 
 STEP_MEAN = 0.04  # seconds between two steps
 CHANGES = 0.12  # share of steps that are followed by a change of the servers, if enabled

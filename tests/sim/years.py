@@ -18,9 +18,9 @@ from caserver.errors import ProviderUnavailable
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import describe
 from caserver.state.ledger import BACKDATED
-from tests.testkit.fakes import FakeLog, ManualClock
-from tests.testkit.nodes import DAY, Node, build_node, initial_configuration, running, split_chain
-from tests.testkit.paths import verify_chain, verify_whole_chain
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
+from tests.testkit.judges.paths import verify_chain, verify_whole_chain
+from tests.testkit.rigs.nodes import DAY, Node, build_node, initial_configuration, running, split_chain
 
 _FAILS_ON = 0.02  # share of the days on which the provider begins to fail
 _FAILS_MAX = 20  # days

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.testkit.cluster import ROOT
+from tests.testkit.processes.cluster import ROOT
 
 DOCS = ROOT / "caserver" / "docs"
 _HEADING = re.compile(r"^##+ (.+)$", re.MULTILINE)  # a single # is the prompt of root

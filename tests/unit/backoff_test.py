@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from caserver.backoff import Backoff, RetryTimer
-from tests.testkit.fakes import ManualClock, SeededEntropy
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 
 
 def test_pause_doubles_up_to_the_limit_and_starts_again_after_a_reset() -> None:

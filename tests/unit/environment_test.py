@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from caserver.environment import first, within
-from tests.testkit.fakes import ManualClock, settle
+from tests.testkit.doubles.fakes import ManualClock, settle
 
 
 async def never() -> None:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from caserver import pem
 from caserver.config import document
 from caserver.text_files import Unreadable, decode, read_authorities, read_certificates, read_key, read_text
-from tests.testkit import mesh, saved
+from tests.testkit.builders import mesh, saved
 from tests.testkit.keys import key_pem
 
 ONE, TWO, KEY = mesh.root("ec-256"), mesh.root("ec-384"), key_pem("ec-256")

@@ -16,10 +16,10 @@ from structlog.testing import capture_logs
 from caserver.agent.check_process import BUSY, IDLE, PAUSE, CheckProcess
 from caserver.authority.leaves.checks import Checks
 from caserver.pki.keys import public_key_der
-from tests.testkit.cluster import ROOT
-from tests.testkit.fakes import ManualClock, settle
+from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import csr_for
+from tests.testkit.processes.cluster import ROOT
+from tests.testkit.rigs.nodes import csr_for
 
 NAMES = ("ec-256", "ec-384")
 CSRS = [x509.load_pem_x509_csr(csr_for("web", key=each).encode()) for each in NAMES]

@@ -14,8 +14,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.cluster import ENDS_WITHIN, LOOPBACK, READY_WITHIN, ROOT, dies_with_us, free_ports, wait_for
-from tests.testkit.installed import UNIT
+from tests.testkit.processes.cluster import (
+    ENDS_WITHIN,
+    LOOPBACK,
+    READY_WITHIN,
+    ROOT,
+    dies_with_us,
+    free_ports,
+    wait_for,
+)
+from tests.testkit.processes.installed import UNIT
 
 PROGRAMS = {"script": [str(Path(sys.executable).with_name("caserver"))], "module": [sys.executable, "-m", "caserver"]}
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from caserver.api.routes.table import ROUTES
-from tests.testkit.cluster import Cluster
-from tests.testkit.fuzz import fuzz
+from tests.testkit.processes.cluster import Cluster
 from tests.testkit.seeds import seeded
+from tests.testkit.traffic.fuzz import fuzz
 
 EXAMPLES = 15
 

@@ -19,10 +19,10 @@ from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.tls import server_context
 from tests.contract.authority.vault_rotation_test import Leader, leading, matrix
-from tests.testkit.cluster import LOOPBACK
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import split_chain
-from tests.testkit.vault import VaultLab
+from tests.testkit.processes.cluster import LOOPBACK
+from tests.testkit.programs.vault import VaultLab
+from tests.testkit.rigs.nodes import split_chain
 
 NAMES = {"LeafDNSNames": ["{service}.service.consul", "{service}.mesh.internal"]}
 Fetch = Callable[[str, int, Path], Awaitable[bool]]

@@ -11,8 +11,8 @@ from caserver.pki.keys import pkcs8_pem
 from caserver.state.sealing import sealed_values
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.authority.removals_test import AS_MASTER, CA, LEVEL_1, change, leaf, restore, save, world
-from tests.testkit.company import Company, uris
-from tests.testkit.invariants import verifies
+from tests.testkit.builders.company import Company, uris
+from tests.testkit.judges.invariants import verifies
 
 __all__ = ["world"]
 

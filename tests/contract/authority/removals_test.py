@@ -17,8 +17,8 @@ from caserver.state.sealing import sealed_values
 from tests.contract.acl_world import MASTER, get, guarded, made_token, put
 from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, hosts, join, made, proof
 from tests.contract.api.handlers.snapshot_test import unchunked
-from tests.testkit.invariants import verifies
-from tests.testkit.nodes import operator_root
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.rigs.nodes import operator_root
 
 CA, LEAF = "/v1/connect/ca", "/v1/agent/connect/ca/leaf/"
 AS_MASTER = {"X-Consul-Token": MASTER}

@@ -7,10 +7,10 @@ import pytest
 from caserver.errors import InvalidConfig
 from caserver.operations.ca import DistrustRoot, Effect, InstallChain, MakeCSR, RenewIntermediate, RotateRoot
 from tests.contract.authority.vault_rotation_test import leading
-from tests.testkit.company import Company
-from tests.testkit.nodes import why_not
-from tests.testkit.openbao import unique
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.builders.company import Company
+from tests.testkit.programs.openbao import unique
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.nodes import why_not
 
 
 def sign_into(server, path, company, *above, **terms):

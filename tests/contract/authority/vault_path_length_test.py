@@ -11,11 +11,11 @@ import pytest
 from caserver.errors import InvalidConfig
 from tests.contract.authority.vault_rotation_test import leading
 from tests.contract.pki.verifiers_test import Question, go_errors
-from tests.testkit import openssl
-from tests.testkit.nodes import TRUST_DOMAIN, split_chain
-from tests.testkit.openbao import unique
-from tests.testkit.vault import VaultLab
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.programs import openssl
+from tests.testkit.programs.openbao import unique
+from tests.testkit.programs.vault import VaultLab
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.nodes import TRUST_DOMAIN, split_chain
 
 
 @pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")

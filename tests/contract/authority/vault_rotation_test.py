@@ -25,13 +25,15 @@ from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
 from caserver.raft.ports import Leadership
 from caserver.state.model import CARoot, CAState
-from tests.testkit import openssl
-from tests.testkit.assembled import assembled
-from tests.testkit.fakes import FakeLog
-from tests.testkit.handshake import Proxy, shake
-from tests.testkit.in_process import SteppedClock
+from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import (
+from tests.testkit.programs import openssl
+from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.programs.vault import THREADS, VaultLab
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.assembled import assembled
+from tests.testkit.rigs.in_process import SteppedClock
+from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
     KEYRING,
     TRUST_DOMAIN,
@@ -39,9 +41,7 @@ from tests.testkit.nodes import (
     initial_configuration,
     operator_root,
 )
-from tests.testkit.openbao import Server, unique
-from tests.testkit.vault import THREADS, VaultLab
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.traffic.handshake import Proxy, shake
 
 WITHIN = 60.0  # seconds of real time
 UNLIMITED = {"CSRMaxPerSecond": 0}

@@ -16,16 +16,16 @@ from caserver.providers.vault.settings import VaultLocal
 from caserver.state.configuration import parse_initial
 from tests.cluster.from_consul_test import successor
 from tests.contract.authority.vault_rotation_test import Leader
-from tests.testkit import openssl
-from tests.testkit.assembled import assembled
-from tests.testkit.cluster import CONFIGURATION, MANAGEMENT, wait_for
-from tests.testkit.consul import ConsulCluster, find_program
-from tests.testkit.fakes import FakeLog
-from tests.testkit.in_process import SteppedClock
-from tests.testkit.nodes import CLUSTER_ID, KEYRING, csr_for
-from tests.testkit.openbao import unique
-from tests.testkit.vault import THREADS
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.doubles.fakes import FakeLog
+from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, wait_for
+from tests.testkit.programs import openssl
+from tests.testkit.programs.consul import ConsulCluster, find_program
+from tests.testkit.programs.openbao import unique
+from tests.testkit.programs.vault import THREADS
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.assembled import assembled
+from tests.testkit.rigs.in_process import SteppedClock
+from tests.testkit.rigs.nodes import CLUSTER_ID, KEYRING, csr_for
 
 
 @asynccontextmanager

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from tests.contract.bad_input.case import SIGN, Case, put
-from tests.testkit import der
-from tests.testkit.der import Request, san, tlv, uri
+from tests.testkit.builders import der
+from tests.testkit.builders.der import Request, san, tlv, uri
 from tests.testkit.keys import private_key
 
 DC = "dc1"

@@ -7,8 +7,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 from tests.contract.bad_input.case import CONFIGURATION, Case, put
-from tests.testkit import der
-from tests.testkit.der import CA, IDENTIFIER, USAGE, Certificate, san, tlv, uri
+from tests.testkit.builders import der
+from tests.testkit.builders.der import CA, IDENTIFIER, USAGE, Certificate, san, tlv, uri
 from tests.testkit.keys import key_pem, private_key
 
 TLS_CLIENT = tlv(der.SEQUENCE, der.oid("1.3.6.1.5.5.7.3.2"))

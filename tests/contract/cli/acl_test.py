@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from caserver.cli import main
-from tests.testkit.scripted import Scripted, scripted_server
+from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 ACCESSOR = "b6b856da-5193-4e78-845a-7d61ca8371ba"
 POLICY = "c01a1f82-44be-41b0-a686-685fb6e0f485"

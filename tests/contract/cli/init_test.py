@@ -10,7 +10,7 @@ import pytest
 
 from caserver.cli import main
 from caserver.config.agent_config import AgentConfig
-from tests.testkit.cluster import agent_command, free_ports, keygen, wait_for
+from tests.testkit.processes.cluster import agent_command, free_ports, keygen, wait_for
 
 PORTS = ("http", "https", "server", "forward")
 

@@ -21,7 +21,7 @@ from caserver.errors import InvalidConfig
 from caserver.internode.keyring import Keyring, decode_secret
 from caserver.raft.storage.data_dir import MARKER_FILE, Marker
 from tests.contract.cli.init_test import PORTS, sourced
-from tests.testkit.cluster import agent_command, free_ports, wait_for
+from tests.testkit.processes.cluster import agent_command, free_ports, wait_for
 
 AGENT, SECRET = "etc/caserver/conf.d/agent.hcl", "etc/caserver/cluster_secret"
 UNIT, WORKLOAD = "etc/systemd/system/caserver.service", "etc/caserver/workload.hcl"

@@ -11,7 +11,7 @@ import pytest
 
 from caserver.cli import main
 from tests.contract.cli.acl_test import Session
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 RULE_ID = "3b30378e-f274-f343-1cb3-b51f1711e609"
 METHOD = {

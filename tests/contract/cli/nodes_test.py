@@ -7,7 +7,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from tests.testkit.scripted import Scripted, scripted_server
+from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 MEMBERS = [
     {"Name": "n2", "Addr": "10.0.0.2", "Port": 8300, "Status": 4,

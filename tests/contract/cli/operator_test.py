@@ -5,7 +5,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 SERVERS = [
     {"ID": "634a6034-b543", "Node": "cli", "Address": "127.0.0.1:18581", "Leader": True, "ProtocolVersion": "3", "Voter": True},

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 from tests.unit.node.archive_test import CONSULS, made
 
 INSPECTED = """ID           2-31-1795433149432

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.testkit.cluster import ROOT
+from tests.testkit.processes.cluster import ROOT
 
 HEAVY = {"aiohttp", "cryptography", "pysyncobj", "structlog"}
 

@@ -12,7 +12,7 @@ from caserver.cli import main
 from caserver.cli.output import as_json, table
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.world import World
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 TEXT = "Köln\x1b[2J\nID: forged\r\x7f\x9b\u202e\u2028"
 SHOWN = r"Köln\u001b[2J\nID: forged\r\u007f\u009b\u202e\u2028"

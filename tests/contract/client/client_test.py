@@ -18,7 +18,7 @@ from caserver.client import Client, ClientError, ClientSettings, UnexpectedRespo
 from caserver.client.client import ConnectionFailed
 from caserver.fields import Secret
 from caserver.pki import tls
-from tests.testkit.scripted import Scripted, scripted_server
+from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 ROOTS = "/v1/connect/ca/roots"
 

@@ -12,7 +12,7 @@ from caserver.client.login import HostLogin
 from tests.contract.acl_world import guarded
 from tests.contract.api.handlers.hosts_test import YEAR, made
 from tests.contract.api.handlers.login_test import REFUSED
-from tests.testkit.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock
 
 
 class Machine:

@@ -21,9 +21,9 @@ from caserver.client.workload_api import WorkloadAPI
 from caserver.net.unix_socket import UnixSocket
 from caserver.workload.attestation import ServedSocket, of_users
 from caserver.workload.grpc_server import Server, serve
-from tests.testkit.cluster import wait_for
-from tests.testkit.identities import Host
-from tests.testkit.mesh import TRUST_DOMAIN
+from tests.testkit.builders.mesh import TRUST_DOMAIN
+from tests.testkit.doubles.identities import Host
+from tests.testkit.processes.cluster import wait_for
 
 WITHIN = 20.0  # seconds
 

@@ -10,7 +10,7 @@ import pytest
 from caserver.cli import main
 from tests.contract.consul.differences import COMMAND_DIFFERENCES
 from tests.contract.recordings import COMMANDS, Recording, in_scope
-from tests.testkit.scripted import Scripted, scripted_server
+from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 # Input files of recorded commands whose content differs from the request body.
 FILES = {

@@ -11,8 +11,8 @@ from consul import Consul  # type: ignore[import-untyped]
 from consul.exceptions import ACLPermissionDenied, BadRequest  # type: ignore[import-untyped]
 
 from tests.contract.acl_world import MASTER
-from tests.testkit.cluster import Cluster, Node
-from tests.testkit.invariants import verifies
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.cluster import Cluster, Node
 
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MASTER}}}
 

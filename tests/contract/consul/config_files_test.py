@@ -16,7 +16,7 @@ from tests.contract.consul.differences import file_difference
 from tests.contract.consul.replay_test import assert_same_shape
 from tests.contract.recordings import FILES, in_scope
 from tests.contract.world import CLUSTER_ID, running
-from tests.testkit.formats import parse_initial
+from tests.testkit.builders.formats import parse_initial
 
 PATHS = {
     "roots": "/v1/connect/ca/roots",

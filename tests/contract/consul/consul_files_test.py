@@ -12,9 +12,9 @@ import pytest
 from caserver.config.agent_config import AgentConfig
 from caserver.config.listener_tls import check_files
 from caserver.errors import InvalidConfig
-from tests.testkit.cluster import LOOPBACK, Node, agent_command, free_ports, wait_for
-from tests.testkit.formats import parse_initial
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.processes.cluster import LOOPBACK, Node, agent_command, free_ports, wait_for
 
 FILES = Path(__file__).parents[1] / "data" / "consul_files"
 KUBERNETES = FILES / "single" / "kubernetes.json"  # serves HTTPS to every client

@@ -17,7 +17,7 @@ from tests.contract.acl_world import MASTER, guarded, put
 from tests.contract.consul.differences import LOGIN_DIFFERENCES, difference
 from tests.contract.recordings import DATA, Recording
 from tests.contract.world import Response, World
-from tests.testkit import jwts
+from tests.testkit.builders import jwts
 
 METHOD, RULE = "/v1/acl/auth-method", "/v1/acl/binding-rule"
 RULE_ID = "13508a3c-ef8d-c04c-5046-88d28d228ed4"  # of the rule that the recordings change

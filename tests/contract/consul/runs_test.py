@@ -12,8 +12,8 @@ from caserver.pki.certificates import describe
 from tests.contract.consul.replay_test import CONFIGURATION, assert_same_shape
 from tests.contract.recordings import RUNS
 from tests.contract.world import CLUSTER_ID, Response, World, running
-from tests.testkit.nodes import operator_root, split_chain
-from tests.testkit.paths import verify_chain
+from tests.testkit.judges.paths import verify_chain
+from tests.testkit.rigs.nodes import operator_root, split_chain
 
 TRUST_DOMAIN = f"{CLUSTER_ID}.consul"
 ROOTS = "/v1/connect/ca/roots"

@@ -26,10 +26,10 @@ from caserver.state.machine import CAStateMachine
 from caserver.workload.files import read_files
 from caserver.workload.settings import Workload
 from tests.releases.samples import REMOVALS, SAMPLES
-from tests.testkit.formats import open_stored
-from tests.testkit.invariants import verifies
+from tests.testkit.builders.formats import open_stored
+from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import key_pem
-from tests.testkit.openbao import ROOT_TOKEN
+from tests.testkit.programs.openbao import ROOT_TOKEN
 
 DENY = ACLSettings(enabled=True, default_allow=False)
 

@@ -15,7 +15,7 @@ from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.net.listening import Limits, Listening
 from caserver.net.unix_socket import UnixSocket
-from tests.testkit.resource_limits import no_more_descriptors
+from tests.testkit.rigs.resource_limits import no_more_descriptors
 
 KEYRING = Keyring([b"k" * 32])
 NODES = ("n1", "n2")

@@ -17,9 +17,10 @@ from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.csr import read_csr
 from caserver.pki.operator_root import operator_root_faults
 from caserver.pki.spiffe import ServiceID
-from tests.testkit import mesh, openssl
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import DATACENTER, NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import key_pem, private_key
-from tests.testkit.mesh import DATACENTER, NOW, TRUST_DOMAIN, crossed, root
+from tests.testkit.programs import openssl
 
 LEAF_TTL = 72 * 3600
 

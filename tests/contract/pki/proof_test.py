@@ -15,9 +15,9 @@ from caserver.fields import Secret
 from caserver.pki import certificates, keys
 from caserver.pki.name_constraints import permits_domain
 from caserver.pki.proof import Cell, Endpoint, prove
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key
-from tests.testkit.mesh import NOW, TRUST_DOMAIN, crossed, root
 from tests.unit.pki.chain_test import special_root
 
 KEY = keys.pkcs8_pem(private_key(mesh.LEAF_KEY))

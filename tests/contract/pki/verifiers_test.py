@@ -33,10 +33,11 @@ from caserver.pki.certificates import (
 from caserver.pki.leaf_der import Issuer
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
-from tests.testkit import mesh, openssl
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN
 from tests.testkit.keys import key_pem, private_key
-from tests.testkit.mesh import NOW, TRUST_DOMAIN
-from tests.testkit.nodes import DAY, leading_node, split_chain
+from tests.testkit.programs import openssl
+from tests.testkit.rigs.nodes import DAY, leading_node, split_chain
 from tests.testkit.seeds import seeded
 from tests.unit.pki.chain_test import special_root
 

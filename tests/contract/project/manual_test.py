@@ -18,7 +18,7 @@ from caserver.providers.vault.settings import AUTH_KINDS, VaultLocal
 from caserver.state import configuration
 from caserver.telemetry.metrics import METRICS
 from caserver.workload.settings import read_settings
-from tests.testkit.formats import FORMATS, parse_initial
+from tests.testkit.builders.formats import FORMATS, parse_initial
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "caserver"

@@ -10,7 +10,7 @@ import yaml
 from caserver.client.ca_health import REMEDIES
 from caserver.telemetry.metrics import METRICS
 from tests.testkit.manual import section
-from tests.testkit.prometheus import ALERTS, MONITORING, PANELS, RULES
+from tests.testkit.programs.prometheus import ALERTS, MONITORING, PANELS, RULES
 
 needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
 DAY = 86400

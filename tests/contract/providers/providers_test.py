@@ -18,12 +18,12 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Backend, Prepared, Provider, SignedLeaf
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot
-from tests.testkit import openssl
-from tests.testkit.formats import parse_initial
-from tests.testkit.nodes import TRUST_DOMAIN
-from tests.testkit.paths import verify_chain
-from tests.testkit.vault import VaultLab, listed, now, order
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.judges.paths import verify_chain
+from tests.testkit.programs import openssl
+from tests.testkit.programs.vault import VaultLab, listed, now, order
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.nodes import TRUST_DOMAIN
 
 pytestmark = both_programs
 

@@ -10,9 +10,9 @@ import pytest
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.table import OPERATIONS
 from caserver.state.commands import Command, RaiseLevel
-from tests.testkit import levels
-from tests.testkit.cluster import ROOT
-from tests.testkit.other_releases import altered
+from tests.testkit.judges import levels
+from tests.testkit.processes.cluster import ROOT
+from tests.testkit.processes.other_releases import altered
 
 LEVELS = range(1, HIGHEST_LEVEL + 1)
 RECIPE = "see 'Keep releases compatible' in development.md"
@@ -67,7 +67,7 @@ def test_the_recording_applies_every_command_of_its_level(level):
 def test_a_planted_change_of_level_1_is_found(tmp_path, file, old, new, shapes, behaviour):
     altered(tmp_path, "9.0.0", file, old, new)
     (tmp_path / "tests").symlink_to(ROOT / "tests")
-    program = "from tests.testkit.levels import *; print(json.dumps([shape_faults(1), behaviour_faults(1)]))"
+    program = "from tests.testkit.judges.levels import *; print(json.dumps([shape_faults(1), behaviour_faults(1)]))"
 
     of_shapes, of_behaviour = json.loads(subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path))
 

@@ -18,8 +18,8 @@ from caserver.net.unix_socket import UnixSocket
 from caserver.pki import tls
 from caserver.workload.attestation import ServedSocket, of_everyone
 from caserver.workload.grpc_server import serve
-from tests.testkit.cluster import wait_for
-from tests.testkit.identities import Host
+from tests.testkit.doubles.identities import Host
+from tests.testkit.processes.cluster import wait_for
 
 WITHIN = 30.0  # seconds
 HTTP2 = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"

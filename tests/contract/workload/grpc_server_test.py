@@ -16,8 +16,8 @@ from caserver.client.spiffe_messages import SVID_PATH, X509SVIDResponse
 from caserver.net.unix_socket import UnixSocket
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.grpc_server import CALLS_MAX, REQUESTS_MAX, serve
-from tests.testkit.grpc_client import PREFIX, RawClient
-from tests.testkit.identities import Host
+from tests.testkit.doubles.identities import Host
+from tests.testkit.traffic.grpc_client import PREFIX, RawClient
 
 HEADER = {"workload.spiffe.io": "true"}
 SECRETS = "/envoy.service.secret.v3.SecretDiscoveryService/StreamSecrets"

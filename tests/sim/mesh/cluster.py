@@ -32,8 +32,8 @@ from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
 from tests.sim.loop import Process
 from tests.sim.mesh.clocks import MachineClock
-from tests.testkit.assembled import assembled
-from tests.testkit.formats import parse_initial
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.rigs.assembled import assembled
 
 if TYPE_CHECKING:
     from tests.sim.mesh.network import Transport

@@ -30,7 +30,7 @@ from tests.sim.mesh.plan import Episode, Plan
 from tests.sim.mesh.programs import Programs
 from tests.sim.mesh.threads import block, in_thread
 from tests.sim.mesh.witness import NOTICE, Witness
-from tests.testkit.fakes import SeededEntropy
+from tests.testkit.doubles.fakes import SeededEntropy
 
 RECOVERY = 120.0  # seconds
 _AWAKE = 3.0  # seconds between two skips; agents look at their clocks every 2

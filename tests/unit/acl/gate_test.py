@@ -36,10 +36,10 @@ from caserver.state.commands import (
     SetToken,
 )
 from caserver.state.model import CAState
-from tests.testkit.acl_states import MANAGEMENT as BUILTIN
-from tests.testkit.acl_states import policy, token
-from tests.testkit.fakes import FakeLog, ManualClock
-from tests.testkit.states import CLUSTER_ID, stored
+from tests.testkit.builders.acl_states import MANAGEMENT as BUILTIN
+from tests.testkit.builders.acl_states import policy, token
+from tests.testkit.builders.states import CLUSTER_ID, stored
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
 
 DENY = ACLSettings(enabled=True, default_allow=False)
 KEYRING = Keyring([bytes(32)])

@@ -20,9 +20,9 @@ from caserver.internode.keyring import Keyring
 from caserver.operations.acl import OfferACLMode
 from caserver.state.acl import ACLMode
 from caserver.state.commands import ACLBootstrap, ACLInitialize, Initialize, SetACLMode
-from tests.testkit.acl_states import MANAGEMENT, token
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.states import CLUSTER_ID, HMAC_KEY, NOW, stored
+from tests.testkit.builders.acl_states import MANAGEMENT, token
+from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, NOW, stored
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 
 STRICT = ACLMode(enabled=True, default_allow=False)
 ON = ACLSettings(enabled=True, default_allow=False, initial_management=Secret("m"))

@@ -23,9 +23,9 @@ from caserver.node.backup_files import BackupFiles
 from caserver.node.snapshots import verify
 from caserver.operations.ca import DistrustRoot, RotateRoot, WithdrawRoot
 from caserver.state.codec import decode_state
-from tests.testkit.assembled import agent_settings, assembled
-from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
-from tests.testkit.nodes import DAY, KEYRING, WithoutHandshakes, initial_configuration
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.rigs.assembled import agent_settings, assembled
+from tests.testkit.rigs.nodes import DAY, KEYRING, WithoutHandshakes, initial_configuration
 
 INTERVAL = 20
 

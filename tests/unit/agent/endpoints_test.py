@@ -9,8 +9,8 @@ from caserver.agent import endpoints
 from caserver.config.agent_config import AgentConfig
 from caserver.errors import Misdirected
 from caserver.net.unix_socket import UnixSocket
-from tests.testkit.nodes import KEYRING
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.rigs.nodes import KEYRING
 
 BROWSER = {"accept-language": "en"}
 

@@ -13,9 +13,9 @@ from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.operations.ca import Expiry
 from caserver.state.commands import Initialize
-from tests.testkit.fake_raft import FakeRaft
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.states import CLUSTER_ID, NOW, stored
+from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
+from tests.testkit.doubles.fake_raft import FakeRaft
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 
 DAY, HOUR = 86400, 3600
 VALIDITY: Validity = datetime(2020, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)

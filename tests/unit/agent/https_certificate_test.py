@@ -21,9 +21,9 @@ from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.tls import client_context
-from tests.testkit.der import with_unknown_version
-from tests.testkit.fakes import ManualClock
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.der import with_unknown_version
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.fakes import ManualClock
 from tests.unit.agent.reloading_test import Agent, check_connect, config
 from tests.unit.pki.tls_test import connected
 

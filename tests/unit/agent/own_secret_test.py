@@ -7,7 +7,7 @@ import pytest
 from caserver.agent.own_secret import SECRET_FILE, own_secret
 from caserver.errors import Corrupt
 from caserver.raft.storage.disk import PosixDisk
-from tests.testkit.fakes import SeededEntropy
+from tests.testkit.doubles.fakes import SeededEntropy
 
 
 class Interrupted(SeededEntropy):

@@ -17,9 +17,9 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import InlineWorkers, SystemClock
 from caserver.errors import InvalidConfig, ReloadFailed
 from caserver.fields import Secret
-from tests.testkit.formats import parse_initial
-from tests.testkit.nodes import KEYRING
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.rigs.nodes import KEYRING
 
 
 def config(**flags: object) -> AgentConfig:

@@ -17,7 +17,7 @@ from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.raft.ports import Leadership
 from caserver.state.lifecycle import roots_index
 from caserver.state.model import CAState, Index
-from tests.testkit.fakes import ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 
 
 def options(query: str) -> Options:

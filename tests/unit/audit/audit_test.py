@@ -35,11 +35,11 @@ from caserver.state.acl import ACLMode, ACLState
 from caserver.state.apply import apply
 from caserver.state.commands import BeginChange, Command, DeleteToken, SetACLMode, SetAuthMethod, SetDenied
 from caserver.state.model import CAState
-from tests.testkit import jwts
-from tests.testkit.acl_states import auth_method
-from tests.testkit.fakes import FakeLog, ManualClock
+from tests.testkit.builders import jwts
+from tests.testkit.builders.acl_states import auth_method
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import KEYRING, Node, build_node, operator_root, running
+from tests.testkit.rigs.nodes import KEYRING, Node, build_node, operator_root, running
 
 LEAF = IssuedLeaf(0x1234, "", "web", "spiffe://x/web", 0, 3600, "r", 1, 5)
 CALLER = Caller(source="ca2 10.0.0.5:4711", request_id="r-1")

@@ -16,8 +16,8 @@ from caserver.audit.file import AuditFile
 from caserver.audit.verification import gaps, judge, last_lines
 from caserver.config.audit_settings import STDOUT
 from caserver.internode.keyring import Keyring
-from tests.testkit.fakes import ManualClock
-from tests.testkit.resource_limits import files_limited_to
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.resource_limits import files_limited_to
 
 KEYRING = Keyring([b"k" * 32])
 CLOCK = ManualClock()

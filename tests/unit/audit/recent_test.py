@@ -6,7 +6,7 @@ from caserver.acl.permissions import Caller
 from caserver.acl.refusals import Refusal
 from caserver.audit.recent import KEPT, RecentEvents
 from caserver.operations.cluster import AuditRead, ReadAudit, RecentEvent
-from tests.testkit.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock
 
 WHO = {"accessor": "a-1", "address": "10.0.0.5:4711", "through": "ca2"}
 REFUSAL = Refusal("a-2", "ca3 10.0.0.9:1", "SignLeaves", "service:write on web", "Permission denied")

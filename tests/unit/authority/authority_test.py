@@ -15,10 +15,10 @@ from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.operations.request import Request
 from caserver.pki.certificates import describe
 from caserver.state.commands import ActivateRoot, BeginChange, Initialize, RaiseLevel
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.formats import parse_initial
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import (
+from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
     TRUST_DOMAIN,
     build_node,

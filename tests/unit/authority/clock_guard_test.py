@@ -13,8 +13,8 @@ from caserver.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.errors import CommitUnknown, Unavailable
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.state.commands import ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.nodes import DAY, build_node, leading_node, operator_root, running
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.rigs.nodes import DAY, build_node, leading_node, operator_root, running
 
 
 async def test_normal_time_is_no_clock_fault() -> None:

@@ -16,9 +16,9 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS, Handlers
 from caserver.raft.ports import Leadership
 from caserver.raft.status import PeerStatus, RaftStatus
-from tests.testkit.assembled import OFF, agent_settings, assembled
-from tests.testkit.fake_raft import FakeRaft
-from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy
+from tests.testkit.doubles.fake_raft import FakeRaft
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
+from tests.testkit.rigs.assembled import OFF, agent_settings, assembled
 
 LEAF = IssuedLeaf(1, "", "web", "spiffe://x/web", 0, 1, "r", 1, 5)
 HEALTHY = PeerStatus(connected=True, voter=True, last_contact=0.1, steady_for=5.0, last_index=1000, last_term=3)

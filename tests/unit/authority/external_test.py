@@ -30,11 +30,12 @@ from caserver.pki.keys import public_key_der
 from caserver.state.commands import ActivateRoot, BeginChange, RecordSerials, SetConfiguration, SetIntermediate
 from caserver.state.ledger import leaves as recorded_leaves
 from caserver.state.model import HOUR, Index
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.formats import parse_initial
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.builders.states import restores
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import (
+from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
     TRUST_DOMAIN,
     Node,
@@ -48,7 +49,6 @@ from tests.testkit.nodes import (
     split_chain,
     why_not,
 )
-from tests.testkit.states import restores
 
 UNLIMITED = {"CSRMaxPerSecond": 0}
 CLEANED_UP = 90  # seconds after which a cleanup is done, including the minute of the clock guard

@@ -13,10 +13,10 @@ from caserver.fields import Secret
 from caserver.operations.ca import ChangeConfiguration
 from caserver.state.commands import Initialize
 from caserver.state.configuration import CAConfiguration
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.formats import parse_initial
-from tests.testkit.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
 
 SEED = {
     "address": "https://vault:8200",

@@ -17,8 +17,8 @@ from caserver.errors import InvalidConfig
 from caserver.internode.keyring import decode_secret
 from caserver.raft.storage.data_dir import MARKER_FILE, Marker
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import TRUST_DOMAIN, operator_root
-from tests.testkit.raftlab import KEYRING
+from tests.testkit.rigs.nodes import TRUST_DOMAIN, operator_root
+from tests.testkit.rigs.raftlab import KEYRING
 
 
 def test_keygen_prints_a_new_secret_each_time(capsys: pytest.CaptureFixture[str]) -> None:

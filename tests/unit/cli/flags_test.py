@@ -7,7 +7,7 @@ import pytest
 from caserver.cli.api import API
 from caserver.cli.flags import CommandFailed, Flag, Takes, UsageError, parse
 from caserver.client import ClientError
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 FLAGS = (
     Flag("config-file", "", takes=Takes.VALUES),

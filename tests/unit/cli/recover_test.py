@@ -14,8 +14,8 @@ from caserver.raft.storage.data_dir import MARKER_FILE, Marker
 from caserver.raft.storage.disk import PosixDisk
 from caserver.state.commands import Initialize
 from caserver.state.machine import CAStateMachine
-from tests.testkit.raftlab import open_journal
-from tests.testkit.states import stored
+from tests.testkit.builders.states import stored
+from tests.testkit.rigs.raftlab import open_journal
 
 CLUSTER = "11111111-0000-4000-8000-000000000000"
 SECRET, OTHER = bytes(range(32)), bytes(range(1, 33))

@@ -11,7 +11,7 @@ from caserver.client.authorities import Authorities
 from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint, signed_list
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.web_certs import WebCA
 
 OLD, NEW, FOREIGN = (bytes([each]) * 32 for each in range(3))
 SETTINGS = ClientSettings("https://ca1:8501")

@@ -15,11 +15,11 @@ from caserver.client.servers import FixedToken, Servers
 from caserver.client.trust import fingerprint
 from caserver.environment import Clock, SystemClock
 from caserver.fields import Secret
-from tests.testkit.cluster import wait_for
-from tests.testkit.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
-from tests.testkit.fakes import ManualClock, SeededEntropy
-from tests.testkit.handshake import Proxy, shake
-from tests.testkit.mesh import TRUST_DOMAIN
+from tests.testkit.builders.mesh import TRUST_DOMAIN
+from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.processes.cluster import wait_for
+from tests.testkit.traffic.handshake import Proxy, shake
 
 WITHIN = 20.0  # seconds of real time for every wait
 HOUR = 3600.0

@@ -25,12 +25,12 @@ from caserver.net.unix_socket import UnixSocket
 from caserver.pki import tls
 from caserver.workload.attestation import ServedSocket, of_everyone
 from caserver.workload.grpc_server import serve
-from tests.testkit import mesh
-from tests.testkit.cluster import wait_for
-from tests.testkit.fake_ca import SIGN, FakeCA, Refusal, serving
-from tests.testkit.fakes import ManualClock
-from tests.testkit.identities import Host
+from tests.testkit.builders import mesh
+from tests.testkit.doubles.fake_ca import SIGN, FakeCA, Refusal, serving
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.doubles.identities import Host
 from tests.testkit.keys import key_pem
+from tests.testkit.processes.cluster import wait_for
 
 START = datetime.now(UTC)
 OLD, NEW = mesh.root("ec-256", start=START), mesh.root("ec-384", start=START)

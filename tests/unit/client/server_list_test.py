@@ -7,8 +7,8 @@ import pytest
 
 from caserver.client import ClientError, ClientSettings
 from caserver.client.servers import Servers
-from tests.testkit.fake_ca import ROOTS, FakeCA, Refusal, serving
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.fake_ca import ROOTS, FakeCA, Refusal, serving
 
 
 @pytest.fixture

@@ -13,9 +13,9 @@ from caserver.client.client import ANSWER_MAX, ClientError, UnexpectedResponse
 from caserver.client.runtime import Runtime
 from caserver.client.servers import FixedToken, Servers, TokenFile
 from caserver.fields import Secret
-from tests.testkit.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
-from tests.testkit.fakes import ManualClock
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.doubles.scripted import scripted_server
 
 GONE = "127.0.0.1:1"  # nothing listens there
 

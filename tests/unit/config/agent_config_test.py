@@ -17,7 +17,7 @@ from caserver.config.sources import excess_mode
 from caserver.errors import InvalidConfig
 from caserver.fields import Secret
 from caserver.providers.vault.settings import VaultLocal
-from tests.testkit.formats import parse_initial
+from tests.testkit.builders.formats import parse_initial
 
 ROOT = Path(__file__).resolve().parents[3]
 SECRET = base64.b64encode(bytes(range(32))).decode()

@@ -17,7 +17,7 @@ from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
 from caserver.pki.tls import TLS12, TLS13, client_context, peer_uri
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
 from tests.unit.pki.tls_test import KEY, LEAF, OTHER_ROOT, ROOT, WEB, connected
 

@@ -26,10 +26,10 @@ from caserver.state.acl import ANONYMOUS_ID, ServiceIdentity
 from caserver.state.codec import encode_state
 from caserver.state.lifecycle import kept_until
 from caserver.state.sealing import sealed_values
-from tests.testkit.acl_states import check_derived
-from tests.testkit.cluster import ROOT, Cluster, run_cli
-from tests.testkit.company import Company
-from tests.testkit.vault import own_root
+from tests.testkit.builders.acl_states import check_derived
+from tests.testkit.builders.company import Company
+from tests.testkit.processes.cluster import ROOT, Cluster, run_cli
+from tests.testkit.programs.vault import own_root
 
 REAL = ROOT / "tests/contract/data/consul-snapshot.tgz"
 META, STATE = archive.unpack(io.BytesIO(REAL.read_bytes()))

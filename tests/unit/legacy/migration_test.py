@@ -23,9 +23,9 @@ from caserver.state.codec import decode_state
 from caserver.state.machine import CAStateMachine
 from tests.releases.samples import FIRST_CLUSTER as CLUSTER
 from tests.releases.samples import FIRST_SINGLE as SINGLE
-from tests.testkit import raftlab
-from tests.testkit.cluster import ROOT
-from tests.testkit.memory_disk import MemoryDisk
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.processes.cluster import ROOT
+from tests.testkit.rigs import raftlab
 
 DENY = ACLSettings(enabled=True, default_allow=False)
 FILES = ("node.json", "raft.log", "snapshot")

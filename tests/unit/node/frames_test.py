@@ -16,7 +16,7 @@ from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
 from caserver.state.holders import Receipt
 from caserver.state.settings import SettingChange
-from tests.testkit import acl_states
+from tests.testkit.builders import acl_states
 
 HUSH = "hush-hush"
 SECRET = Secret(HUSH)

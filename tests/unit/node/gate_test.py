@@ -15,8 +15,8 @@ from caserver.node.gate import CATCH_UP, NodeGate
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.state.acl import ACLMode, Token
 from caserver.state.commands import Initialize
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.states import CLUSTER_ID, HMAC_KEY, NOW, stored
+from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, NOW, stored
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 
 CALLER = Caller(token=Secret("t"), source="n2 x")
 

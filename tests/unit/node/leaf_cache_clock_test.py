@@ -5,10 +5,10 @@ from __future__ import annotations
 from caserver.acl.permissions import Caller
 from caserver.errors import Unavailable
 from caserver.state.chains import issues_until
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import ManualClock
-from tests.testkit.leaf_rig import LIFE, new_cache, running
-from tests.testkit.nodes import DAY, active, leading_node
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.leaf_rig import LIFE, new_cache, running
+from tests.testkit.rigs.nodes import DAY, active, leading_node
 from tests.unit.authority.upkeep.forecast_test import VAULT
 
 

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from caserver.errors import PermissionDenied
 from caserver.state.model import Index
-from tests.testkit.fakes import settle
-from tests.testkit.leaf_rig import CALLER, Rig, running
+from tests.testkit.doubles.fakes import settle
+from tests.testkit.rigs.leaf_rig import CALLER, Rig, running
 
 
 def deny(rig: Rig, *services: str) -> None:

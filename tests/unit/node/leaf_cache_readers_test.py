@@ -11,8 +11,8 @@ from caserver.errors import PermissionDenied, RateLimited, Unavailable
 from caserver.fields import Secret
 from caserver.node.leaf_cache import RENEWALS_MAX
 from caserver.state.lifecycle import renew_window
-from tests.testkit.fakes import settle
-from tests.testkit.leaf_rig import Rig, running
+from tests.testkit.doubles.fakes import settle
+from tests.testkit.rigs.leaf_rig import Rig, running
 
 
 async def test_the_limit_of_one_reader_does_not_affect_another() -> None:

@@ -14,8 +14,8 @@ from caserver.errors import InvalidRequest, NotInitialized, PermissionDenied, Ra
 from caserver.fields import Secret
 from caserver.operations.request import Answer, Failure, Request
 from caserver.state.model import CAState, Index
-from tests.testkit.fakes import ManualClock, settle
-from tests.testkit.leaf_rig import CALLER, CLUSTER, LIFE, Rig, running
+from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.rigs.leaf_rig import CALLER, CLUSTER, LIFE, Rig, running
 
 
 async def test_the_first_read_creates_a_key_and_a_leaf() -> None:

@@ -21,9 +21,9 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.csr import make_csr, read_csr
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
-from tests.testkit.fakes import ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 from tests.testkit.keys import private_key
-from tests.testkit.leaf_rig import CALLER, CLUSTER, StateLog, overload
+from tests.testkit.rigs.leaf_rig import CALLER, CLUSTER, StateLog, overload
 
 SERVER = Caller(source="n1")
 TRUST_DOMAIN = f"{CLUSTER}.consul"

@@ -11,7 +11,7 @@ from caserver.errors import RateLimited
 from caserver.fields import Secret
 from caserver.node.overload import BURST, FULL, PLACES, Overload
 from caserver.state.acl import ANONYMOUS_ID
-from tests.testkit.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock
 
 
 @pytest.fixture

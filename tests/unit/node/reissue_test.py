@@ -17,11 +17,11 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.certificates import extension, load_certificate
 from caserver.state.lifecycle import RENEW_WINDOW_MIN, renew_window
 from caserver.state.model import CAState, Effective
-from tests.testkit.fakes import ManualClock, settle
-from tests.testkit.leaf_rig import new_cache
-from tests.testkit.nodes import Node, leading_node, split_chain
+from tests.testkit.builders.states import applied, initialized, issue
+from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.rigs.leaf_rig import new_cache
+from tests.testkit.rigs.nodes import Node, leading_node, split_chain
 from tests.testkit.seeds import seeded
-from tests.testkit.states import applied, initialized, issue
 
 AWAY = 10  # seconds without a leader
 CLIENTS = 0.4  # share of the signing limit that clients use meanwhile

@@ -24,7 +24,7 @@ from caserver.node.to_leader import HELD_BYTES_MAX, HELD_MAX, LeaderClient
 from caserver.operations.ca import ChangeConfiguration, Effect, LeavesSigned, Plan, ReadCertificates, SignLeaves
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.operations.request import Answer, Failure, Request
-from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 
 SIGN = SignLeaves(csrs=("pem",))
 CHANGE = ChangeConfiguration(body=Secret("{}"))

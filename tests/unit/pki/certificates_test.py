@@ -14,8 +14,8 @@ from cryptography.x509.oid import NameOID
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import describe, load_certificate, serial_from
+from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key
-from tests.testkit.mesh import NOW, TRUST_DOMAIN, crossed, root
 
 CA_KEYS = ("ec-224", "ec-256", "ec-384", "ec-521", "rsa-2048")
 URI = f"spiffe://{TRUST_DOMAIN}"

@@ -37,10 +37,10 @@ from caserver.pki.chain import (
 )
 from caserver.pki.keys import public_key_der
 from caserver.pki.leaf_der import Issuer
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import NOW, crossed, root
+from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import private_key
-from tests.testkit.mesh import NOW, crossed, root
-from tests.testkit.paths import verify_chain
 
 R0, R1, R2 = root("ec-256"), root("rsa-2048"), root("ec-384")
 X1_BY_0 = crossed(R1, old=R0, old_key="ec-256")

@@ -17,8 +17,8 @@ from caserver.errors import InvalidCSR
 from caserver.pki import keys
 from caserver.pki.csr import MAX_CSR_CHARS, NamedCSR, make_csr, read_csr
 from caserver.pki.spiffe import ServiceID
+from tests.testkit.builders.mesh import DATACENTER, LEAF_KEY, TRUST_DOMAIN
 from tests.testkit.keys import ed25519_key, private_key
-from tests.testkit.mesh import DATACENTER, LEAF_KEY, TRUST_DOMAIN
 
 WEB = ServiceID(TRUST_DOMAIN, DATACENTER, "web")
 EXTENSION_REQUEST = x509.ObjectIdentifier("1.2.840.113549.1.9.14")

@@ -17,9 +17,9 @@ from caserver.pki.csr import make_csr
 from caserver.pki.diagnosis import Check, Root, TrustBundle, check_bundle, check_certificate, check_csr
 from caserver.pki.keys import colon_hex
 from caserver.pki.spiffe import ServiceID
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, order
 from tests.testkit.keys import key_pem, private_key
-from tests.testkit.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, order
 from tests.unit.pki.chain_test import special_root
 
 OLD, NEW = mesh.root("ec-256"), mesh.root("rsa-2048")

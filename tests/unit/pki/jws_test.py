@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.pki.host_proof import SKEW_MAX, checked_proof, make_proof
 from caserver.pki.jws import NotVerified, key_id, key_of_pem, keys_of_set, signed, verified
-from tests.testkit import jwts, mesh
+from tests.testkit.builders import jwts, mesh
 from tests.testkit.keys import ed25519_key, key_pem, private_key
 
 CLAIMS = {"iss": "x"}

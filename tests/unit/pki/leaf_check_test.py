@@ -14,9 +14,9 @@ from caserver.pki.certificates import LeafTemplate, load_certificate, sign_certi
 from caserver.pki.chain import check_leaf
 from caserver.pki.leaf_check import LeafCheck
 from caserver.pki.leaf_der import Issuer
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import root
 from tests.testkit.keys import private_key
-from tests.testkit.mesh import root
 
 R0, R1 = root("ec-256"), root("rsa-2048")
 LEAF_0 = mesh.leaf(R0, "ec-256")

@@ -15,7 +15,7 @@ from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate, load_certificate
 from caserver.pki.leaf_der import Issuer
 from tests.contract.consul.differences import LEAF_DIFFERENCES
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
 
 ISSUERS = {

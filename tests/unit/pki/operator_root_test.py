@@ -16,9 +16,9 @@ from caserver.fields import fault_text
 from caserver.pki import certificates
 from caserver.pki.certificates import describe
 from caserver.pki.operator_root import cluster_id_of_root, operator_root_faults
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, root
 from tests.testkit.keys import ed25519_key, key_pem, private_key
-from tests.testkit.mesh import NOW, TRUST_DOMAIN, root
 
 CA_KEYS = ("ec-224", "ec-256", "ec-384", "ec-521", "rsa-2048", "rsa-4096")
 URI = f"spiffe://{TRUST_DOMAIN}"

@@ -8,7 +8,7 @@ from caserver.pki.certificates import load_certificate
 from caserver.pki.diagnosis import Root, TrustBundle
 from caserver.pki.one_path import one_path
 from caserver.pki.peer_roots import check_peer_roots
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
 
 NOW, DAY = mesh.NOW, timedelta(days=1)
 FIRST = mesh.root("ec-256", name="pri-00000001.consul.ca.11111111.consul")

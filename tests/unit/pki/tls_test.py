@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 from caserver.fields import Secret
 from caserver.pki import keys
 from caserver.pki.tls import TLS12, TLS13, backend_context, client_context, peer_uri, server_context
-from tests.testkit import mesh
+from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
 
 _NO_CHECK_TIME = ssl.VerifyFlags(0x200000)

@@ -7,8 +7,8 @@ from caserver.fields import Secret
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.certificates import holds_certificates
 from caserver.pki.jws import key_of_pem
-from tests.testkit import mesh
-from tests.testkit.der import with_unknown_version
+from tests.testkit.builders import mesh
+from tests.testkit.builders.der import with_unknown_version
 from tests.testkit.keys import key_pem
 
 DAMAGED = with_unknown_version(mesh.root("ec-256"))

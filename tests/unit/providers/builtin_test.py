@@ -14,12 +14,12 @@ from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Provider, SignedLeaf, SigningOrder
-from tests.testkit.fakes import ManualClock, SeededEntropy
-from tests.testkit.formats import parse_initial
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem, private_key
-from tests.testkit.nodes import TRUST_DOMAIN, operator_root
-from tests.testkit.paths import verify_chain
-from tests.testkit.vault import listed
+from tests.testkit.programs.vault import listed
+from tests.testkit.rigs.nodes import TRUST_DOMAIN, operator_root
 
 T = TypeVar("T")
 CLOCK = ManualClock()

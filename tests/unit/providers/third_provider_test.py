@@ -23,10 +23,10 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.state.codec import encode_state
 from caserver.state.configuration import parse_initial
 from caserver.state.lifecycle import rotation_at
-from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
-from tests.testkit.key_device import PIN, DeviceSettings, KeyDevice
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.key_device import PIN, DeviceSettings, KeyDevice
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import active, build_node, running, why_not
+from tests.testkit.rigs.nodes import active, build_node, running, why_not
 
 CONFIG = {"Slot": "one", "PIN": PIN, "CSRMaxPerSecond": 0}
 DAY = 24 * 3600

@@ -13,8 +13,8 @@ from caserver.raft.engine import ALONE_SECONDS
 from caserver.raft.messages import LeaderConfirmed, NewerTerm, ServerList, Stage, TimeoutNow
 from caserver.raft.ports import AddServer, ChangeAnswer, Committed, KeyReport, NotCommitted, RemoveServer, Verdict
 from caserver.raft.seam import PickleForbidden
-from tests.testkit.raftlab import TIMING, Lab, address_of, committed
-from tests.testkit.stockraft import StockCluster
+from tests.testkit.rigs.raftlab import TIMING, Lab, address_of, committed
+from tests.testkit.rigs.stockraft import StockCluster
 
 TIMEOUT = TIMING.timeout_max
 

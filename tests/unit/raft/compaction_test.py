@@ -9,7 +9,7 @@ from caserver.internode.releases import Release
 from caserver.raft.ports import NotCommitted, OutcomeUnknown
 from caserver.raft.storage.journal import JOURNAL_FILE
 from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE
-from tests.testkit.raftlab import Lab, Node, Register, committed
+from tests.testkit.rigs.raftlab import Lab, Node, Register, committed
 
 
 class ErasableRegister(Register):

@@ -8,7 +8,7 @@ from caserver.errors import Corrupt
 from caserver.raft.engine import COMMAND_BYTES_MAX, QUEUE_MAX, Proposal
 from caserver.raft.messages import Stage
 from caserver.raft.ports import Committed, NotCommitted
-from tests.testkit.raftlab import TIMING, Lab, Register, corrupting
+from tests.testkit.rigs.raftlab import TIMING, Lab, Register, corrupting
 
 # -- elections and new clusters
 

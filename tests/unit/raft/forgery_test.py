@@ -18,10 +18,10 @@ from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE, encode
 from caserver.state.acl import MANAGEMENT_ID
 from caserver.state.commands import ACLInitialize, Initialize, SetToken
 from caserver.state.machine import CAStateMachine
-from tests.testkit.acl_states import MANAGEMENT, NOW, token
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import KEYRING, open_journal, snapshot_of, unexpected
-from tests.testkit.states import CLUSTER_ID, HMAC_KEY, stored
+from tests.testkit.builders.acl_states import MANAGEMENT, NOW, token
+from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, stored
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import KEYRING, open_journal, snapshot_of, unexpected
 
 NAMES = ("n1", "n2", "n3")
 SERVICE = token("service")

@@ -12,9 +12,9 @@ from caserver.raft.messages import Stage
 from caserver.raft.ports import Committed
 from caserver.raft.storage.data_dir import DataDir
 from caserver.raft.storage.journal import Owner, replace_file
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import KEYRING, TIMING, Lab, write_snapshot
-from tests.testkit.stockraft import StockCluster
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import KEYRING, TIMING, Lab, write_snapshot
+from tests.testkit.rigs.stockraft import StockCluster
 
 ONE_APART = {"A": "ABC", "C": "ABC", "B": "ABD", "D": "ABD"}  # C was replaced by D, on half of the nodes
 

@@ -6,8 +6,8 @@ from caserver.errors import Corrupt
 from caserver.internode.keyring import Keyring
 from caserver.raft.storage.data_dir import DATA_FILES, DataDir, stored_marker
 from caserver.raft.storage.journal import Contents, Record
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import unexpected
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import unexpected
 
 KEYRING = Keyring([bytes(32)])
 

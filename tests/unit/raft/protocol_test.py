@@ -9,9 +9,9 @@ from caserver.errors import Corrupt
 from caserver.raft.messages import AppendEntries, AppendReply, ConfirmLeader, Heartbeat, Stage, Vote, VoteRequest
 from caserver.raft.ports import Committed
 from caserver.raft.storage.journal import JOURNAL_FILE, Added, CommitHint
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import TIMING, Lab, committed, open_journal
-from tests.testkit.stockraft import StockCluster
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import TIMING, Lab, committed, open_journal
+from tests.testkit.rigs.stockraft import StockCluster
 
 # -- S1: a repeated AppendEntries must not erase later entries
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tests.testkit.raftlab import TIMING, Lab
+from tests.testkit.rigs.raftlab import TIMING, Lab
 
 
 def silenced(names: str) -> Lab:

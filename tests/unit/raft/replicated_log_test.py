@@ -14,7 +14,7 @@ from caserver.errors import Corrupt, NotLeader
 from caserver.raft.messages import Message, TimeoutNow
 from caserver.raft.ports import Committed, Leadership, NotCommitted, OutcomeUnknown
 from caserver.raft.replicated_log import ReplicatedLog, Watchers
-from tests.testkit.raftlab import Lab, Register, corrupting
+from tests.testkit.rigs.raftlab import Lab, Register, corrupting
 
 Log = ReplicatedLog[str, tuple[str, ...], int]
 State = tuple[str, ...]

@@ -11,7 +11,7 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from caserver.raft import seam
-from tests.testkit.stockraft import StockCluster
+from tests.testkit.rigs.stockraft import StockCluster
 
 
 def test_the_installed_package_has_every_private_name():

@@ -12,7 +12,7 @@ from caserver.authority.cluster_servers import servers
 from caserver.environment import InlineWorkers
 from caserver.errors import Unavailable
 from caserver.raft.replicated_log import ReplicatedLog
-from tests.testkit.raftlab import Lab, Register, committed
+from tests.testkit.rigs.raftlab import Lab, Register, committed
 
 
 def test_the_leader_reports_the_last_index_of_its_peers() -> None:

@@ -10,7 +10,7 @@ from caserver.raft.ports import KeyReport, Seals
 from caserver.raft.storage import snapshot_file
 from caserver.raft.storage.journal import JOURNAL_FILE
 from caserver.raft.stored_keys import StoredKeys
-from tests.testkit.raftlab import Lab, Node
+from tests.testkit.rigs.raftlab import Lab, Node
 
 OLD_SECRET, NEW_SECRET = b"o" * 32, b"n" * 32
 CHANGING = Keyring([NEW_SECRET, OLD_SECRET])

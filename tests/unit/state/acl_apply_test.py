@@ -35,9 +35,18 @@ from caserver.state.lifecycle import EXPIRED_KEPT, Expire, due
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
-from tests.testkit.acl_states import MANAGEMENT, NOW, auth_method, binding_rule, check_derived, host, policy, token
+from tests.testkit.builders.acl_states import (
+    MANAGEMENT,
+    NOW,
+    auth_method,
+    binding_rule,
+    check_derived,
+    host,
+    policy,
+    token,
+)
+from tests.testkit.builders.states import applied, bootstrapped
 from tests.testkit.seeds import seeded
-from tests.testkit.states import applied, bootstrapped
 
 INITIALIZE = ACLInitialize(NOW, None, MANAGEMENT, None)
 

@@ -39,7 +39,7 @@ from caserver.state.model import (
     RootID,
 )
 from caserver.state.sealing import sealed_values
-from tests.testkit.states import (
+from tests.testkit.builders.states import (
     CLUSTER_ID,
     DAY,
     HMAC_KEY,

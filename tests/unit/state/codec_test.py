@@ -17,9 +17,9 @@ from caserver.state.acl import ACLState
 from caserver.state.codec import decode_command, decode_state, encode_command, encode_state, with_lines
 from caserver.state.commands import Command, ExpireLeaves, IssueLeaves, RestoreChunk, SetConfiguration, SetToken
 from caserver.state.model import HOUR, CAState, Effective, Index, LeafBatch, RootID
-from tests.testkit import acl_states, states
-from tests.testkit.fleets import with_fleet
-from tests.testkit.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
+from tests.testkit.builders import acl_states, states
+from tests.testkit.builders.fleets import with_fleet
+from tests.testkit.builders.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
 
 GOLDEN_BATCH = (
     '6 ["IssueLeaves",1800000000,1,["0a:0a",1799999940,1800259200,["web","dé"],'

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from caserver.state.codec import decode_state, encode_state
 from caserver.state.machine import CAStateMachine
-from tests.testkit.fleets import with_fleet
-from tests.testkit.states import NOW, applied, initialized, issue, restores
+from tests.testkit.builders.fleets import with_fleet
+from tests.testkit.builders.states import NOW, applied, initialized, issue, restores
 
 
 def fleet(size=3000):

@@ -16,7 +16,7 @@ from caserver.fields import REDACTED, Secret
 from caserver.internode.keyring import Keyring
 from caserver.state.configuration import CAConfiguration, Update, same_meaning, seal
 from caserver.state.model import HOUR, Effective
-from tests.testkit.formats import open_stored, parse_initial, parse_update
+from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
 
 KEYRING = Keyring([b"k" * 32])
 NONCE = b"n" * 12

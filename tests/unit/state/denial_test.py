@@ -4,7 +4,7 @@ from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_state
 from caserver.state.commands import Applied, Reason, Refused, SetDenied
 from caserver.state.denial import Remaining, denial, remaining
-from tests.testkit.states import NOW, applied, initialized, issue, restores
+from tests.testkit.builders.states import NOW, applied, initialized, issue, restores
 
 
 def deny(service: str, *, at: int = NOW, request_id: str = "r1", denied: bool = True) -> SetDenied:

@@ -24,7 +24,7 @@ from caserver.state.lifecycle import (
     rotation_at,
 )
 from caserver.state.model import HOUR, REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, Effective, Index, RequestRecord
-from tests.testkit.states import (
+from tests.testkit.builders.states import (
     DAY,
     NOW,
     ROOT_IDS,

@@ -10,7 +10,7 @@ from caserver.state.apply import apply
 from caserver.state.commands import ExpireLeaves, RecordSerials
 from caserver.state.live_services import LiveServices
 from caserver.state.model import HOUR, CAState
-from tests.testkit.states import NOW, ROOT_IDS, applied, fitting, initialized, issue, rotated
+from tests.testkit.builders.states import NOW, ROOT_IDS, applied, fitting, initialized, issue, rotated
 
 NEW = ROOT_IDS[1]
 

@@ -13,8 +13,8 @@ from caserver.state.codec import decode_command, encode_command
 from caserver.state.commands import Applied, Command, IssueLeaves, RaiseLevel
 from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
-from tests.testkit import states
-from tests.testkit.states import (
+from tests.testkit.builders import states
+from tests.testkit.builders.states import (
     NOW,
     ROOT_IDS,
     initialized,

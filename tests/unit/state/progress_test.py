@@ -9,7 +9,7 @@ from caserver.state.ledger import leaves
 from caserver.state.lifecycle import RENEW_WINDOW_MIN, kept_because, kept_until
 from caserver.state.model import HOUR, CAState
 from caserver.state.progress import Progress, progress
-from tests.testkit.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
+from tests.testkit.builders.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
 
 OLD, NEW, NEWEST = ROOT_IDS
 SERVICES = [f"s{number}" for number in range(10)]

@@ -23,8 +23,8 @@ from caserver.state.login import Host
 from caserver.state.model import CAState, Removals
 from caserver.state.removals import HOSTS_MAX, ROOTS_MAX, bar_host, bar_roots, barred_roots, with_removals
 from caserver.state.restore_apply import restored_state
-from tests.testkit.acl_states import token
-from tests.testkit.states import DAY, NOW, ROOT_IDS, applied, initialized, new_root, rotated
+from tests.testkit.builders.acl_states import token
+from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, new_root, rotated
 from tests.unit.state.acl_apply_test import INITIALIZE
 
 A, B, C = ROOT_IDS[:3]

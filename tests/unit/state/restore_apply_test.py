@@ -21,7 +21,7 @@ from caserver.state.commands import (
 from caserver.state.lifecycle import GiveUpRestore, due, next_due
 from caserver.state.model import HOUR, RESTORE_IDLE, CAState, Index, RootID
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
-from tests.testkit.states import (
+from tests.testkit.builders.states import (
     CLUSTER_ID,
     NOW,
     ROOT_IDS,

@@ -26,7 +26,7 @@ from caserver.state.commands import (
 )
 from caserver.state.model import CAState, Index, RootID
 from caserver.state.sealing import erases, keys_in_command
-from tests.testkit.states import (
+from tests.testkit.builders.states import (
     DAY,
     NOW,
     ROOT_IDS,

@@ -6,7 +6,7 @@ import json
 
 from caserver.state.configuration import CAConfiguration
 from caserver.state.settings import SettingChange, changes, short_duration
-from tests.testkit.formats import parse_update
+from tests.testkit.builders.formats import parse_update
 
 VAULT: dict[str, object] = {
     "Address": "https://v:8200",

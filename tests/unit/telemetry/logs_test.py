@@ -11,7 +11,7 @@ import structlog
 
 from caserver.fields import Secret
 from caserver.telemetry import logs
-from tests.testkit.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock
 
 KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIhunter2\n-----END EC PRIVATE KEY-----\n"
 

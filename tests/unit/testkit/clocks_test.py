@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from tests.testkit.fakes import ManualClock, SkewedClock, settle
-from tests.testkit.in_process import SteppedClock
+from tests.testkit.doubles.fakes import ManualClock, SkewedClock, settle
+from tests.testkit.rigs.in_process import SteppedClock
 
 HOUR = 3600.0
 wrappers = pytest.mark.parametrize("wrap", [lambda clock: clock, SkewedClock], ids=["plain", "skewed"])

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.testkit.cluster import wait_for
-from tests.testkit.examples import Machine
+from tests.testkit.processes.cluster import wait_for
+from tests.testkit.programs.examples import Machine
 
 # The imports take the place of a program's start, during which SIGHUP would end it.
 PROGRAM = (

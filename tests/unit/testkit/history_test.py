@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.testkit.history import FOREVER, Kind, Operation, check
+from tests.testkit.judges.history import FOREVER, Kind, Operation, check
 from tests.testkit.seeds import seeded
 
 

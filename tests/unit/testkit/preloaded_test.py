@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.testkit.cluster import ENDS_WITHIN, ROOT
-from tests.testkit.preloaded import TEMPLATES, Templates
+from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT
+from tests.testkit.processes.preloaded import TEMPLATES, Templates
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from caserver.workload.commands import Command, Commands, execute
-from tests.testkit.fakes import ManualClock, settle
+from tests.testkit.doubles.fakes import ManualClock, settle
 
 RELOAD = ("nginx", "-s", "reload")
 

@@ -18,9 +18,9 @@ from caserver.workload.commands import Command, Commands
 from caserver.workload.delivery import Delivery
 from caserver.workload.files import read_files, written_revision
 from caserver.workload.settings import Workload
-from tests.testkit.fakes import ManualClock, settle
-from tests.testkit.identities import Host
-from tests.testkit.mesh import TRUST_DOMAIN
+from tests.testkit.builders.mesh import TRUST_DOMAIN
+from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.doubles.identities import Host
 
 RELOAD = ("nginx", "-s", "reload")
 

@@ -11,8 +11,8 @@ from caserver.environment import InlineWorkers
 from caserver.workload.commands import Commands
 from caserver.workload.delivery import Delivery
 from caserver.workload.settings import Workload
-from tests.testkit.fakes import ManualClock, settle
-from tests.testkit.identities import Host
+from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.doubles.identities import Host
 
 SPREAD = 600
 

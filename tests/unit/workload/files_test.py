@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.workload.files import is_applied, read_files, set_applied, write_files
 from caserver.workload.settings import Workload
-from tests.testkit.identities import Host
+from tests.testkit.doubles.identities import Host
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to other users")
 

@@ -8,7 +8,7 @@ from caserver.client import ClientError, ClientSettings
 from caserver.workload import joining
 from caserver.workload.access import Access
 from caserver.workload.settings import Settings
-from tests.testkit.fake_ca import FakeCA, serving
+from tests.testkit.doubles.fake_ca import FakeCA, serving
 from tests.unit.client.authorities_test import NEW, cas
 from tests.unit.client.join_string_test import JOIN
 

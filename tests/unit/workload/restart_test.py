@@ -13,10 +13,10 @@ from caserver.workload.delivery import HANGS_AFTER
 from caserver.workload.files import read_files, write_files, written_revision
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings, read_settings
-from tests.testkit import mesh
-from tests.testkit.fakes import ManualClock
-from tests.testkit.identities import Host
-from tests.testkit.mesh import TRUST_DOMAIN
+from tests.testkit.builders import mesh
+from tests.testkit.builders.mesh import TRUST_DOMAIN
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.doubles.identities import Host
 from tests.unit.workload.delivery_test import delivering
 
 

@@ -12,8 +12,8 @@ from caserver.client.trust import Trust
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
 from caserver.workload.attestation import Caller, of_users
 from caserver.workload.sds import fetch_secrets, stream_secrets
-from tests.testkit.identities import Host
-from tests.testkit.mesh import TRUST_DOMAIN
+from tests.testkit.builders.mesh import TRUST_DOMAIN
+from tests.testkit.doubles.identities import Host
 
 USER = 1001
 ROOTS = f"spiffe://{TRUST_DOMAIN}"

@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from tests.contract.acl_world import MASTER, ON, UNKNOWN, bootstrap, bootstrap_secret, get, guarded, made_token, put
 from tests.contract.world import CLUSTER_ID, World, running
-from tests.testkit.nodes import csr_for
+from tests.testkit.rigs.nodes import csr_for
 
 WEB = 'service "web" { policy = "write" }'
 UUID = "b6b856da-5193-4e78-845a-7d61ca8371ba"

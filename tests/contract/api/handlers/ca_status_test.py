@@ -12,7 +12,7 @@ from caserver.operations.ca import IssuedLeaf
 from caserver.state.commands import IssueLeaves
 from caserver.state.model import HOUR, LeafBatch
 from tests.contract.world import START, Response, World, running, waiting
-from tests.testkit.fakes import settle
+from tests.testkit.doubles.fakes import settle
 
 STATUS, LEAVES = "/v1/connect/ca/status", "/v1/connect/ca/leaves"
 NOW = int(START.timestamp())

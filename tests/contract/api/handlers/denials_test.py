@@ -8,7 +8,7 @@ import pytest
 
 from caserver.cli import main
 from tests.contract.world import running
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 DENY, ALLOW = "/v1/connect/ca/deny", "/v1/connect/ca/allow"
 LEAF = "/v1/agent/connect/ca/leaf/old"

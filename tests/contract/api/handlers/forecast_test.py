@@ -10,7 +10,7 @@ import pytest
 from caserver.cli import main
 from caserver.errors import CaserverError
 from tests.contract.world import PEERS, START, running
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 PATH = "/v1/connect/ca/forecast"
 EVENTS = [

@@ -10,8 +10,8 @@ import pytest
 
 from caserver.cli import main
 from tests.contract.world import World, running
-from tests.testkit.nodes import DAY, csr_for
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.rigs.nodes import DAY, csr_for
 
 CA = "/v1/connect/ca"
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from caserver.cli import main
 from tests.contract.acl_world import MASTER, ON, guarded
 from tests.contract.world import START, World, running
-from tests.testkit.fakes import settle
+from tests.testkit.doubles.fakes import settle
 
 METRICS = "/v1/agent/metrics"
 

@@ -16,8 +16,8 @@ from caserver.state.holders import holder_of
 from caserver.state.model import HOUR
 from tests.contract.api.handlers.ca_status_test import LEAVES, STATUS, issue, read
 from tests.contract.world import closed, running, waiting
-from tests.testkit.fakes import SeededEntropy, settle
-from tests.testkit.nodes import csr_for
+from tests.testkit.doubles.fakes import SeededEntropy, settle
+from tests.testkit.rigs.nodes import csr_for
 
 LEAF = "/v1/agent/connect/ca/leaf/web"
 HERE = "address 127.0.0.1"

@@ -22,7 +22,7 @@ from caserver.state.commands import SetHost
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.login_test import LEAF, REFUSED, post
 from tests.contract.world import Response, World
-from tests.testkit import acl_states, jwts
+from tests.testkit.builders import acl_states, jwts
 from tests.testkit.keys import private_key
 
 KEY, OTHER_KEY = (cast("ec.EllipticCurvePrivateKey", private_key(name)) for name in ("ec-256", "ec-256-b"))

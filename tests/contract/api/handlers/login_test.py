@@ -21,10 +21,10 @@ from caserver.state.codec import decode_state, encode_command, encode_state
 from caserver.state.commands import SetToken
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.world import Response, World, running, waiting
-from tests.testkit import jwts
+from tests.testkit.builders import jwts
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.keys import key_pem
-from tests.testkit.scripted import scripted_server
-from tests.testkit.web_certs import WebCA
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 REFUSED = "Permission denied: the login was refused; the log of the leader has the reason"

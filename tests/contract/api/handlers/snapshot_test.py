@@ -20,8 +20,8 @@ from caserver.state.commands import RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.state.log import submit
 from caserver.state.model import CAState
 from tests.contract.world import KEYRING, START, Response, World, running
-from tests.testkit.fakes import settle
-from tests.testkit.nodes import csr_for
+from tests.testkit.doubles.fakes import settle
+from tests.testkit.rigs.nodes import csr_for
 
 PATH = "/v1/snapshot"
 CONSULS = Path(__file__).parents[2] / "data" / "consul-snapshot.tgz"

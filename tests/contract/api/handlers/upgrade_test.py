@@ -16,7 +16,7 @@ from caserver.state.codec import decode_state
 from caserver.state.commands import ExpireLeaves, RaiseLevel, Refused
 from caserver.state.log import submit
 from tests.contract.world import running
-from tests.testkit.states import NOW, applied, initialized, restores
+from tests.testkit.builders.states import NOW, applied, initialized, restores
 
 OLD = Release("0.1.0", 1)
 FINISH = "/v1/operator/upgrade/finish"

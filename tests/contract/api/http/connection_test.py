@@ -20,7 +20,7 @@ from caserver.api.http.incoming import HEAD_MAX
 from caserver.api.serving.server import ApiServer, Listener
 from tests.contract.acl_world import MASTER, guarded
 from tests.contract.world import World, closed, parsed, running
-from tests.testkit.web_certs import WebCA, client_context
+from tests.testkit.builders.web_certs import WebCA, client_context
 
 KIB = 1024
 LIVE = b"GET /v1/status/live HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -20,7 +20,7 @@ from caserver.api.routes.table import ROUTES
 from caserver.state.acl import ANONYMOUS_ID
 from tests.contract.acl_world import MASTER, UNKNOWN, at, guarded, made_token, put, secret_of
 from tests.contract.world import CLUSTER_ID, World
-from tests.testkit.nodes import csr_for
+from tests.testkit.rigs.nodes import csr_for
 
 TRUST_DOMAIN = f"{CLUSTER_ID}.consul"
 UNUSED_ID = "00000000-9999-9999-9999-999999999999"  # no token or policy has this ID

@@ -12,7 +12,7 @@ from caserver.fields import Secret
 from caserver.node.overload import FULL, PLACES
 from tests.contract.acl_world import MASTER, guarded, secret_of
 from tests.contract.world import Response, World, closed, parsed
-from tests.testkit.leaf_rig import overload
+from tests.testkit.rigs.leaf_rig import overload
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 SIGN = "/v1/connect/ca/sign"

@@ -19,7 +19,7 @@ from caserver.state.model import HOUR
 from tests.contract.acl_world import MASTER, ON, bootstrap, get, guarded, made_token, put
 from tests.contract.api.handlers.snapshot_test import PATH, save, unchunked, until
 from tests.contract.world import Response, World, running
-from tests.testkit.states import restores
+from tests.testkit.builders.states import restores
 
 MANAGEMENT = [{"Name": "global-management"}]
 

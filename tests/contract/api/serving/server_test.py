@@ -27,7 +27,7 @@ from caserver.pki.csr import make_csr
 from caserver.pki.keys import sec1_pem
 from caserver.pki.spiffe import ServiceID
 from tests.contract.world import CLUSTER_ID, World, closed, parsed, running
-from tests.testkit.fakes import settle
+from tests.testkit.doubles.fakes import settle
 from tests.testkit.keys import private_key
 
 ROOTS = "/v1/connect/ca/roots"

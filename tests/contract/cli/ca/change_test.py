@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from caserver.cli import main
-from tests.testkit.scripted import Scripted, scripted_server
+from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 PLAN: dict[str, Any] = {
     "Effect": "store",

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 PENDING = {
     "ID": "3-5a1f09b2",

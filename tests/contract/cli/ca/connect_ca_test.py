@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
-from tests.testkit.scripted import Scripted, scripted_server
+from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 CONFIGURATION = (
     '{"Provider":"consul","Config":{"IntermediateCertTTL":"8760h","LeafCertTTL":"72h","RotationPeriod":"2160h"},'

@@ -8,7 +8,7 @@ import pytest
 
 from caserver.cli import main
 from caserver.client.ca_health import check_production
-from tests.testkit.scripted import scripted_server
+from tests.testkit.doubles.scripted import scripted_server
 
 NO_ROOTS = json.dumps({"ActiveRootID": "", "TrustDomain": "", "Roots": []})
 UNREACHABLE = {"Code": "VaultUnavailable", "Reason": "Vault is sealed\nask its owner\x1b[2J"}

@@ -14,7 +14,7 @@ from caserver.cli import main
 from caserver.cli.api import API
 from caserver.cli.ca.status import watch
 from caserver.cli.flags import CommandFailed, Parsed
-from tests.testkit.scripted import Scripted, scripted_server
+from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 OLD, NEW = "90:d2:aa:01:77", "c5:bc:bb:02:88"
 ROOTS = [

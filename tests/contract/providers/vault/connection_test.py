@@ -17,7 +17,7 @@ from caserver.providers.vault.answers import Answer
 from caserver.providers.vault.endpoint import Endpoint
 from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.session import VaultSession
-from tests.testkit.scripted_tcp import GOOD, OK, Script, dripping, flooding, read_request, saying, serving
+from tests.testkit.doubles.scripted_tcp import GOOD, OK, Script, dripping, flooding, read_request, saying, serving
 
 SHORT = 0.2  # seconds, for calls that must fail
 LONG = 60.0  # for calls that must succeed

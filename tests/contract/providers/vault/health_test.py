@@ -15,9 +15,9 @@ from caserver.providers.ports import Health, Provider, SignedLeaf
 from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import HOUR, Effective
-from tests.testkit.openbao import Server, unique
-from tests.testkit.vault import VaultLab, listed, now, order, path_of, with_vault
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of, with_vault
+from tests.testkit.programs.vault_programs import both_programs
 
 pytestmark = both_programs
 

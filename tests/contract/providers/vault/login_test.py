@@ -20,11 +20,11 @@ from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.state.model import CARoot
 from tests.contract.providers.vault.proxy import proxy
-from tests.testkit.in_process import SteppedClock
-from tests.testkit.nodes import TRUST_DOMAIN
-from tests.testkit.openbao import Server, unique
-from tests.testkit.vault import THREADS, VaultLab, listed, now, order, with_vault
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.programs.vault import THREADS, VaultLab, listed, now, order, with_vault
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.in_process import SteppedClock
+from tests.testkit.rigs.nodes import TRUST_DOMAIN
 
 pytestmark = both_programs
 

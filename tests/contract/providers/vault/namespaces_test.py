@@ -6,8 +6,8 @@ import pytest
 
 from caserver.errors import CaserverError
 from tests.contract.providers.vault.steps import prepared_on, refusal, signed_by
-from tests.testkit.openbao import unique
-from tests.testkit.vault import VaultLab, with_vault
+from tests.testkit.programs.openbao import unique
+from tests.testkit.programs.vault import VaultLab, with_vault
 
 
 async def test_an_unknown_namespace_is_refused(vault: VaultLab) -> None:

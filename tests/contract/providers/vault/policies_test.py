@@ -14,10 +14,10 @@ from caserver.errors import CaserverError, InvalidConfig
 from caserver.fields import Secret
 from caserver.providers.ports import Prepared, Provider, SignedLeaf
 from caserver.state.configuration import CAConfiguration
-from tests.testkit.nodes import CLUSTER_ID
-from tests.testkit.openbao import Server, unique
-from tests.testkit.vault import VaultLab, listed, now, order, path_of
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.nodes import CLUSTER_ID
 
 DIRECTORY = Path(__file__).resolve().parents[4] / "deploy" / "vault"
 MANUAL = (DIRECTORY.parents[1] / "caserver" / "docs" / "providers.md").read_text()

@@ -24,12 +24,12 @@ from caserver.providers.vault.settings import VaultLocal
 from caserver.state.model import HOUR
 from tests.contract.providers.vault.proxy import proxy
 from tests.contract.providers.vault.steps import prepared_on, refusal, signed_by
+from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import CLUSTER_ID
-from tests.testkit.openbao import unique
-from tests.testkit.paths import verify_chain
-from tests.testkit.vault import VaultLab, imported, listed, now, order, own_root, path_of, with_vault
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.programs.openbao import unique
+from tests.testkit.programs.vault import VaultLab, imported, listed, now, order, own_root, path_of, with_vault
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.nodes import CLUSTER_ID
 
 pytestmark = both_programs
 

@@ -8,8 +8,8 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from tests.testkit.cluster import LOOPBACK
-from tests.testkit.openbao import Server
+from tests.testkit.processes.cluster import LOOPBACK
+from tests.testkit.programs.openbao import Server
 
 
 @contextmanager

@@ -25,12 +25,12 @@ from caserver.fields import Secret
 from caserver.providers.vault.endpoint import Endpoint, Login
 from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.session import LOGIN_PAUSE, VaultSession
-from tests.testkit.cluster import LOOPBACK, free_ports
-from tests.testkit.in_process import SteppedClock
 from tests.testkit.keys import private_key
-from tests.testkit.openbao import Server, unique
-from tests.testkit.vault import now
-from tests.testkit.vault_programs import both_programs
+from tests.testkit.processes.cluster import LOOPBACK, free_ports
+from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.programs.vault import now
+from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.rigs.in_process import SteppedClock
 
 SESAME = "s.sesame"
 

@@ -9,8 +9,8 @@ import pytest
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.providers.ports import Prepared, SignedLeaf
 from caserver.state.configuration import CAConfiguration
-from tests.testkit.paths import verify_chain
-from tests.testkit.vault import VaultLab, listed, now, order
+from tests.testkit.judges.paths import verify_chain
+from tests.testkit.programs.vault import VaultLab, listed, now, order
 
 
 async def refusal(vault: VaultLab, configuration: CAConfiguration) -> str:

@@ -24,9 +24,9 @@ from caserver.providers.vault.pki_engine import PKIEngine
 from caserver.providers.vault.session import VaultSession
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
 from caserver.providers.vault.tls_files import read_certificates
-from tests.testkit.scripted_tcp import GOOD, read_request, serving
-from tests.testkit.vault import now, own_root
-from tests.testkit.web_certs import WebCA
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.scripted_tcp import GOOD, read_request, serving
+from tests.testkit.programs.vault import now, own_root
 
 
 @dataclass

@@ -8,9 +8,9 @@ import pytest
 
 from caserver.errors import InvalidConfig
 from tests.contract.providers.vault.steps import refusal
-from tests.testkit.openbao import Server, unique
-from tests.testkit.scripted_tcp import OK, saying, serving
-from tests.testkit.vault import VaultLab
+from tests.testkit.doubles.scripted_tcp import OK, saying, serving
+from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.programs.vault import VaultLab
 
 
 @pytest.mark.parametrize("version", ["0.11.6", "1.1.3", "1.10.11+ent"])

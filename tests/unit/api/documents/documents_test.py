@@ -20,9 +20,9 @@ from caserver.state.acl import ServiceIdentity
 from caserver.state.model import CARoot, CAState, Effective, Index, RootID, StoredConfiguration
 from caserver.telemetry import metrics
 from caserver.telemetry.metrics import Reading, Totals
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import ManualClock
-from tests.testkit.nodes import leading_node
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.nodes import leading_node
 
 CLUSTER_ID = "838f036d-2872-2c69-9558-34f8baacf38a"
 ROOT = CARoot(

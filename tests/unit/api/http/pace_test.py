@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from caserver.api.http.pace import BURST, FOLLOW_UPS, Pace
 from caserver.environment import within
-from tests.testkit.fakes import ManualClock, settle
+from tests.testkit.doubles.fakes import ManualClock, settle
 
 
 def begun(pace: Pace, order: list[str], *addresses: str) -> list[asyncio.Task[None]]:

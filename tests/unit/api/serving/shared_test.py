@@ -12,7 +12,7 @@ from caserver.api.call import Body, Reply, SharedReplies
 from caserver.api.http.incoming import Request
 from caserver.api.http.origin import Restrictions
 from caserver.api.serving.responses import Encoder, Kind
-from tests.testkit.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock
 
 REPLY = Reply(Body(b"roots"), is_shared=True)
 

@@ -15,9 +15,9 @@ from structlog.testing import capture_logs
 from caserver.authority.access.key_sets import PAUSE, REFRESH, SET_MAX, KeySets, fetch
 from caserver.state.commands import SetAuthMethod
 from caserver.state.login import JWTConfig
-from tests.testkit import jwts
-from tests.testkit.acl_states import NOW, auth_method
-from tests.testkit.fakes import FakeLog, ManualClock, settle
+from tests.testkit.builders import jwts
+from tests.testkit.builders.acl_states import NOW, auth_method
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 
 URL = "https://issuer.test/keys"
 CONFIG = JWTConfig(jwks_url=URL)

@@ -33,11 +33,11 @@ from caserver.state.codec import decode_state, encode_state
 from caserver.state.commands import ExpireLeaves, SetToken
 from caserver.state.lifecycle import EXPIRED_AT_ONCE, expiry_step
 from tests.sim.service_logins import CONFIG
-from tests.testkit import jwts
-from tests.testkit.acl_states import auth_method, binding_rule, check_derived, host, policy, token
-from tests.testkit.fleets import leader_with, with_fleet
+from tests.testkit.builders import jwts
+from tests.testkit.builders.acl_states import auth_method, binding_rule, check_derived, host, policy, token
+from tests.testkit.builders.fleets import leader_with, with_fleet
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import KEYRING
+from tests.testkit.rigs.nodes import KEYRING
 
 LONG = "x" * 60_000
 FULL = r"the cluster is full: \d+ hosts and \d+ tokens take \d+ of 128 MiB; delete unused hosts and tokens"

@@ -36,11 +36,11 @@ from caserver.operations.ca import Removed
 from caserver.operations.request import Answer, Request
 from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from caserver.state.commands import ACLInitialize, Initialize, SetPolicy, SetToken
-from tests.testkit.acl_states import policy
-from tests.testkit.assembled import agent_settings, assembled
-from tests.testkit.fakes import FakeLog, ManualClock, SeededEntropy, settle
-from tests.testkit.nodes import KEYRING
-from tests.testkit.states import CLUSTER_ID, NOW, stored
+from tests.testkit.builders.acl_states import policy
+from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.rigs.assembled import agent_settings, assembled
+from tests.testkit.rigs.nodes import KEYRING
 
 ON = ACLSettings(enabled=True, default_allow=False)
 A, B = "b6b856da-5193-4e78-845a-7d61ca8371ba", "c01a1f82-44be-41b0-a686-685fb6e0f485"

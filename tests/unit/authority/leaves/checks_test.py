@@ -18,10 +18,10 @@ from caserver.pki.certificates import LeafTemplate
 from caserver.pki.keys import encode_pem, public_key_der
 from caserver.pki.leaf_der import Issuer
 from caserver.state.ledger import leaves
-from tests.testkit.checker import FakeChecker
-from tests.testkit.fakes import FakeLog, ManualClock, settle
+from tests.testkit.doubles.checker import FakeChecker
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import build_node, csr_for, initial_configuration, operator_root, running, split_chain
+from tests.testkit.rigs.nodes import build_node, csr_for, initial_configuration, operator_root, running, split_chain
 
 KEYS = ("ec-256", "ec-384", "rsa-2048")
 

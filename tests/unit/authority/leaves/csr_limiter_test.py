@@ -12,7 +12,7 @@ import pytest
 from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.errors import RateLimited
 from caserver.state.model import Effective
-from tests.testkit.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock
 
 RATE = 50.0
 SECONDS = 20

@@ -20,9 +20,9 @@ from caserver.operations.ca import (
 from caserver.operations.request import Failure
 from caserver.pki.keys import public_key_der
 from caserver.state.commands import IssueLeaves
-from tests.testkit.fakes import settle
+from tests.testkit.doubles.fakes import settle
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import Node, csr_for, leading_node
+from tests.testkit.rigs.nodes import Node, csr_for, leading_node
 
 KEY = public_key_der(private_key("ec-256").public_key())
 

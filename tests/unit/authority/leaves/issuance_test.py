@@ -21,9 +21,9 @@ from caserver.operations.request import Failure
 from caserver.pki.keys import public_key_der
 from caserver.state.commands import IssueLeaves
 from caserver.state.ledger import leaves
-from tests.testkit.fakes import FakeLog, settle
+from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import (
+from tests.testkit.rigs.nodes import (
     DATACENTER,
     TRUST_DOMAIN,
     Node,

@@ -29,9 +29,9 @@ from caserver.pki.keys import pkcs8_pem
 from caserver.state.apply import apply
 from caserver.state.commands import BeginChange, Reason, SetPendingKey
 from caserver.state.sealing import sealed_values
-from tests.testkit.company import Company, uris
-from tests.testkit.fakes import FakeLog, settle
-from tests.testkit.nodes import (
+from tests.testkit.builders.company import Company, uris
+from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.rigs.nodes import (
     DAY,
     TRUST_DOMAIN,
     active,

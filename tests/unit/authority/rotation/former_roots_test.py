@@ -21,9 +21,9 @@ from caserver.operations.ca import (
     WithdrawRoot,
 )
 from caserver.state.sealing import sealed_values
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import ManualClock
-from tests.testkit.nodes import (
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.nodes import (
     TRUST_DOMAIN,
     Node,
     active,

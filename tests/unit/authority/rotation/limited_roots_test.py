@@ -10,10 +10,10 @@ from cryptography.hazmat.primitives import hashes
 
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import to_pem
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import FakeLog, ManualClock
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.keys import private_key
-from tests.testkit.nodes import active, build_node, running
+from tests.testkit.rigs.nodes import active, build_node, running
 from tests.unit.authority.external_test import BUILTIN, VAULT_A, VAULT_B, assert_seamless, put, scene, vault
 
 

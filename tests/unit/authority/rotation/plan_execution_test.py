@@ -34,10 +34,10 @@ from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import may_prune
 from caserver.state.model import RootID
 from caserver.state.settings import changes
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import ManualClock
-from tests.testkit.formats import open_stored
-from tests.testkit.nodes import DAY, KEYRING, TRUST_DOMAIN, Node, csr_for, leading_node, operator_root, why_not
+from tests.testkit.builders.formats import open_stored
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.nodes import DAY, KEYRING, TRUST_DOMAIN, Node, csr_for, leading_node, operator_root, why_not
 from tests.testkit.seeds import seeded
 
 CASES, RUNS = 1000, 40

@@ -18,9 +18,9 @@ from caserver.providers.ports import Inspection
 from caserver.providers.vault.settings import VaultConfiguration
 from caserver.state.configuration import CAConfiguration, seal
 from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, RootID
-from tests.testkit.formats import parse_initial
+from tests.testkit.builders.formats import parse_initial
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import operator_root
+from tests.testkit.rigs.nodes import operator_root
 from tests.unit.pki.chain_test import special_root
 
 NOW = 1_800_000_000

@@ -24,9 +24,9 @@ from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX
 from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
-from tests.testkit.fakes import FakeLog, ManualClock, settle
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import (
+from tests.testkit.rigs.nodes import (
     DAY,
     Node,
     active,

@@ -35,14 +35,14 @@ from caserver.state.lifecycle import listed_until, rotation_at
 from caserver.state.links import NewChains
 from caserver.state.log import commit
 from caserver.state.model import HOUR
-from tests.testkit import mesh as pki
-from tests.testkit.company import Company
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import ManualClock, settle
-from tests.testkit.leaf_rig import new_cache
-from tests.testkit.nodes import DAY, Node, active, leading_node, operator_root, split_chain, why_not
-from tests.testkit.paths import verify_whole_chain
-from tests.testkit.states import restores
+from tests.testkit.builders import mesh as pki
+from tests.testkit.builders.company import Company
+from tests.testkit.builders.states import restores
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.judges.paths import verify_whole_chain
+from tests.testkit.rigs.leaf_rig import new_cache
+from tests.testkit.rigs.nodes import DAY, Node, active, leading_node, operator_root, split_chain, why_not
 from tests.unit.authority.upkeep.forecast_test import VAULT
 
 

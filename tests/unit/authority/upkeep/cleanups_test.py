@@ -10,9 +10,9 @@ from structlog.testing import capture_logs
 from caserver.acl.permissions import Caller
 from caserver.errors import NotFound, NotLeader, PermissionDenied, ProviderUnavailable
 from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import FakeLog, ManualClock, settle
-from tests.testkit.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
 
 TRIED = 90  # seconds after which a cleanup was tried, clock guard included
 BUILTIN = {**operator_root("ec-256"), "CSRMaxPerSecond": 0}

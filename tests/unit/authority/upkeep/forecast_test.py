@@ -9,9 +9,9 @@ from caserver.errors import ProviderUnavailable
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time
 from caserver.state.commands import SetIntermediate
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import FakeLog, ManualClock
-from tests.testkit.nodes import DAY, Node, build_node, initial_configuration, leading_node, operator_root, running
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
+from tests.testkit.rigs.nodes import DAY, Node, build_node, initial_configuration, leading_node, operator_root, running
 
 HOUR = 3600
 VAULT = {

@@ -15,9 +15,9 @@ from caserver.raft.ports import Leadership
 from caserver.state.commands import AbortChange, ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
 from caserver.state.lifecycle import EXPIRED_AT_ONCE
 from caserver.state.model import CAState
-from tests.testkit.fakes import FakeLog, settle
-from tests.testkit.fleets import with_fleet
-from tests.testkit.nodes import (
+from tests.testkit.builders.fleets import with_fleet
+from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.rigs.nodes import (
     DAY,
     Node,
     build_node,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from caserver.errors import CaserverError, ProviderRefused
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import FakeLog, ManualClock
-from tests.testkit.nodes import build_node, initial_configuration, running
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
+from tests.testkit.rigs.nodes import build_node, initial_configuration, running
 
 VAULT = {
     "Address": "https://vault:8200",

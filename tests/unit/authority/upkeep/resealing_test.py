@@ -9,8 +9,8 @@ from caserver.internode.keyring import Keyring, Sealed
 from caserver.raft.ports import KeyReport
 from caserver.state.commands import Reseal
 from caserver.state.sealing import keys_in_state, sealed_values
-from tests.testkit.fakes import FakeLog
-from tests.testkit.nodes import Node, build_node, operator_root, running
+from tests.testkit.doubles.fakes import FakeLog
+from tests.testkit.rigs.nodes import Node, build_node, operator_root, running
 
 OLD_SECRET, NEW_SECRET = b"o" * 32, b"n" * 32
 OLD, CHANGING = Keyring([OLD_SECRET]), Keyring([NEW_SECRET, OLD_SECRET])

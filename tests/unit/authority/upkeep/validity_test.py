@@ -6,9 +6,9 @@ from caserver.acl.permissions import Caller
 from caserver.environment import epoch_seconds
 from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
 from caserver.state.lifecycle import listed_until
-from tests.testkit.external import FakeVault
-from tests.testkit.fakes import ManualClock
-from tests.testkit.nodes import DAY, active, leading_node, operator_root
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.nodes import DAY, active, leading_node, operator_root
 from tests.unit.authority.upkeep.forecast_test import VAULT
 from tests.unit.providers.third_provider_test import CONFIG, accepted_by, with_device
 

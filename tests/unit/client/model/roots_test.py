@@ -13,7 +13,7 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.roots import REMOVED_MAX, STEP, Barred, KnownCA, Listed, Removed, ca_of, followed
 from caserver.client.model.stored import from_trust, to_trust
 from caserver.client.trust import fingerprint
-from tests.testkit.mesh import NOW, root
+from tests.testkit.builders.mesh import NOW, root
 
 PEMS = {name: root("ec-256", name=name, start=NOW + timedelta(days=day)) for day, name in enumerate("ABCD")}
 LATE = 2.0**40  # a time after the creation of all roots

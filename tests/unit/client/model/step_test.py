@@ -12,8 +12,8 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.step import Failed, Signed, begin, root_problem, step, time_problem
 from caserver.fields import Secret
 from caserver.pki.certificates import describe
+from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, leaf, order, root
 from tests.testkit.keys import key_pem
-from tests.testkit.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, leaf, order, root
 
 HOUR, DAY, YEAR = 3600, 86400, 365 * 86400
 OLD, NEW = (root(key, start=NOW - timedelta(days=800)) for key in ("ec-256", "ec-384"))

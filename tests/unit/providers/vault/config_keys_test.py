@@ -17,10 +17,10 @@ from caserver.state.configuration import CAConfiguration, same_meaning, seal
 from caserver.state.model import HOUR
 from caserver.state.settings import not_in_force
 from caserver.text_files import decode
-from tests.testkit import saved
-from tests.testkit.formats import open_stored, parse_initial, parse_update
+from tests.testkit.builders import saved
+from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
 from tests.testkit.keys import key_pem
-from tests.testkit.nodes import operator_root
+from tests.testkit.rigs.nodes import operator_root
 
 KEYRING = Keyring([b"k" * 32])
 TOKEN = "s.very-secret"

@@ -12,8 +12,8 @@ from caserver.internode.membership import Membership
 from caserver.raft.storage import snapshot_file
 from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
 from caserver.raft.storage.journal import JOURNAL_FILE, REMEDY
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import KEYRING, write_snapshot
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import KEYRING, write_snapshot
 
 NAMES = ("n1", "n2", "n3")
 CLUSTER, OTHER = "11111111-0000-4000-8000-000000000000", "22222222-0000-4000-8000-000000000000"

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from caserver.raft.storage.disk import PosixDisk
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.resource_limits import files_limited_to, no_more_descriptors
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.resource_limits import files_limited_to, no_more_descriptors
 
 AnyDisk = PosixDisk | MemoryDisk
 

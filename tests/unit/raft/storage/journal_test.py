@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from caserver.errors import Corrupt
 from caserver.raft.entries import Entry
 from caserver.raft.storage.journal import JOURNAL_FILE, Added, Journal, JournalFailed
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import open_journal as opened
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import open_journal as opened
 
 NO_OP = (b"\x01", 1, 0)
 

@@ -13,8 +13,8 @@ from caserver.raft.storage import snapshot_file
 from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
 from caserver.raft.storage.journal import JOURNAL_FILE, Journal
 from caserver.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install, is_new
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import KEYRING, Register, open_journal, unexpected, write_snapshot
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import KEYRING, Register, open_journal, unexpected, write_snapshot
 
 OLD = ("a", "b", "c")
 NEW = ("b", "c", "d", "e", "f")

@@ -7,8 +7,8 @@ from caserver.errors import Corrupt
 from caserver.internode.keyring import Keyring
 from caserver.raft.entries import Entry
 from caserver.raft.storage import snapshot_file
-from tests.testkit.memory_disk import MemoryDisk
-from tests.testkit.raftlab import KEYRING, snapshot_of, write_snapshot
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raftlab import KEYRING, snapshot_of, write_snapshot
 
 PREVIOUS, LAST = (b"\x00one", 8, 2), (b"\x00two\xff", 9, 3)
 SLICES = (b"sta", b"", b"te")

@@ -1,0 +1,1 @@
+"""Builders of test data: states, certificates, tokens and files."""

@@ -1,0 +1,1 @@
+"""Checks of a result that do not rely on the code under test."""

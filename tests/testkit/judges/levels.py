@@ -1,0 +1,211 @@
+"""Recordings of each cluster level in ``tests/levels``, and their comparison with the code.
+
+``N.shapes`` lists every member of everything that is stored or sent. ``N.log.xz`` holds sequences of commands, each with
+its result and the hash of the state after it. ``python -m tests.testkit.judges.levels N`` records both with the imported code.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import lzma
+import random
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, get_args, get_origin
+
+import msgspec
+from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import strategies as st
+from immutables import Map
+from msgspec import inspect
+
+from caserver.acl.permissions import Caller
+from caserver.node import frames
+from caserver.operations.request import Failure
+from caserver.operations.table import OPERATIONS
+from caserver.raft import messages
+from caserver.raft.entries import Configuration, Promotion
+from caserver.raft.storage.snapshot_file import Snapshot
+from caserver.state import codec, commands
+from caserver.state.machine import CAStateMachine
+from caserver.state.model import CAState, PendingKey
+from tests.testkit.builders import acl_states, states
+
+RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
+RELEASED = 2  # levels up to this one are never recorded again
+RUNS, STEPS = 100, 100
+_UNSET = " (may be unset)"
+
+
+def shapes() -> set[str]:
+    """Return one line for each declaration and for each of its members."""
+    found = {f"frame version {frames.VERSION}"}
+    answers = [row.answer for row in OPERATIONS.values()]
+    for place, kinds in (
+        ("state", [commands.Command, codec._LINES.type]),
+        ("frame", [Caller, Failure, *OPERATIONS, *answers]),
+        ("raft", [messages._DECODER.type, Promotion, Configuration, Snapshot]),
+    ):
+        lines: dict[type, list[str]] = {}
+        for kind in kinds:
+            _described(inspect.type_info(kind), lines)
+        found |= {f"{place} {line}" for each in lines.values() for line in each}
+    return found
+
+
+def _described(kind: Any, lines: dict[type, list[str]]) -> str:
+    """Return a type as text, and add the structs within it to ``lines``."""
+    match kind:
+        case inspect.StructType():
+            if kind.cls not in lines:
+                lines[kind.cls] = []  # first: a state contains a state
+                lines[kind.cls] = list(_members(kind, lines))
+            return kind.cls.__name__
+        case inspect.CustomType():
+            return kind.cls.__name__
+        case inspect.EnumType():
+            return repr([each.value for each in kind.cls])
+        case inspect.Type():
+            inner = tuple(each for each in msgspec.structs.astuple(kind) if each is not None)
+            return type(kind).__name__.removesuffix("Type") + (f"[{_described(inner, lines)}]" if inner else "")
+        case tuple():
+            return ", ".join(_described(each, lines) for each in kind)
+        case _:
+            return repr(kind)
+
+
+def _members(kind: inspect.StructType, lines: dict[type, list[str]]) -> Iterator[str]:
+    name, form = kind.cls.__name__, "array" if kind.array_like else "object"
+    yield f"{name} {form} tag={kind.tag} omit_defaults={kind.cls.__struct_config__.omit_defaults}"
+    for number, (field, declared) in enumerate(zip(kind.fields, msgspec.structs.fields(kind.cls), strict=True)):
+        unset = _UNSET if declared.default is msgspec.UNSET and not kind.array_like else ""
+        types = (field.type, *map(inspect.type_info, _in_maps(declared.type)))
+        yield f"{name} member {number:02} {field.encode_name}: {_described(types, lines)}{unset}"
+
+
+def _in_maps(annotation: Any) -> list[Any]:
+    """Return the types of the keys and values of every Map in an annotation; msgspec does not look into them."""
+    own = get_args(annotation) if get_origin(annotation) is Map else ()
+    return [*own, *(found for each in get_args(annotation) for found in _in_maps(each))]
+
+
+def recorded_shapes(level: int) -> set[str]:
+    """Return the lines of a level; its file has only those that it adds."""
+    return {line for each in range(1, level + 1) for line in (RECORDINGS / f"{each}.shapes").read_text().splitlines()}
+
+
+def shape_faults(level: int) -> list[str]:
+    """Return the declarations whose bytes at ``level`` have changed."""
+    recorded, present = recorded_shapes(level), shapes()
+    known = {tuple(line.split()[:2]) for line in recorded}
+    added = [line for line in present - recorded if tuple(line.split()[:2]) in known and not line.endswith(_UNSET)]
+    return sorted([*(f"gone: {line}" for line in recorded - present), *(f"added: {line}" for line in added)])
+
+
+def recorded_runs(level: int) -> list[Any]:
+    """Return each sequence: its first state, and its steps as pairs of command and effect."""
+    return [json.loads(line) for line in lzma.decompress((RECORDINGS / f"{level}.log.xz").read_bytes()).splitlines()]
+
+
+def behaviour_faults(level: int) -> list[str]:
+    """Return the first command of each sequence that has other bytes or another effect than it had."""
+    faults = []
+    for first, steps in recorded_runs(level):
+        machine = CAStateMachine(codec.decode_state(first.encode()))
+        for step in steps:
+            if (found := _step(machine, codec.decode_command(step[0].encode()))) != step:
+                faults.append(f"recorded {step}, now {found}")
+                break
+    return faults
+
+
+def _step(machine: CAStateMachine, command: commands.Command) -> list[str]:
+    data = machine.encode(command)
+    result = machine.apply(data)
+    outcome = result.reason.name if isinstance(result, commands.Refused) else "applied"
+    return [data.decode(), f"{outcome} {hashlib.sha256(b''.join(machine.dump())).hexdigest()[:8]}"]
+
+
+def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) -> list[commands.Command]:
+    """Draw one command, or those of a whole rotation or restore."""
+    at, name = data.draw(st.integers(states.NOW, states.NOW + states.DAY)), f"request {state.index}"
+    chance = random.Random(f"{at} {name} {len(earlier)}")  # Hypothesis would prefer the first case
+    match chance.randrange(24):
+        case 22 | 23:
+            return [chance.choice(_endings(state, name, at))]
+        case 21:
+            return [*states.restores(state, request_id=name, at=at)[:2], commands.RestoreAbort(name, at)]
+        case 20 if state.active_root is not None:
+            renewal = (name, at, state.ca_epoch, state.active_root.id, ("a2V5",), "cc", at, data.draw(states.backends))
+            return [
+                commands.SetPendingKey(f"csr {name}", at, PendingKey(b"csr", chance.choice([b"key", b"other"]), "pem")),
+                commands.BeginChange(name, at, state.configuration_index, state.ca_epoch, states.stored(), renew=True),
+                chance.choice(
+                    [
+                        commands.SetIntermediate(*renewal),
+                        commands.SetOwnIntermediate(*renewal, chain=("a2V5",), sealed_key=b"new"),
+                    ]
+                ),
+            ]
+        case 19:
+            return states.restores(chance.choice(earlier), request_id=name, at=at)
+        case 17 | 18:
+            distrusts, wanted = data.draw(states.root_ids), data.draw(states.configurations)
+            return [
+                commands.BeginChange(name, at, state.configuration_index, state.ca_epoch, wanted, distrusts=distrusts),
+                commands.ActivateRoot(name, at, state.ca_epoch, data.draw(states.new_roots), at),
+            ]
+        case 15 | 16:
+            return [data.draw(states.commands)]
+        case number:
+            return [data.draw(states.fitting(state) if number % 2 else acl_states.fitting(state.acl, at, name))]
+
+
+def _endings(state: CAState, name: str, at: int) -> list[commands.Command]:
+    """Return commands that remove a part of the state, which random values seldom name."""
+    later, roots = at + 30 * states.DAY, [root.id for root in state.roots if not root.active]
+    return [
+        commands.ExpireLeaves(later),
+        commands.DropLinks(
+            name, at, state.roots_index, tuple((r.id, pem) for r in state.roots for pem in r.intermediates)
+        ),
+        *(commands.EndCleanup(at, each.root_id, each.epoch, by) for each in state.cleanups for by in ("", name)),
+        *(commands.PruneRoots(later, state.ca_epoch, (each,), by) for each in roots for by in ("", name)),
+        *(commands.DistrustRoot(name, at, each) for each in roots),
+        *(commands.DeleteBindingRule(name, at, each) for each in sorted(state.acl.binding_rules)),
+    ]
+
+
+def record(level: int) -> None:
+    """Record ``level``, which is the highest one of the imported code."""
+    runs: list[str] = []
+
+    @settings(
+        max_examples=RUNS,
+        deadline=None,
+        derandomize=True,
+        phases=[Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
+    @given(st.sampled_from([states.initialized(), states.initialized(leaves_max=3), CAState()]), st.data())
+    def run(first: CAState, data: st.DataObject) -> None:
+        machine, earlier = CAStateMachine(first), [first]
+        steps = [_step(machine, commands.RaiseLevel(states.NOW, level))] if level > 1 else []
+        for _ in range(STEPS):
+            steps += [_step(machine, each) for each in _some_commands(data, machine.state, earlier)]
+            earlier.append(machine.state)
+        runs.append(json.dumps([b"".join(codec.encode_state(first)).decode(), steps]))
+
+    run()
+    (RECORDINGS / f"{level}.log.xz").write_bytes(lzma.compress("\n".join(runs).encode()))
+    (RECORDINGS / f"{level}.shapes").write_text(
+        "".join(f"{each}\n" for each in sorted(shapes() - recorded_shapes(level - 1)))
+    )
+
+
+if __name__ == "__main__":
+    if int(sys.argv[1]) <= RELEASED:
+        sys.exit(f"level {sys.argv[1]} is released: put the change into a higher level")
+    record(int(sys.argv[1]))

@@ -1,0 +1,1 @@
+"""Real processes of caserver, and the hosts and networks that they run on."""

@@ -1,0 +1,47 @@
+"""Runs other releases of caserver beside this one: a real one from the history, or this one with changes."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.testkit.processes.cluster import ROOT
+
+OLDEST, OLDEST_VERSION = "41916ca", "0.1.0"  # the first release that can run beside this one
+FORMER, FORMER_VERSION, FORMER_LEVEL = "466be13d", "0.2.0", 2
+
+
+def installed(commit: str, directory: Path) -> dict[str, str]:
+    """Install a commit, and return the variables that make Python run it. It shares the dependencies of this release."""
+    git = ["git", "-c", f"safe.directory={ROOT}", "-C", str(ROOT)]
+    if not shutil.which("git") or subprocess.call([*git, "cat-file", "-e", commit], stderr=subprocess.DEVNULL):
+        pytest.skip(f"needs git and a clone whose history has commit {commit}")
+    source, target = directory / "source.tar", directory / "installed"
+    files = ["pyproject.toml", "README.md", "caserver", "configs", "deploy"]
+    subprocess.check_call([*git, "archive", "--prefix=source/", f"--output={source}", commit, *files])
+    options = ["--quiet", "--no-index", "--no-deps", "--no-build-isolation", f"--target={target}"]
+    subprocess.check_call([sys.executable, "-m", "pip", "install", *options, source])
+    return _variables(target)
+
+
+def altered(directory: Path, version: str, file: str, old: str, new: str) -> dict[str, str]:
+    """Build another release by one change of this one, and return the variables that make Python run it."""
+    bytecode = shutil.ignore_patterns("__pycache__")  # other tests write it meanwhile
+    changed = shutil.copytree(ROOT / "caserver", directory / "caserver", ignore=bytecode) / file
+    assert old in changed.read_text()
+    changed.write_text(changed.read_text().replace(old, new))
+    (directory / "caserver.egg-info").write_text(f"Metadata-Version: 2.1\nName: caserver\nVersion: {version}\n")
+    return _variables(directory)
+
+
+def prefix(variables: dict[str, str]) -> list[str]:
+    """Return the ``Node.prefix`` of a server that runs with these variables."""
+    return ["env", *(f"{name}={value}" for name, value in variables.items())]
+
+
+def _variables(directory: Path) -> dict[str, str]:
+    return {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}  # otherwise the working directory comes first

@@ -1,0 +1,78 @@
+"""A real ``caserver workload`` process, which says through ``NOTIFY_SOCKET`` when it is ready."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+from tests.testkit.processes.cluster import ENDS_WITHIN, READY_WITHIN, ROOT, WITHOUT_RICH, agent_command, dies_with_us
+
+
+class WorkloadAgent:
+    """The process, its log and its messages to the service manager. As a context manager it ends the process."""
+
+    def __init__(self, directory: Path, *arguments: str, environ: Mapping[str, str] | None = None) -> None:
+        self.arguments = arguments
+        self._environ = {**os.environ, **WITHOUT_RICH, **(environ or {})}
+        self.log_file = directory / "workload.log"
+        self._notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._notices.bind(os.fspath(directory / "notify"))
+        self._notices.settimeout(READY_WITHIN)
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.kill()
+        self._notices.close()
+        if error is not None:
+            error.add_note(self.log)
+
+    @property
+    def log(self) -> str:
+        return self.log_file.read_text(errors="replace")
+
+    @property
+    def process(self) -> subprocess.Popen[bytes]:
+        assert self._process is not None
+        return self._process
+
+    def start(self) -> None:
+        """Start the process, and wait until it is ready."""
+        with self.log_file.open("ab") as log:
+            self._process = subprocess.Popen(
+                dies_with_us(agent_command("workload", *self.arguments)),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                cwd=ROOT,
+                env={**self._environ, "NOTIFY_SOCKET": self._notices.getsockname()},
+            )
+        self.await_notice("READY=1")
+
+    def await_notice(self, notice: str) -> None:
+        while self._notices.recv(4096).decode() != notice:
+            pass
+
+    def reload(self) -> None:
+        self.process.send_signal(signal.SIGHUP)
+
+    def kill(self) -> None:
+        """Send SIGKILL."""
+        self.process.kill()
+        self.process.wait()
+
+    def stop(self) -> int:
+        """Send SIGTERM and return the exit code."""
+        self.process.terminate()
+        return self.process.wait(timeout=ENDS_WITHIN)

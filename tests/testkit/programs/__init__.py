@@ -1,0 +1,1 @@
+"""Real programs of other projects, started by a test."""

@@ -1,0 +1,93 @@
+"""etcd and Mosquitto with the files of ``deploy/examples``, as units that ``systemctl try-restart`` restarts."""
+
+from __future__ import annotations
+
+import math
+import os
+import shutil
+import threading
+import time
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Self
+
+from tests.testkit.builders.web_certs import Pair, client_context
+from tests.testkit.processes.cluster import LOOPBACK
+from tests.testkit.programs.examples import ENDS_WITHIN, Machine
+from tests.testkit.traffic.callers import ETCD, MQTT, Dialogue, converse, wait_until_accepted
+
+
+class Unit:
+    """A program that runs as the user with its name. As a context manager it starts it, and follows ``systemctl``."""
+
+    def __init__(
+        self, machine: Machine, name: str, service: str, port: int, dialogue: Dialogue, command: Sequence[str | Path]
+    ) -> None:
+        self.files, self.port, self.dialogue = machine.files(service), machine.port(port), dialogue
+        self.restarts = list[tuple[float, float]]()  # monotonic beginning and end; infinity during a restart
+        self._run = partial(machine.run, name, *command, user=name)
+        self._pipe = machine.directory / f"{name}.restart"
+        self._thread = threading.Thread(target=self._follow, daemon=True)
+        self._has_ended = False
+
+    def __enter__(self) -> Self:
+        self._start()
+        os.mkfifo(self._pipe)
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._has_ended = True
+        while self._thread.is_alive():
+            os.close(os.open(self._pipe, os.O_RDONLY | os.O_NONBLOCK))
+            self._thread.join(0.1)
+        self._process.kill()  # the last member of an etcd would wait for a successor
+
+    def wait_until_started(self) -> None:
+        """Wait until the program accepts its own leaf."""
+        own = Pair(self.files / "combined.pem", self.files / "combined.pem")
+        wait_until_accepted(lambda: converse(self.port, self.dialogue, client_context(None, own)))
+
+    def was_down(self, since: float) -> bool:
+        return any(end > since for _, end in self.restarts)
+
+    def _start(self) -> None:
+        self._process = self._run()
+        self._pipe.with_suffix(".unit").write_text(f"HUP {self._process.pid}\n")
+
+    def _follow(self) -> None:
+        while True:
+            with self._pipe.open("w") as caller:  # waits for systemctl
+                if self._has_ended:
+                    return
+                os.mkfifo(following := self._pipe.with_suffix(".next"))  # one pipe for each caller
+                following.replace(self._pipe)
+                self.restarts.append((began := time.monotonic(), math.inf))
+                self._process.terminate()
+                self._process.wait(ENDS_WITHIN)
+                self._start()
+                self.wait_until_started()
+                self.restarts[-1] = began, time.monotonic()
+                caller.write("started\n")
+
+
+def mosquitto(machine: Machine) -> Unit:
+    return Unit(machine, "mosquitto", "mqtt", 8883, MQTT, ["mosquitto", "-c", machine.example("mosquitto/mesh.conf")])
+
+
+def etcd(machine: Machine, members: Sequence[Machine] = ()) -> Unit:
+    """Return a single etcd, or one of these members."""
+    peers = {each.directory.name: f"http://{LOOPBACK}:{each.port(2380)}" for each in members or [machine]}
+    name, data = machine.directory.name, machine.directory / "etcd"
+    data.mkdir(mode=0o700)
+    shutil.chown(data, "etcd")
+    variables = [each for each in machine.example("etcd/etcd.env").read_text().splitlines() if each.startswith("ETCD_")]
+    flags = [
+        f"--name={name}",
+        f"--data-dir={data}",
+        f"--listen-peer-urls={peers[name]}",
+        f"--initial-advertise-peer-urls={peers[name]}",
+        f"--initial-cluster={','.join(map('='.join, peers.items()))}",
+    ]
+    return Unit(machine, "etcd", "etcd", 2379, ETCD, ["env", *variables, "etcd", *flags])

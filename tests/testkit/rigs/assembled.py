@@ -1,0 +1,76 @@
+"""Builds servers for tests with the assembly function of the agent."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import cache
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from caserver.acl.bootstrap_secret import BootstrapSecret
+from caserver.agent.assembly import Server, assemble
+from caserver.api.documents.agent import Reloaded
+from caserver.config.acl_settings import ACLSettings
+from caserver.config.agent_config import AgentConfig
+from caserver.environment import Clock, Entropy, InlineWorkers, Workers
+from caserver.internode.keyring import Keyring
+from caserver.node.to_leader import Hop
+from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.providers.ports import Providers
+from caserver.state.configuration import CAConfiguration
+from caserver.state.log import Log, Raft
+from tests.testkit.doubles.fake_raft import FakeRaft
+from tests.testkit.doubles.fakes import FakeReset
+
+OFF = ACLSettings()
+
+
+@cache
+def _in_memory() -> AgentConfig:
+    return AgentConfig.load([], flags={"dev": True}, environ={}, hostname="n1")
+
+
+def agent_settings(**changes: Any) -> AgentConfig:
+    """The settings of a server without a disk; ``changes`` replace fields."""
+    return replace(_in_memory(), **changes)
+
+
+async def _reload() -> Reloaded:
+    raise AssertionError("this server has no files to reload")
+
+
+def assembled(
+    log: Log,
+    *,
+    keyring: Keyring,
+    clock: Clock,
+    entropy: Entropy,
+    config: AgentConfig | None = None,
+    workers: Workers | None = None,
+    providers: Providers | None = None,
+    initial: CAConfiguration | None = None,
+    raft: Raft | None = None,
+    hop: Hop | None = None,
+    reset: FakeReset | None = None,
+    reload: Callable[[], Awaitable[Reloaded]] = _reload,
+    **options: Any,
+) -> Server:
+    """A server on ``log`` whose background work is not running; by default it is alone and has the built-in provider."""
+    in_force, workers = config or agent_settings(), workers or InlineWorkers()
+    return assemble(
+        lambda: in_force,
+        log=log,
+        raft=raft or FakeRaft(cast("Any", log)),
+        hop=hop or cast("Any", None),
+        keyring=keyring,
+        providers=providers or {"consul": BuiltinFactory(clock, entropy, workers)},
+        initial=initial,
+        clock=clock,
+        entropy=entropy,
+        workers=workers,
+        secret=BootstrapSecret(keyring),
+        reset=reset or FakeReset(),
+        reload=reload,
+        **options,
+    )

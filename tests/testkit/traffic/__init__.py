@@ -1,0 +1,1 @@
+"""Clients that send requests and make handshakes while a test changes the servers."""

@@ -1,0 +1,1 @@
+"""The long trials of ``scripts/``. The tests run their short forms."""
