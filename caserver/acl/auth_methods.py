@@ -14,10 +14,10 @@ import msgspec
 from caserver.acl.selector import Values
 from caserver.config.addresses import is_loopback
 from caserver.errors import InvalidRequest
-from caserver.pem import without_keys
 from caserver.pki.certificates import holds_certificates
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set
 from caserver.state.login import JWTConfig
+from caserver.text.pem import without_keys
 
 KEYS_MAX = 10  # PEM keys of one method; every one may be tried for a forged JWT
 VALUE_MAX = 1000  # characters of a claim that rules can read

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import hmac
 
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 
 FILE = "acl-bootstrap-secret"  # in the data directory of every server
 

@@ -14,11 +14,11 @@ from caserver.acl.refusals import Refusal, Refusals
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import Clock
 from caserver.errors import Corrupt, PermissionDenied, Unavailable
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.state.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, Token
 from caserver.state.log import Log
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 
 HMAC_KEY_PURPOSE = "acl/hmac-key"  # associated data of the sealed key for token hashes
 DENIED = "Permission denied"  # Consul's text; clients look for it

@@ -16,8 +16,8 @@ import msgspec
 
 from caserver.config.document import Document, parse_hcl, parse_json
 from caserver.errors import InvalidRequest
-from caserver.fields import Secret, nearest
 from caserver.state.acl import DENY, LIST, READ, WRITE, Grant
+from caserver.text.fields import Secret, nearest
 
 RULES_MAX = 64 * 1024  # characters of one policy's rules
 _RANK = {READ: 1, LIST: 2, WRITE: 3}

@@ -21,7 +21,6 @@ from caserver.acl.permissions import Caller
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import Clock, Workers, wait_at_most
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.acl import OfferACLMode
 from caserver.raft.ports import Leadership
@@ -29,7 +28,8 @@ from caserver.raft.storage.disk import PosixDisk
 from caserver.state.acl import ACLMode
 from caserver.state.log import Log
 from caserver.state.model import CAState
-from caserver.text_files import Unreadable, read_text
+from caserver.text.fields import Secret
+from caserver.text.text_files import Unreadable, read_text
 
 RESET_FILE = "acl-bootstrap-reset"  # Consul's name
 RETRY_AFTER = 5.0  # seconds until a failed step is repeated, and until reloaded settings are noticed

@@ -19,10 +19,10 @@ from caserver.config.interfaces import local_interfaces
 from caserver.config.listener_tls import read_certificate
 from caserver.config.tls_settings import TLSFiles
 from caserver.environment import SystemEntropy
-from caserver.fields import Secret
 from caserver.internode.https_ca import HttpsCA, day_of
 from caserver.internode.keyring import Keyring
 from caserver.net.unix_socket import UnixSocket
+from caserver.text.fields import Secret
 
 
 class Stamp(Struct, frozen=True):

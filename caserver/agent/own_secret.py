@@ -16,7 +16,7 @@ from caserver.errors import Corrupt
 from caserver.internode.keyring import SECRET_BYTES, Keyring, decode_secret
 from caserver.raft.storage.data_dir import DATA_FILES
 from caserver.raft.storage.disk import PosixDisk
-from caserver.text_files import decode
+from caserver.text.text_files import decode
 
 SECRET_FILE = "cluster_secret"  # noqa: S105 - the name of a file
 

@@ -39,7 +39,7 @@ from caserver.state.holders import holder_of
 from caserver.state.lifecycle import links
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
-from caserver.text_files import decode
+from caserver.text.text_files import decode
 
 Key = TypeVar("Key")
 

@@ -11,7 +11,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.errors import InvalidQuery
-from caserver.fields import Secret, go_duration
+from caserver.text.fields import Secret, go_duration
 
 _INDEX_MAX = 1 << 64
 _TOKEN_HEADER = "x-consul-token"  # noqa: S105 the header's name

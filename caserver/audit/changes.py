@@ -10,7 +10,6 @@ import structlog
 from msgspec import structs, to_builtins
 
 from caserver.acl.auth_methods import public_part
-from caserver.fields import REDACTED, Secret
 from caserver.internode.keyring import Keyring
 from caserver.state.acl import ACLState, Policy, Token
 from caserver.state.commands import (
@@ -46,6 +45,7 @@ from caserver.state.commands import (
 from caserver.state.configuration import secret_purpose
 from caserver.state.login import AuthMethod, BindingRule, Host
 from caserver.state.model import CAState
+from caserver.text.fields import REDACTED, Secret
 
 TEXT_MAX = 2000  # characters of a value
 # Leaves have their own lines. The other commands change no settings.

@@ -9,7 +9,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from msgspec import Struct
 
 from caserver.errors import Corrupt, NotInitialized, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
@@ -19,6 +18,7 @@ from caserver.state.configuration import CAConfiguration, open_stored
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Effective, RootID, StoredConfiguration
 from caserver.state.sealing import PENDING_KEY_PURPOSE
+from caserver.text.fields import Secret
 
 NONCE_BYTES = 12
 

@@ -18,7 +18,6 @@ from caserver.authority.rotation.plan import require_own_path
 from caserver.authority.upgrade import raise_level
 from caserver.environment import Clock, Entropy, epoch_seconds, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
-from caserver.fields import fault_text
 from caserver.operations.ca import ChangeConfiguration
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from
@@ -27,6 +26,7 @@ from caserver.state.commands import Applied, Initialize, Reason, Refused
 from caserver.state.configuration import CAConfiguration, parse_update, seal
 from caserver.state.levels import common_level, require_level_for
 from caserver.state.log import Log, submit
+from caserver.text.fields import fault_text
 
 HMAC_KEY_BYTES = 32
 INSPECT_TIMEOUT = 30.0  # seconds

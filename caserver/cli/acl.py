@@ -16,7 +16,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import format_flag, say, show
 from caserver.client import UnexpectedResponse
 from caserver.client.files import replacing
-from caserver.text_files import Unreadable, read_text
+from caserver.text.text_files import Unreadable, read_text
 
 _UUID_LENGTH = 36
 # Kind of object -> member with its ID, and path of the list.

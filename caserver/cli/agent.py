@@ -17,7 +17,7 @@ from caserver.cli.consul_flags import consul_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import complain, say
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, fault_text, fold
+from caserver.text.fields import Fault, fault_text, fold
 
 if TYPE_CHECKING:
     from caserver.config.agent_config import AgentConfig, ConnectSettings

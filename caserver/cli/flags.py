@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from caserver.quoting import printable
+from caserver.text.quoting import printable
 
 _WIDTH = 74
 _ONLY_FLAGS = "[options]"

@@ -19,8 +19,8 @@ from caserver.client.files import replacing
 from caserver.config.addresses import is_host, is_loopback
 from caserver.errors import InvalidConfig
 from caserver.internode.addresses import ServerAddress, add_peer_command
-from caserver.quoting import printable
-from caserver.text_files import read_text
+from caserver.text.quoting import printable
+from caserver.text.text_files import read_text
 
 if TYPE_CHECKING:
     from caserver.config.agent_config import AgentConfig

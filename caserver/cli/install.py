@@ -19,8 +19,8 @@ from caserver.client import ClientSettings
 from caserver.config.interfaces import local_interfaces
 from caserver.errors import Corrupt
 from caserver.internode.addresses import ServerAddress, add_peer_command
-from caserver.quoting import last_argument
-from caserver.text_files import read_certificates, read_text
+from caserver.text.quoting import last_argument
+from caserver.text.text_files import read_certificates, read_text
 
 if TYPE_CHECKING:
     from caserver.config.agent_config import AgentConfig

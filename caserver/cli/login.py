@@ -6,13 +6,13 @@ import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from caserver import untrusted_json
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, contents, go_time
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain
 from caserver.client.files import replacing
-from caserver.text_files import Unreadable, read_text
+from caserver.text import untrusted_json
+from caserver.text.text_files import Unreadable, read_text
 
 
 def _required(parsed: Parsed, *names: str) -> list[str]:

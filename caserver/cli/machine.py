@@ -17,7 +17,7 @@ from caserver.cli.flags import CommandFailed
 from caserver.cli.help import SHIPPED
 from caserver.cli.output import complain, say
 from caserver.client.files import DRAFT, replacing
-from caserver.text_files import Unreadable, read_text
+from caserver.text.text_files import Unreadable, read_text
 
 _STAMP = "# Written by `caserver install`, which replaces this file only while it is unchanged ({:08x}).\n"
 

@@ -13,9 +13,9 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.client.files import replacing
-from caserver.fields import go_duration
-from caserver.pem import certificates
-from caserver.text_files import read_text
+from caserver.text.fields import go_duration
+from caserver.text.pem import certificates
+from caserver.text.text_files import read_text
 
 _FORMAT = format_flag("table", "json")
 # The fields that Consul shows, in its order.

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 
 if TYPE_CHECKING:
     from caserver.client.identity import Identity

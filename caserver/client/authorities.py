@@ -14,10 +14,10 @@ import msgspec
 
 from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
 from caserver.client.runtime import SYSTEM, Runtime
-from caserver.pem import certificates
 from caserver.pki.ca_list import CAList, fingerprint, is_of_a_cluster
-from caserver.quoting import without_password
-from caserver.text_files import Unreadable, read_authorities
+from caserver.text.pem import certificates
+from caserver.text.quoting import without_password
+from caserver.text.text_files import Unreadable, read_authorities
 
 PATH = "/v1/status/https-ca"
 

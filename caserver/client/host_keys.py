@@ -19,9 +19,9 @@ from caserver.client.client import ClientError
 from caserver.client.files import DRAFT, replacing
 from caserver.environment import Entropy
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.pki.keys import load_private_key, pkcs8_pem
-from caserver.text_files import Unreadable, read_text
+from caserver.text.fields import Secret
+from caserver.text.text_files import Unreadable, read_text
 
 _PENDING = ".caserver-pending"
 

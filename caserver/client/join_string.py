@@ -14,8 +14,8 @@ from pathlib import Path
 from msgspec import Struct
 
 from caserver.client.client import ClientError
-from caserver.fields import Secret
-from caserver.text_files import Unreadable, read_text
+from caserver.text.fields import Secret
+from caserver.text.text_files import Unreadable, read_text
 
 NEW_ONE = "create another one with `caserver acl join-token create`"
 _PREFIX = "caserver-join-"

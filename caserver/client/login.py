@@ -24,9 +24,9 @@ from caserver.client.host_proofs import PATH, Proofs, UnknownHost
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import is_outage
 from caserver.environment import Clock, Entropy, epoch_seconds
-from caserver.fields import Secret
 from caserver.pki.host_proof import make_proof
-from caserver.text_files import Unreadable, read_text
+from caserver.text.fields import Secret
+from caserver.text.text_files import Unreadable, read_text
 
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
 _OUTAGE_RETRY = 4.0  # seconds until the last repetition while the servers cannot answer

@@ -30,9 +30,9 @@ from caserver.client.client import (
 from caserver.client.connection import Kept
 from caserver.client.join_string import is_server
 from caserver.client.runtime import SYSTEM, Runtime
-from caserver.fields import Secret
-from caserver.quoting import without_password
-from caserver.text_files import Unreadable, read_text
+from caserver.text.fields import Secret
+from caserver.text.quoting import without_password
+from caserver.text.text_files import Unreadable, read_text
 
 _UNKNOWN = "ACL not found"  # answer to an unknown or expired token
 _ROOTS = "/v1/connect/ca/roots"

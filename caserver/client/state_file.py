@@ -10,7 +10,7 @@ import msgspec
 
 from caserver.client.files import read_regular, replacing
 from caserver.client.leaf import Identities
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 
 _log = logging.getLogger("caserver.client")
 

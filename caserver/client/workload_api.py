@@ -24,10 +24,10 @@ from caserver.client.spiffe_messages import (
     X509SVIDResponse,
 )
 from caserver.environment import SystemEntropy
-from caserver.fields import Secret
 from caserver.net.unix_socket import SCHEME
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import parse_service_uri, signing_uri
+from caserver.text.fields import Secret
 
 _RETRY = (0.1, 5.0)  # seconds until the first and the last repetition of a failed call
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from caserver.config.reader import ConfigReader
-from caserver.fields import Fields, Secret
+from caserver.text.fields import Fields, Secret
 
 ALLOW, DENY = "allow", "deny"
 _EXTEND_CACHE = "extend-cache"

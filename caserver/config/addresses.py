@@ -6,8 +6,8 @@ import ipaddress
 import re
 
 from caserver.config.interfaces import expand, local_interfaces
-from caserver.fields import Fields
 from caserver.net.unix_socket import SCHEME
+from caserver.text.fields import Fields
 
 _HOST = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_-]{1,63})*\.?")
 

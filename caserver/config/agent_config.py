@@ -45,8 +45,8 @@ from caserver.config.snapshot_settings import SnapshotSettings, read_snapshot
 from caserver.config.sources import Keys
 from caserver.config.tls_settings import CheckTLS, TLSFiles, read_tls
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, Fields, Secret
 from caserver.net.host_port import host_port
+from caserver.text.fields import Fault, Fields, Secret
 
 KEYS = Keys(
     scalars=(

@@ -15,9 +15,9 @@ from pathlib import Path
 
 from msgspec import Struct, field
 
-from caserver import untrusted_json
-from caserver.fields import Fault
-from caserver.text_files import Unreadable, read_text
+from caserver.text import untrusted_json
+from caserver.text.fields import Fault
+from caserver.text.text_files import Unreadable, read_text
 
 KeyPath = tuple[str, ...]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from caserver.fields import fold
+from caserver.text.fields import fold
 
 RENAMED = {"limits.http_strangers_per_second": "limits.http_unauthenticated_per_second"}
 # Read-only keys of a configuration for Vault. Answers have them, and clients write them back.

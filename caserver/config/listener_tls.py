@@ -17,11 +17,11 @@ from msgspec import Struct
 
 from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, Secret, fault_text
 from caserver.pki.certificates import extension, read_all
 from caserver.pki.keys import public_key_der
 from caserver.pki.tls import TLS12, TLS13, server_context
-from caserver.text_files import Unreadable, read_certificates, read_directory, read_key
+from caserver.text.fields import Fault, Secret, fault_text
+from caserver.text.text_files import Unreadable, read_certificates, read_directory, read_key
 
 _VERSIONS = {"tls12": TLS12, "tls13": TLS13}
 

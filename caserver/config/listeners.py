@@ -14,8 +14,8 @@ from caserver.config.addresses import is_loopback, read_hosts
 from caserver.config.ownership import read_group, read_mode, read_user
 from caserver.config.reader import ConfigReader
 from caserver.config.servers import FORWARD_PORT, PORT_MAX, SERVER_PORT, Peer
-from caserver.fields import Fields
 from caserver.net.unix_socket import PATH_MAX, SCHEME, UnixSocket
+from caserver.text.fields import Fields
 
 HTTP_PORT = 8500
 HTTPS_PORT = 8501

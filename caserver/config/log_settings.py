@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.fields import Fields
+from caserver.text.fields import Fields
 
 LOG_LEVELS = {"TRACE": "trace", "DEBUG": "debug", "INFO": "info", "WARN": "warn", "ERR": "error", "ERROR": "error"}
 

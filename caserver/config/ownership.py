@@ -7,7 +7,7 @@ import pwd
 import re
 from collections.abc import Callable
 
-from caserver.fields import Fields
+from caserver.text.fields import Fields
 
 _MODE = re.compile(r"0?[0-7]{3}")
 

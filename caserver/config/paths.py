@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from caserver.fields import Fields
-from caserver.quoting import last_argument
+from caserver.text.fields import Fields
+from caserver.text.quoting import last_argument
 
 
 def closed_directory(path: Path) -> Path | None:

@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from caserver.config.consul_keys import IGNORED, JOIN_KEYS, REFUSED, UNENFORCED
 from caserver.config.sources import Settings
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, Fields
+from caserver.text.fields import Fault, Fields
 
 _UNENFORCED = "this limit of Consul is not enforced; `caserver help configuration` lists the limits that apply"
 

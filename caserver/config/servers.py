@@ -12,10 +12,10 @@ from caserver.config.addresses import is_host, is_wildcard, read_address
 from caserver.config.interfaces import Interface, expand, local_interfaces
 from caserver.config.reader import ConfigReader
 from caserver.config.sources import excess_mode
-from caserver.fields import Fault, Fields, Secret
 from caserver.internode.keyring import decode_secret
-from caserver.quoting import last_argument
-from caserver.text_files import Unreadable, read_text
+from caserver.text.fields import Fault, Fields, Secret
+from caserver.text.quoting import last_argument
+from caserver.text.text_files import Unreadable, read_text
 
 SERVER_PORT = 8300
 FORWARD_PORT = 8303

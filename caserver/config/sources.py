@@ -19,8 +19,8 @@ from msgspec import Struct, field
 from caserver.config import document
 from caserver.config.document import DIRECTORY, KeyPath, begins_with_directory
 from caserver.config.paths import closed_directory
-from caserver.fields import Fault, fold, nearest
-from caserver.quoting import last_argument
+from caserver.text.fields import Fault, fold, nearest
+from caserver.text.quoting import last_argument
 
 PREFIX = "CASERVER_"
 # Read by the client commands, not by the agent.

@@ -12,7 +12,7 @@ from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.paths import may_reach
 from caserver.config.reader import ConfigReader
 from caserver.errors import InvalidConfig
-from caserver.fields import Fields
+from caserver.text.fields import Fields
 
 # Consul's name of a version -> whether it is supported.
 _VERSIONS = {"tls10": False, "tls11": False, "tls12": True, "tls13": True}

@@ -13,8 +13,8 @@ from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.permissions import MANAGEMENT_RULES, parse_rules
 from caserver.consul_snapshot import records
 from caserver.errors import InvalidArchive, InvalidRequest
-from caserver.fields import Secret
 from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID, READ, Policy, ServiceIdentity, Token
+from caserver.text.fields import Secret
 
 LINKS_MAX = 500_000  # each token gets a copy of the links of its roles
 _NO_OPERATOR = 'operator = "deny"\n'

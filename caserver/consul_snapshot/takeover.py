@@ -8,7 +8,6 @@ from contextlib import suppress
 from immutables import Map
 from msgspec.structs import replace
 
-from caserver import pem
 from caserver.acl.gate import HMAC_KEY_PURPOSE, TokenHasher
 from caserver.authority.ca_keys import NONCE_BYTES, seal_root_key
 from caserver.authority.initialization import HMAC_KEY_BYTES
@@ -16,7 +15,6 @@ from caserver.authority.upkeep.resealing import purpose_of
 from caserver.consul_snapshot import records
 from caserver.consul_snapshot.access import Access
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.fields import Fields, Secret, fold
 from caserver.internode.keyring import Keyring
 from caserver.node.archive import Meta
 from caserver.pki.certificates import describe, format_time, is_issued_by, load_certificate
@@ -27,6 +25,8 @@ from caserver.state.chains import root_of
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
 from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, Removals
 from caserver.state.sealing import sealed_values, with_sealed_values
+from caserver.text import pem
+from caserver.text.fields import Fields, Secret, fold
 
 _KEY_TYPE = ("PrivateKeyType", "PrivateKeyBits")
 # The keys that have an effect in Consul. It stores any other one, too, and that must not get an effect here.

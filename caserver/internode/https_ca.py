@@ -17,12 +17,12 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from caserver.environment import Entropy
-from caserver.fields import Secret
 from caserver.internode.identity import authority
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import SUBJECT, CAList, fingerprint, signed_list
 from caserver.pki.certificates import SERIAL_BYTES, serial_from, to_pem
 from caserver.pki.keys import pkcs8_pem
+from caserver.text.fields import Secret
 
 RENEW_AFTER = timedelta(days=1)
 BACKDATED = timedelta(days=30)  # clients with a wrong clock can still connect

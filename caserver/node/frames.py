@@ -13,9 +13,9 @@ import msgspec
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, InvalidRequest
-from caserver.fields import Secret
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS
+from caserver.text.fields import Secret
 
 VERSION = 6  # for all levels; servers with different ones refuse each other
 _UNREADABLE = "a frame between servers does not fit"  # every release begins this refusal with the same words

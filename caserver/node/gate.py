@@ -13,13 +13,13 @@ from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, recorded
 from caserver.acl.permissions import AGENT_READ, Caller, Permission
 from caserver.environment import Clock, within
 from caserver.errors import CaserverError, PermissionDenied
-from caserver.fields import Secret
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.cluster import ReadIndex
 from caserver.state.acl import ACLMode, Token
 from caserver.state.lifecycle import applied_index
 from caserver.state.log import Log, passed
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 
 CATCH_UP = 2.0  # seconds that a refused caller waits at most for the copy to catch up
 

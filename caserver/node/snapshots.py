@@ -24,7 +24,6 @@ from caserver.authority.rotation.barred_roots import checked_restore
 from caserver.authority.upkeep.resealing import purpose_of
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed, sealed_key_id
 from caserver.node import archive
 from caserver.node.archive import Making, Server
@@ -38,6 +37,7 @@ from caserver.state.model import CAState
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.state.restore_report import RestoreReport, restore_report
 from caserver.state.sealing import keys_in_state, sealed_values
+from caserver.text.fields import Secret
 
 SEAL_PURPOSE = "snapshot"  # associated data of the sealed hash
 PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many

@@ -9,10 +9,10 @@ from __future__ import annotations
 import msgspec
 
 from caserver.acl.permissions import ACL_MODE, MANAGEMENT
-from caserver.fields import Secret
 from caserver.operations.ca import Removed
 from caserver.operations.request import ACL_TIMEOUT, Answer, Request, operation
 from caserver.state.acl import ACLMode, Policy, ServiceIdentity, Token
+from caserver.text.fields import Secret
 
 
 class TokenFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

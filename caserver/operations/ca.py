@@ -8,7 +8,6 @@ import msgspec
 
 from caserver.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.operations.request import (
     CHANGE_TIMEOUT,
     PEER_TIMEOUT,
@@ -20,6 +19,7 @@ from caserver.operations.request import (
     operation,
 )
 from caserver.state.settings import SettingChange
+from caserver.text.fields import Secret
 
 LEAVES_MAX = 128  # in one message between servers, and in one batch of the log
 DROP_AFTER = 5.0  # seconds from the proposal of a leaf to its signature; later leaves are dropped

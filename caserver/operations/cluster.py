@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from caserver.acl.permissions import MANAGEMENT, OPERATOR_READ, OPERATOR_WRITE
-from caserver.fields import Secret
 from caserver.operations.request import (
     CHANGE_TIMEOUT,
     PEER_TIMEOUT,
@@ -15,6 +14,7 @@ from caserver.operations.request import (
     Request,
     operation,
 )
+from caserver.text.fields import Secret
 
 _LIST_TIMEOUT = 15.0  # seconds: the longest election timeout, then one command through the log
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from caserver.acl.permissions import MANAGEMENT
-from caserver.fields import Secret
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
 from caserver.operations.request import ACL_TIMEOUT, Answer, Request, operation
 from caserver.state.login import AuthMethod, BindingRule, Host
+from caserver.text.fields import Secret
 
 
 class AuthMethodWritten(Answer, frozen=True):

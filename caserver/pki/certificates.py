@@ -23,10 +23,10 @@ from msgspec import Struct
 
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidConfig, ProviderRefused
-from caserver.pem import certificates
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
 from caserver.pki.spiffe import signing_uri
+from caserver.text.pem import certificates
 
 ROOT_NAME_LETTERS = 8  # base 36, after "pri-"
 SERIAL_BYTES = 16

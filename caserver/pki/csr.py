@@ -16,12 +16,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import SignatureAlgorithmOID
 from msgspec import Struct
 
-from caserver import pem
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
 from caserver.pki.dns_names import dns_names
 from caserver.pki.spiffe import NAMESPACE, ServiceID, parse_service_uri
+from caserver.text import pem
 
 MAX_CSR_CHARS = 16 * 1024  # a CSR with an RSA-8192 key and a URI of 2 KiB has 7 KiB
 ELEMENTS_MAX = 128  # extensions, and names of the SAN

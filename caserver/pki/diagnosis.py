@@ -13,8 +13,6 @@ from cryptography import x509
 from msgspec import Struct, field
 
 from caserver.errors import InvalidConfig, InvalidCSR
-from caserver.fields import ROOT_ID_SHOWN, Secret
-from caserver.pem import certificates
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
@@ -24,7 +22,9 @@ from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
 from caserver.pki.spiffe import PORTABLE_NAME, ServiceID, parse_service_uri
-from caserver.quoting import last_argument
+from caserver.text.fields import ROOT_ID_SHOWN, Secret
+from caserver.text.pem import certificates
+from caserver.text.quoting import last_argument
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 

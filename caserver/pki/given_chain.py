@@ -11,14 +11,14 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from msgspec import Struct
 
-from caserver import pem
 from caserver.errors import InvalidConfig
-from caserver.fields import format_go_duration
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, is_issued_by, key_id, load_certificate, to_pem
 from caserver.pki.chain import leads_to, named, path_between
 from caserver.pki.paths import has_strong_hash, path_fault
 from caserver.pki.spiffe import signing_uri
+from caserver.text import pem
+from caserver.text.fields import format_go_duration
 
 CERTIFICATES_MAX = 20
 _UNREADABLE = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, InvalidConfig)

@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from msgspec import Struct
 from msgspec.json import encode
 
-from caserver import pem, untrusted_json
 from caserver.pki.certificates import read_first
 from caserver.pki.keys import public_key_der, rsa_fault
+from caserver.text import pem, untrusted_json
 
 if TYPE_CHECKING:
     from jwt.algorithms import Algorithm

@@ -16,7 +16,6 @@ from cryptography import x509
 
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault
 from caserver.pki.certificates import (
     LEAF_EXTENDED_KEY_USAGE,
     describe,
@@ -40,6 +39,7 @@ from caserver.pki.given_chain import (
 from caserver.pki.name_constraints import permits, permits_domain
 from caserver.pki.paths import has_strong_hash
 from caserver.pki.spiffe import normalise_cluster_id, signing_uri
+from caserver.text.fields import Fault
 
 WITHOUT_URI = "AllowRootCertWithoutURI"
 

@@ -13,10 +13,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.errors import InvalidConfig
-from caserver.pem import certificates
 from caserver.pki.certificates import load_certificate, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.diagnosis import Check, Root, TrustBundle
+from caserver.text.pem import certificates
 
 Chain = Sequence[x509.Certificate]  # the leaf first
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
-from caserver import pem
-from caserver.fields import Secret
 from caserver.pki.certificates import uri_sans
+from caserver.text import pem
+from caserver.text.fields import Secret
 
 TLS13 = ssl.TLSVersion.TLSv1_3
 TLS12 = ssl.TLSVersion.TLSv1_2

@@ -12,10 +12,10 @@ from typing import Protocol
 from msgspec import Struct, field
 
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.pki.certificates import LeafTemplate, describe
 from caserver.state.configuration import CAConfiguration, ConfigFormat
 from caserver.state.model import CARoot, RootID
+from caserver.text.fields import Secret
 
 Backend = Mapping[str, str]  # paths and IDs by which a provider finds its keys again; replicated, so never a secret
 Problem = tuple[str, str]  # code and reason, for operators

@@ -11,10 +11,10 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from caserver.fields import Fault, Fields, fold, format_go_duration
 from caserver.pki.dns_names import DOMAINS_MAX, domain_of
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.model import HOUR, Effective
+from caserver.text.fields import Fault, Fields, fold, format_go_duration
 
 SHARED_KEYS = (
     "LeafCertTTL",

@@ -17,14 +17,14 @@ from typing import Protocol
 
 import msgspec
 
-from caserver import pem, untrusted_json
 from caserver.errors import Corrupt, InvalidConfig
-from caserver.fields import Fault, Fields, Secret, fault_text, fold, nearest
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.config_reader import SHARED_KEYS, ConfigReader, quoted
 from caserver.state.model import Effective, StoredConfiguration
 from caserver.state.provider_settings import ProviderSettings
+from caserver.text import pem, untrusted_json
+from caserver.text.fields import Fault, Fields, Secret, fault_text, fold, nearest
 
 DEFAULT_PROVIDER = "consul"
 OWN_ROOT_KEYS = ("PrivateKey", "RootCert")  # give the cluster an operator's own root

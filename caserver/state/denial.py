@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec import Struct
 
 from caserver.errors import PermissionDenied
-from caserver.quoting import last_argument
 from caserver.state.lifecycle import unexpired
 from caserver.state.model import CAState, Ledger
+from caserver.text.quoting import last_argument
 
 
 def denial(state: CAState, service: str) -> PermissionDenied | None:

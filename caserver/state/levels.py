@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from caserver.errors import Conflict
 from caserver.internode.releases import FIRST_LEVEL, Release
-from caserver.pem import blocks
 from caserver.raft.ports import Leadership
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.state.model import CAState
+from caserver.text.pem import blocks
 
 CHAIN_LEVEL = 2
 

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from caserver.fields import REDACTED, Secret, fold, format_go_duration
-from caserver.pem import meaning
 from caserver.pki.dns_names import template_of
 from caserver.state.configuration import (
     DEFAULT_PROVIDER,
@@ -17,6 +15,8 @@ from caserver.state.configuration import (
     CAConfiguration,
     same_meaning,
 )
+from caserver.text.fields import REDACTED, Secret, fold, format_go_duration
+from caserver.text.pem import meaning
 
 # Key -> field of Effective.
 _DURATIONS = {

@@ -21,8 +21,8 @@ import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from caserver.environment import Clock
-from caserver.fields import REDACTED, Secret
-from caserver.quoting import printable
+from caserver.text.fields import REDACTED, Secret
+from caserver.text.quoting import printable
 
 LEVELS: Mapping[str, int] = {
     "trace": 5,

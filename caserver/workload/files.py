@@ -27,10 +27,10 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from caserver.client.files import read_regular
 from caserver.client.leaf import Leaf, TrustBundle, read_leaf
-from caserver.fields import Secret
 from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
-from caserver.text_files import read_text
+from caserver.text.fields import Secret
+from caserver.text.text_files import read_text
 from caserver.workload.settings import Workload
 
 CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"

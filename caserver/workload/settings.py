@@ -18,9 +18,9 @@ from caserver.config.log_settings import read_log_level
 from caserver.config.ownership import read_group, read_mode, read_user
 from caserver.config.sources import Keys
 from caserver.errors import InvalidConfig, InvalidRequest
-from caserver.fields import Fault, Fields
 from caserver.net.unix_socket import PATH_MAX, UnixSocket
 from caserver.pki.spiffe import check_service_name
+from caserver.text.fields import Fault, Fields
 from caserver.workload.access import Access, HostKey, JoinedHost, PlatformLogin
 
 _KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables

@@ -17,12 +17,12 @@ import structlog
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.agent.process import collect_garbage_rarely
-from caserver.fields import Secret
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost
 from caserver.operations.request import Request
 from caserver.pki.host_proof import make_proof
 from caserver.state.codec import encode_state
 from caserver.state.commands import ExpireLeaves
+from caserver.text.fields import Secret
 from tests.testkit.builders.fleets import leader_with, with_fleet
 
 SAMPLE = 200  # hosts that are measured

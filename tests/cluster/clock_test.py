@@ -10,11 +10,11 @@ from datetime import timedelta
 import pytest
 
 from caserver.errors import Unavailable
-from caserver.fields import Secret
 from caserver.operations.ca import ChangeConfiguration
 from caserver.operations.cluster import ReadServers
 from caserver.raft.ports import Leadership
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 from tests.testkit.rigs.in_process import InProcessCluster, Member, in_process_cluster
 
 DAY = 24 * 3600.0

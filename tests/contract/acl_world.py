@@ -10,7 +10,7 @@ from typing import Any
 
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.config.acl_settings import ACLSettings
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 from tests.contract.world import KEYRING, Response, World, running
 
 MASTER = "11111111-0000-0000-0000-000000000001"  # the management token of the recordings

@@ -6,10 +6,10 @@ import pytest
 
 from caserver.api.documents import ca as documents
 from caserver.cli import main
-from caserver.fields import Secret
 from caserver.providers.vault.settings import VaultLocal
 from caserver.state import configuration, model
 from caserver.state.model import Index
+from caserver.text.fields import Secret
 from tests.contract.acl_world import get, guarded
 from tests.contract.world import KEYRING, running
 from tests.testkit.builders.formats import parse_initial

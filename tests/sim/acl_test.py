@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from caserver.config.acl_settings import ACLSettings
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 from tests.sim.node import Parts
 from tests.sim.world import simulate
 from tests.testkit.seeds import seeded

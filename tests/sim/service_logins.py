@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.fields import Secret
 from caserver.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
@@ -24,6 +23,7 @@ from caserver.operations.login import (
 from caserver.pki.host_proof import make_proof
 from caserver.state.acl import new_id
 from caserver.state.login import AuthMethod, BindingRule, JWTConfig
+from caserver.text.fields import Secret
 from tests.sim.service_tokens import Grant, ServiceToken
 from tests.testkit.builders import jwts
 

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from caserver.acl.permissions import Caller
-from caserver.fields import Secret
 from caserver.operations.acl import (
     CloneToken,
     CreatePolicy,
@@ -25,6 +24,7 @@ from caserver.operations.acl import (
 from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves
 from caserver.operations.request import Request
 from caserver.state.acl import ServiceIdentity, new_id
+from caserver.text.fields import Secret
 
 if TYPE_CHECKING:
     from tests.sim.node import Life

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, NotLeader, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.node.leaf_cache import CachedLeaf
 from caserver.operations.ca import (
     ChangeConfiguration,
@@ -30,6 +29,7 @@ from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
 from caserver.state.model import CAState, Index
 from caserver.state.removals import barred_roots
+from caserver.text.fields import Secret
 from tests.sim.defects import is_expected, named, traced
 from tests.sim.node import DATACENTER, Life, Setting
 from tests.sim.service_logins import LoginClients

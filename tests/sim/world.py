@@ -29,9 +29,9 @@ import structlog
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import SystemClock
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.raft.seam import bind_monotonic, install
 from caserver.state.lifecycle import due
+from caserver.text.fields import Secret
 from tests.sim.defects import named, traced
 from tests.sim.faults import Faults
 from tests.sim.fleet import Fleet

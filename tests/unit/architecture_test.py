@@ -44,14 +44,10 @@ ROOMS = (
     "pki",
     "telemetry",
     "net",
-    "text_files",
-    "pem",
-    "untrusted_json",
     "errors",
     "backoff",
     "environment",
-    "fields",
-    "quoting",
+    "text",
 )
 # Forbidden although they go downwards: (importer, imported).
 FORBIDDEN = {

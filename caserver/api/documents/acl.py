@@ -10,9 +10,9 @@ from msgspec import UNSET, Meta, UnsetType
 
 from caserver.api.documents.ca import UUID, Count, Document, Duration, decode, instant
 from caserver.errors import InvalidRequest
-from caserver.fields import Secret, go_duration
 from caserver.operations.acl import PolicyFields, TokenFields
 from caserver.state.acl import ACLMode, ACLState, ServiceIdentity, Token
+from caserver.text.fields import Secret, go_duration
 
 HIDDEN = "<hidden>"  # in the place of a secret, as in Consul
 _NANOSECOND = 1e-9  # seconds

@@ -17,11 +17,9 @@ from typing import Annotated, Any, Self, TypeVar
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from caserver import untrusted_json
 from caserver.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.config.former_keys import SOURCES, without_sources
 from caserver.errors import InvalidRequest
-from caserver.fields import Fields
 from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.operations import ca
 from caserver.operations.ca import Effect, IssuedLeaf
@@ -32,6 +30,8 @@ from caserver.state.chains import given_chain, issuer_of
 from caserver.state.links import offered
 from caserver.state.model import CARoot, CAState
 from caserver.state.model import Configuration as StoredConfiguration
+from caserver.text import untrusted_json
+from caserver.text.fields import Fields
 
 SIGN_MAX = 100  # CSRs in one request
 _QUOTES = 4  # in an object with one member, whose value contains one text

@@ -13,8 +13,8 @@ from caserver.acl.auth_methods import ONLY_JWT, public_part
 from caserver.api.documents.acl import duration_seconds
 from caserver.api.documents.ca import UUID, Count, Document, Duration, decode, instant
 from caserver.errors import InvalidRequest
-from caserver.fields import format_go_duration
 from caserver.state.login import AuthMethod, BindingRule, Host, JWTConfig
+from caserver.text.fields import format_go_duration
 
 LIFETIME = 3600  # seconds; of tokens without MaxTokenTTL, and of join tokens without TTL
 _READ_ONLY = ("CreateIndex", "ModifyIndex")

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from caserver.api.documents.ca import Count, Document, Expiry, instant
 from caserver.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.environment import release
-from caserver.fields import format_go_duration
 from caserver.internode.releases import UNKNOWN, Release
 from caserver.net.host_port import host_port
 from caserver.operations.cluster import RecentEvent, ServersRead
 from caserver.state.acl import ANONYMOUS_ID, ACLState
 from caserver.state.key_change import KeyringStatus
+from caserver.text.fields import format_go_duration
 
 CONSUL_VERSION = "1.8.7"  # the recorded one; clients enable features by it
 SERF_CHECK = "serfHealth"

@@ -25,7 +25,6 @@ from caserver.api.documents.ca import decode
 from caserver.api.freshness import block, fresh_state, metadata, reached
 from caserver.api.route import Handler
 from caserver.errors import ACLDisabled, InvalidRequest, PermissionDenied
-from caserver.fields import Secret
 from caserver.operations.acl import (
     BootstrapACL,
     ChangeACLMode,
@@ -45,6 +44,7 @@ from caserver.raft.ports import Leadership
 from caserver.state.acl import ACLState, Policy, new_id
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 
 _LISTED_AT_ONCE = 500
 

@@ -20,7 +20,6 @@ from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_t
 from caserver.api.handlers.connect_ca import check_ca
 from caserver.environment import epoch_seconds, first, release, within
 from caserver.errors import InvalidQuery
-from caserver.fields import go_duration
 from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
@@ -31,6 +30,7 @@ from caserver.state.links import NewChains
 from caserver.state.live_services import ServiceLeaves
 from caserver.state.model import CARoot, CAState, LeafBatch
 from caserver.state.progress import Progress, progress
+from caserver.text.fields import go_duration
 
 PAUSE = 1.0  # seconds between two answers to a blocking query while only leaves change
 PAGE = 100  # services in an answer

@@ -31,7 +31,6 @@ from caserver.api.freshness import (
 )
 from caserver.environment import epoch_seconds
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized, Unavailable
-from caserver.fields import Secret
 from caserver.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -57,7 +56,8 @@ from caserver.state.lifecycle import reissued_leaves, renew_at, renew_window, ro
 from caserver.state.links import early_end
 from caserver.state.model import BarredRoot, CAState
 from caserver.state.removals import REMOVALS_LEVEL, removals_of
-from caserver.text_files import decode, der_as_pem
+from caserver.text.fields import Secret
+from caserver.text.text_files import decode, der_as_pem
 
 PEM_TYPE = "application/pem-certificate-chain"  # RFC 8555 9.1
 _CAS = re.compile(r"[0-9]{1,19}")

@@ -25,7 +25,6 @@ from caserver.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, 
 from caserver.api.handlers.connect_ca import https_servers
 from caserver.client.join_string import JoinString
 from caserver.errors import InvalidRequest
-from caserver.fields import Secret
 from caserver.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
@@ -40,6 +39,7 @@ from caserver.operations.login import (
 )
 from caserver.state.acl import new_id
 from caserver.state.login import Host
+from caserver.text.fields import Secret
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _DECODING = "Bad request: Failed to decode request body: "

@@ -16,8 +16,8 @@ from caserver.api.http.incoming import Request
 from caserver.api.serving.plan import Plan
 from caserver.api.serving.responses import error_reply
 from caserver.api.serving.routing import EXACT, SUBTREES
-from caserver.fields import Secret
 from caserver.node.overload import overloaded
+from caserver.text.fields import Secret
 
 _REPLY = replace(error_reply(overloaded()), is_shared=True)
 _LEAF = Plan.of(SUBTREES["/v1/agent/connect/ca/leaf/"].methods["GET"], refusal=_REPLY)

@@ -16,7 +16,7 @@ from caserver.api.route import Route
 from caserver.api.serving.responses import Kind, error_reply, method_reply
 from caserver.api.serving.routing import find
 from caserver.errors import CaserverError
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 
 _OTHER = "other"  # label of every path and method that is not in the table
 _NO_OPTIONS = Options()

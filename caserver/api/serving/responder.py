@@ -31,8 +31,8 @@ from caserver.api.serving.plan import Plan, plan_of
 from caserver.api.serving.responses import Encoder, error_reply, text_reply
 from caserver.environment import within
 from caserver.errors import CaserverError, Unavailable
-from caserver.fields import Secret
 from caserver.net.open_connections import client_address
+from caserver.text.fields import Secret
 
 PIECE_DEADLINE = 120.0  # seconds for a client to read one piece of a long answer
 _NO_PLAN = Plan()

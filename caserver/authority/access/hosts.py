@@ -18,7 +18,6 @@ from caserver.authority.access.acl_writes import ACLWrites
 from caserver.authority.access.limits import surplus
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
-from caserver.fields import format_go_duration
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost
@@ -32,6 +31,7 @@ from caserver.state.log import Log, submit
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState
 from caserver.state.removals import key_conflict
+from caserver.text.fields import format_go_duration
 
 TOKEN_LIFETIME = 3600  # seconds
 SERVICES_MAX = 100  # of one host

@@ -14,7 +14,6 @@ import structlog
 from immutables import Map
 from msgspec import Struct
 
-from caserver import untrusted_json
 from caserver.environment import Clock, first, wait_at_most
 from caserver.pki import tls
 from caserver.pki.jws import VerifyingKey, keys_of_set
@@ -22,6 +21,7 @@ from caserver.raft.ports import Leadership
 from caserver.state.log import Log
 from caserver.state.login import AuthMethod, JWTConfig
 from caserver.state.model import CAState
+from caserver.text import untrusted_json
 
 REFRESH = 300.0  # seconds between two regular fetches
 PAUSE = 10.0  # seconds after a fetch in which no JWT can cause another one

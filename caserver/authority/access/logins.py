@@ -22,7 +22,6 @@ from caserver.authority.access.acl_writes import ACLWrites
 from caserver.authority.access.key_sets import KeySets
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.errors import InvalidRequest, NotFound, PermissionDenied
-from caserver.fields import format_go_duration
 from caserver.operations.ca import Removed
 from caserver.operations.login import (
     CreateBindingRule,
@@ -49,6 +48,7 @@ from caserver.state.commands import (
 from caserver.state.log import Log
 from caserver.state.login import AuthMethod, BindingRule
 from caserver.state.model import CAState
+from caserver.text.fields import format_go_duration
 
 SUBJECT_MAX = 256  # characters that are stored
 _LOCAL, _GLOBAL = "local", "global"

@@ -24,7 +24,6 @@ from caserver.errors import (
     NotFound,
     PermissionDenied,
 )
-from caserver.fields import Secret, format_go_duration
 from caserver.operations.acl import (
     BootstrapACL,
     ChangeACLMode,
@@ -73,6 +72,7 @@ from caserver.state.commands import (
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState
 from caserver.state.removals import REMOVALS_LEVEL, may_create_initial
+from caserver.text.fields import Secret, format_go_duration
 
 EXPIRES_MIN, EXPIRES_MAX = 60, 24 * 3600  # seconds (Consul's defaults)
 BOOTSTRAP_DESCRIPTION = "Bootstrap Token (Global Management)"

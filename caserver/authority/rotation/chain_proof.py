@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from caserver.authority.ca_keys import Issuer
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.pki.certificates import describe, load_certificate, serial_from
 from caserver.pki.chain import beyond_reach, unexpired
 from caserver.pki.csr import make_csr
@@ -30,6 +29,7 @@ from caserver.state.chains import above_signer, given_chain, issuer_of
 from caserver.state.lifecycle import linked_roots
 from caserver.state.links import NewChains, in_one_path, oldest_first
 from caserver.state.model import CARoot, CAState
+from caserver.text.fields import Secret
 
 PROBE_TTL = 300  # seconds
 BACKDATED = 60  # seconds, like any leaf

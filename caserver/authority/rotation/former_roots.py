@@ -16,7 +16,6 @@ from caserver.acl.permissions import Caller
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidConfig
-from caserver.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
 from caserver.pki.chain import named, will_accept
@@ -32,6 +31,7 @@ from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState
 from caserver.state.provider_settings import ProviderSettings
 from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, removals_of
+from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
 _NAMED_MAX = 5  # services or holders in a warning

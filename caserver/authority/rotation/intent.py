@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from caserver.authority.ca_keys import CAKeys, open_pending_key, open_root_key
 from caserver.authority.rotation.former_roots import configuration_with, latest_former, with_own_root, without_own_root
 from caserver.errors import Conflict, InvalidConfig
-from caserver.fields import Secret
 from caserver.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
@@ -29,6 +28,7 @@ from caserver.pki.keys import load_private_key
 from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration, parse_update
 from caserver.state.model import CAState, RootID
+from caserver.text.fields import Secret
 
 AnyChange = ChangeConfiguration | InstallChain | RotateRoot | RenewIntermediate | UndoRotation | DistrustRoot
 

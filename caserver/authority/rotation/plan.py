@@ -20,7 +20,6 @@ from caserver.authority.rotation.root_change import (
     with_effective,
 )
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, fault_text
 from caserver.operations.ca import Effect, Plan, RootChange
 from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.chain import named
@@ -34,6 +33,7 @@ from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, linked_root
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Index
 from caserver.state.settings import changes
+from caserver.text.fields import Fault, fault_text
 
 _ORDER = tuple(Effect)  # smallest effect first
 # Not one of the warnings, which scripts expect to be empty for an ordinary rotation.

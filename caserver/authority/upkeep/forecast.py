@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from caserver.authority.upkeep.maintenance import Failures, renewal_at
-from caserver.fields import ROOT_ID_SHOWN
 from caserver.internode import https_ca
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
@@ -18,6 +17,7 @@ from caserver.state.chains import given_chain, issuer_of, issues_until, usable_u
 from caserver.state.lifecycle import EXTERNAL_LEAD, is_replaceable, listed_until, rotation_at
 from caserver.state.links import NewChains, link_ttl
 from caserver.state.model import CARoot, CAState
+from caserver.text.fields import ROOT_ID_SHOWN
 
 _DAY = 24 * 3600
 NOTICES = (1 * _DAY, 7 * _DAY, 30 * _DAY, 90 * _DAY)  # seconds before a person must have acted

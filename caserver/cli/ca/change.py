@@ -9,14 +9,14 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from caserver import untrusted_json
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.status import pause
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.client import Answer, ClientError, UnexpectedResponse
-from caserver.fields import fold, nearest
+from caserver.text import untrusted_json
+from caserver.text.fields import fold, nearest
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  # also by an older release or level

@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from caserver import pem
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import as_json, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
 from caserver.client.files import replacing
-from caserver.text_files import Unreadable, read_text
+from caserver.text import pem
+from caserver.text.text_files import Unreadable, read_text
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 # The fields that Consul's client sends and prints, in its order.

@@ -16,7 +16,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.client import UnexpectedResponse
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 
 if TYPE_CHECKING:
     from caserver.pki.diagnosis import Check, TrustBundle

@@ -14,7 +14,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import UnexpectedResponse
-from caserver.fields import ROOT_ID_SHOWN
+from caserver.text.fields import ROOT_ID_SHOWN
 
 _STATUS = "/v1/connect/ca/status"
 _FAILURE = "Error querying the status of the CA"

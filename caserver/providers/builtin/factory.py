@@ -6,10 +6,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 
-from caserver import pem
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import InvalidConfig
-from caserver.fields import REDACTED, Fault, Fields, Secret
 from caserver.pki.given_chain import read_chain, with_key
 from caserver.pki.keys import load_private_key
 from caserver.pki.operator_root import (
@@ -26,6 +24,8 @@ from caserver.state.config_reader import ConfigReader
 from caserver.state.configuration import OWN_ROOT_KEYS, CAConfiguration, Reading, same_pem
 from caserver.state.model import CARoot
 from caserver.state.provider_settings import ProviderSettings
+from caserver.text import pem
+from caserver.text.fields import REDACTED, Fault, Fields, Secret
 
 _OwnRoot = tuple[Secret | None, str | None]  # PrivateKey and RootCert
 

@@ -19,7 +19,6 @@ from msgspec import Struct
 
 from caserver.environment import Clock, Entropy, PrivateKey, Workers
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused
-from caserver.fields import Fault, fault_text
 from caserver.pki.certificates import (
     cross_sign,
     describe,
@@ -41,6 +40,7 @@ from caserver.providers.ports import (
 )
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import RootID
+from caserver.text.fields import Fault, fault_text
 
 ROOT_BACKDATED = 300  # seconds; no leaf may start before its root
 _HEALTH_INTERVAL = 3600.0  # seconds

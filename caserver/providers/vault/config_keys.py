@@ -14,8 +14,6 @@ from contextlib import suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver import pem
-from caserver.fields import REDACTED, Fields, Secret, fold
 from caserver.pki.certificates import holds_certificates
 from caserver.providers.vault.settings import (
     AUTH_KINDS,
@@ -29,6 +27,8 @@ from caserver.providers.vault.settings import (
     token_problem,
 )
 from caserver.state.config_reader import ConfigReader, quoted
+from caserver.text import pem
+from caserver.text.fields import REDACTED, Fields, Secret, fold
 
 _SLASHED = ("root_pki_path", "intermediate_pki_path", "namespace", "root_pki_namespace", "intermediate_pki_namespace")
 AUTH_KEYS = ("Type", "MountPath", "Params")

@@ -21,10 +21,10 @@ import urllib3
 
 from caserver.environment import Clock
 from caserver.errors import ProviderUnavailable
-from caserver.fields import REDACTED, Secret
 from caserver.providers.vault.answers import Answer, is_redirect, parse_answer
 from caserver.providers.vault.endpoint import Endpoint
 from caserver.providers.vault.tls_files import Certificates, read_certificates, tls_context
+from caserver.text.fields import REDACTED, Secret
 
 CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
 BODY_MAX = 8 << 20  # bytes; the longest answer is a list of thousands of issuers

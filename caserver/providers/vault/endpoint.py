@@ -12,7 +12,6 @@ from pathlib import Path
 from msgspec import Struct
 
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, Secret, fault_text
 from caserver.providers.vault.settings import (
     VaultAuthMethod,
     VaultConfiguration,
@@ -20,6 +19,7 @@ from caserver.providers.vault.settings import (
     address_problem,
     token_problem,
 )
+from caserver.text.fields import Fault, Secret, fault_text
 
 _HEADING = "error configuring provider: must provide a Vault"  # Consul's text
 

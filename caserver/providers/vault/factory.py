@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.providers.ports import Backend, Leftovers, Provider, ProviderFactory
 from caserver.providers.vault import config_keys, naming
 from caserver.providers.vault.settings import FIELDS, VaultConfiguration, VaultLocal
 from caserver.state.configuration import CAConfiguration, Reading
 from caserver.state.model import CARoot
+from caserver.text.fields import Secret
 
 if TYPE_CHECKING:
     from caserver.providers.vault.session import Sessions

@@ -6,8 +6,8 @@ import asyncio
 
 from caserver.environment import Clock
 from caserver.errors import ProviderRefused
-from caserver.fields import Secret
 from caserver.providers.vault.answers import Answer
+from caserver.text.fields import Secret
 
 _WINDOW = 960  # seconds; Vault counts failures until 15 minutes have passed without one
 # Seconds to wait, by the number of failures. The fourth attempt is kept for a new secret.

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from caserver.errors import InvalidConfig, ProviderRefused
-from caserver.fields import Fault
 from caserver.providers.vault.naming import PREFIX
 from caserver.providers.vault.session import VaultSession
+from caserver.text.fields import Fault
 
 _CHECK_PATH = "sys/capabilities-self"
 _CAPABILITIES = {"get": "read", "list": "list", "post": "update", "delete": "delete"}

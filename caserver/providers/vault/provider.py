@@ -21,7 +21,6 @@ from msgspec import Struct
 
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
-from caserver.fields import Fault, fault_text
 from caserver.pki.certificates import (
     describe,
     format_time,
@@ -43,6 +42,7 @@ from caserver.providers.vault.settings import VaultConfiguration
 from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, RootID
+from caserver.text.fields import Fault, fault_text
 
 SIGNING_DEADLINE = 4.5  # seconds; the authority drops a leaf that takes longer
 

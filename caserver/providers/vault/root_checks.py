@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import datetime
 
 from caserver.errors import InvalidConfig
-from caserver.fields import Fault, format_go_duration
 from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.given_chain import GivenChain, chain_problems, in_order, is_root, read_chain, with_key
 from caserver.providers.vault.pki_engine import PKIEngine
 from caserver.state.model import Effective
+from caserver.text.fields import Fault, format_go_duration
 
 _OTHER_ROOT = "set a path with another root, or an empty path to have a root generated"
 

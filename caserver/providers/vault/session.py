@@ -19,13 +19,13 @@ from msgspec import Struct
 
 from caserver.environment import Clock, Workers, within
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.providers.vault.answers import Answer, is_redirect
 from caserver.providers.vault.connection import Connection
 from caserver.providers.vault.endpoint import Endpoint, Login, resolve
 from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal, token_problem
 from caserver.providers.vault.tls_files import read_text
+from caserver.text.fields import Secret
 
 DEADLINE = 10.0  # seconds for a request, including the wait for a thread
 LOGIN_PAUSE = 5.0  # seconds between two logins; otherwise each refused request would cause one

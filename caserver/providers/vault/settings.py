@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec.structs import replace
 
-from caserver.fields import Secret
 from caserver.state.provider_settings import ProviderSettings
+from caserver.text.fields import Secret
 
 _UNSAFE = re.compile(r"[^\x21-\x7e]")  # not allowed in an HTTP header or a URL
 _UNSAFE_PROBLEM = "contains white space, control characters or non-ASCII characters"

@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from caserver import text_files
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.pki.tls import backend_context
 from caserver.providers.vault.endpoint import Endpoint
+from caserver.text import text_files
+from caserver.text.fields import Secret
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,10 +14,10 @@ import pytest
 from cryptography import x509
 
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.tls import server_context
+from caserver.text.fields import Secret
 from tests.contract.authority.vault_rotation_test import Leader, leading, matrix
 from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import LOOPBACK

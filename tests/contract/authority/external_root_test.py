@@ -5,10 +5,10 @@ import json
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 
-from caserver.pem import Block, blocks
 from caserver.pki.certificates import load_certificate
 from caserver.pki.keys import pkcs8_pem
 from caserver.state.sealing import sealed_values
+from caserver.text.pem import Block, blocks
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.authority.removals_test import AS_MASTER, CA, LEVEL_1, change, leaf, restore, save, world
 from tests.testkit.builders.company import Company, uris

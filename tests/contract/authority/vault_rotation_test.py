@@ -18,13 +18,13 @@ import pytest
 from caserver.acl.permissions import Caller
 from caserver.authority.authority import Authority
 from caserver.environment import InlineWorkers, SystemEntropy
-from caserver.fields import Secret
 from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, PlannedRequest, SignLeaves
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
 from caserver.raft.ports import Leadership
 from caserver.state.model import CARoot, CAState
+from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.keys import key_pem
 from tests.testkit.programs import openssl

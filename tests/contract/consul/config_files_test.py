@@ -10,8 +10,8 @@ import pytest
 
 from caserver.config.agent_config import AgentConfig, ConnectSettings
 from caserver.errors import InvalidConfig
-from caserver.fields import fault_text
 from caserver.providers.builtin.factory import initial_root_faults
+from caserver.text.fields import fault_text
 from tests.contract.consul.differences import file_difference
 from tests.contract.consul.replay_test import assert_same_shape
 from tests.contract.recordings import FILES, in_scope

@@ -13,7 +13,6 @@ from caserver.cli import main
 from caserver.client.host_keys import read_key
 from caserver.client.state_file import read_state
 from caserver.config.acl_settings import ACLSettings
-from caserver.fields import Secret
 from caserver.legacy.migration import any_export, migrate
 from caserver.node.snapshots import verify
 from caserver.pki.host_proof import checked_proof, make_proof
@@ -23,6 +22,7 @@ from caserver.state.acl import ACLMode, Grant
 from caserver.state.codec import decode_state
 from caserver.state.ledger import leaves
 from caserver.state.machine import CAStateMachine
+from caserver.text.fields import Secret
 from caserver.workload.files import read_files
 from caserver.workload.settings import Workload
 from tests.releases.samples import REMOVALS, SAMPLES

@@ -10,7 +10,6 @@ from aiohttp import web
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, Unavailable
-from caserver.fields import Secret
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.node.channel import Channel, _Link
@@ -18,6 +17,7 @@ from caserver.node.frames import decode_answer, encode_request
 from caserver.operations.ca import SignLeaves
 from caserver.operations.cluster import LeadershipMoved, ReadAt, ReadIndex
 from caserver.operations.request import Answer, Request
+from caserver.text.fields import Secret
 
 OURS, THEIRS = Keyring([b"o" * 32]), Keyring([b"t" * 32])
 TIMEOUT = 60.0  # seconds for a frame and its answer

@@ -12,12 +12,12 @@ from msgspec.structs import replace
 
 from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, extension, uri_sans
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Backend, Prepared, Provider, SignedLeaf
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.programs import openssl

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from caserver.client import ca_health
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import MANAGEMENT, NAMES
 from tests.sim.mesh.network import Uplink

@@ -20,7 +20,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.environment import CURVES, Clock, PrivateKey, release
 from caserver.errors import CaserverError, NotLeader
-from caserver.fields import Secret
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.releases import HIGHEST_LEVEL, Release
 from caserver.providers.ports import (
@@ -40,6 +39,7 @@ from caserver.state.commands import Applied, Command, Result
 from caserver.state.configuration import CAConfiguration
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CARoot, CAState
+from caserver.text.fields import Secret
 from tests.testkit.keys import private_key
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ from ssl import PEM_cert_to_DER_cert
 from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.keys import key_pem
 

@@ -13,7 +13,6 @@ from cryptography.x509.oid import NameOID
 from msgspec.structs import replace
 
 from caserver.environment import SystemClock, SystemEntropy, ThreadWorkers
-from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
@@ -22,6 +21,7 @@ from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import CARoot, Effective, Index, RootID
+from caserver.text.fields import Secret
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.rigs.nodes import TRUST_DOMAIN

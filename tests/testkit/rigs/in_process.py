@@ -20,7 +20,6 @@ from caserver.agent.supervision import Supervisor
 from caserver.authority.authority import Authority
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import Clock, DetachedWorkers, SystemClock, SystemEntropy
-from caserver.fields import Secret
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
@@ -35,6 +34,7 @@ from caserver.raft.thread import RaftSettings, RaftThread
 from caserver.state.commands import Command, Result
 from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import SkewedClock, timeout_by_sleep
 from tests.testkit.processes.cluster import HELD_FOR, LOOPBACK, free_ports, give_back

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller, Permission
 from caserver.errors import CaserverError, PermissionDenied
-from caserver.fields import Secret
 from caserver.internode.keyring import Sealed
 from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import CachedLeaf, LeafCache
@@ -23,6 +22,7 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
 from caserver.state.model import CARoot, CAState, Index, RootID
+from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 
 CLUSTER = "11111111-2222-3333-4444-555555555555"

@@ -20,7 +20,6 @@ from caserver.authority.authority import Authority
 from caserver.authority.dispatch import Dispatcher
 from caserver.authority.leaves.checks import Checker
 from caserver.environment import InlineWorkers
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, PlannedRequest, SignLeaves
 from caserver.operations.request import Answer, Request
@@ -33,6 +32,7 @@ from caserver.providers.ports import Providers
 from caserver.state.configuration import CAConfiguration
 from caserver.state.log import Log
 from caserver.state.model import CARoot, CAState
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl, SeededEntropy, controlled, settle

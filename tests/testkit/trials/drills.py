@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from caserver.fields import ROOT_ID_SHOWN
 from caserver.node.archive import read_meta
+from caserver.text.fields import ROOT_ID_SHOWN
 from tests.testkit.builders.forgery import Forgery, forge
 from tests.testkit.manual import blocks, section
 from tests.testkit.processes.bad_disk import fill

@@ -22,7 +22,6 @@ from caserver.acl.permissions import (
 from caserver.acl.refusals import Refusals, log_refusal
 from caserver.config.acl_settings import ACLSettings
 from caserver.errors import PermissionDenied, Unavailable
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.state.acl import ANONYMOUS_ID, ACLMode, ServiceIdentity
 from caserver.state.commands import (
@@ -36,6 +35,7 @@ from caserver.state.commands import (
     SetToken,
 )
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import MANAGEMENT as BUILTIN
 from tests.testkit.builders.acl_states import policy, token
 from tests.testkit.builders.states import CLUSTER_ID, stored

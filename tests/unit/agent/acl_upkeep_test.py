@@ -15,11 +15,11 @@ from caserver.agent.acl_upkeep import RESET_FILE, RETRY_AFTER, ACLUpkeep, ResetF
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import InlineWorkers
 from caserver.errors import NoLeader
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.operations.acl import OfferACLMode
 from caserver.state.acl import ACLMode
 from caserver.state.commands import ACLBootstrap, ACLInitialize, Initialize, SetACLMode
+from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import MANAGEMENT, token
 from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle

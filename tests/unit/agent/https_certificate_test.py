@@ -15,12 +15,12 @@ from structlog.testing import capture_logs
 from caserver.agent.reloading import TLS_CHECK, Reloading
 from caserver.environment import InlineWorkers
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.internode.https_ca import HttpsCA
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.tls import client_context
+from caserver.text.fields import Secret
 from tests.testkit.builders.der import with_unknown_version
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fakes import ManualClock

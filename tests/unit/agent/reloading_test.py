@@ -16,7 +16,7 @@ from caserver.config.acl_settings import ACLSettings
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import InlineWorkers, SystemClock
 from caserver.errors import InvalidConfig, ReloadFailed
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.rigs.nodes import KEYRING

@@ -3,7 +3,7 @@ from multidict import CIMultiDict
 
 from caserver.api.options import Options, parse, token_of
 from caserver.errors import InvalidQuery
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 
 
 def options(query: str = "", **headers: str) -> Options:

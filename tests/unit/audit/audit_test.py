@@ -26,7 +26,6 @@ from caserver.audit.recent import RecentEvents
 from caserver.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
 from caserver.environment import InlineWorkers, SystemClock, ThreadWorkers
 from caserver.errors import CommitFailed, Unavailable
-from caserver.fields import Secret
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
 from caserver.operations.cluster import LeadershipMoved
@@ -35,6 +34,7 @@ from caserver.state.acl import ACLMode, ACLState
 from caserver.state.apply import apply
 from caserver.state.commands import BeginChange, Command, DeleteToken, SetACLMode, SetAuthMethod, SetDenied
 from caserver.state.model import CAState
+from caserver.text.fields import Secret
 from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import auth_method
 from tests.testkit.doubles.fakes import FakeLog, ManualClock

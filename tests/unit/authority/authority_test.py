@@ -8,13 +8,13 @@ import structlog
 
 from caserver.acl.permissions import Caller
 from caserver.errors import ConnectDisabled, InvalidConfig, NotInitialized, NotLeader, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.operations.ca import ChangeConfiguration, SignLeaves
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.operations.request import Request
 from caserver.pki.certificates import describe
 from caserver.state.commands import ActivateRoot, BeginChange, Initialize, RaiseLevel
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem

@@ -14,7 +14,6 @@ from caserver.acl.permissions import Caller
 from caserver.authority.exclusive_tasks import PROVIDER_TIMEOUT
 from caserver.authority.rotation.rotation import ABORTED_CLEANUP_AFTER
 from caserver.errors import CSRRequired, InvalidConfig, NotLeader, ProviderRefused, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.operations.ca import (
     DROP_AFTER,
     ChangeConfiguration,
@@ -30,6 +29,7 @@ from caserver.pki.keys import public_key_der
 from caserver.state.commands import ActivateRoot, BeginChange, RecordSerials, SetConfiguration, SetIntermediate
 from caserver.state.ledger import leaves as recorded_leaves
 from caserver.state.model import HOUR, Index
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.states import restores
 from tests.testkit.doubles.external import FakeVault

@@ -9,10 +9,10 @@ import pytest
 
 from caserver.acl.permissions import Caller
 from caserver.errors import Conflict, InvalidConfig, NotInitialized, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.operations.ca import ChangeConfiguration
 from caserver.state.commands import Initialize
 from caserver.state.configuration import CAConfiguration
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle

@@ -6,7 +6,7 @@ import pytest
 
 from caserver.cli import workload
 from caserver.cli.flags import UsageError
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 from caserver.workload.settings import Settings, Workload
 
 COMMAND = workload.COMMANDS[0]

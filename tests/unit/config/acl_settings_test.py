@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from caserver.config.acl_settings import ACLSettings
-from caserver.fields import Secret
+from caserver.text.fields import Secret
 from tests.unit.config.agent_config_test import SINGLE, faults, load
 
 

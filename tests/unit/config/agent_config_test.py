@@ -15,8 +15,8 @@ from caserver.config.listeners import Limits, Ports
 from caserver.config.servers import Peer
 from caserver.config.sources import excess_mode
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.providers.vault.settings import VaultLocal
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -17,7 +17,6 @@ from caserver.cli import main
 from caserver.consul_snapshot.records import RECORD_MAX, VALUE_MAX, Records
 from caserver.consul_snapshot.takeover import Takeover
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring
 from caserver.node import archive
 from caserver.pki.certificates import describe
@@ -26,6 +25,7 @@ from caserver.state.acl import ANONYMOUS_ID, ServiceIdentity
 from caserver.state.codec import encode_state
 from caserver.state.lifecycle import kept_until
 from caserver.state.sealing import sealed_values
+from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import check_derived
 from tests.testkit.builders.company import Company
 from tests.testkit.processes.cluster import ROOT, Cluster, run_cli

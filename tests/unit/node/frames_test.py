@@ -7,7 +7,6 @@ from hypothesis import strategies as st
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
-from caserver.fields import Secret
 from caserver.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
 from caserver.operations import acl, ca, cluster, login, receipts
 from caserver.operations.ca import SignLeaves
@@ -16,6 +15,7 @@ from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
 from caserver.state.holders import Receipt
 from caserver.state.settings import SettingChange
+from caserver.text.fields import Secret
 from tests.testkit.builders import acl_states
 
 HUSH = "hush-hush"

@@ -10,11 +10,11 @@ import pytest
 from caserver.acl.permissions import OPERATOR_READ, Caller
 from caserver.acl.refusals import Refusal
 from caserver.errors import NoLeader, PermissionDenied
-from caserver.fields import Secret
 from caserver.node.gate import CATCH_UP, NodeGate
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.state.acl import ACLMode, Token
 from caserver.state.commands import Initialize
+from caserver.text.fields import Secret
 from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 

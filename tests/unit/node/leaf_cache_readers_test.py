@@ -8,9 +8,9 @@ import pytest
 
 from caserver.acl.permissions import Caller
 from caserver.errors import PermissionDenied, RateLimited, Unavailable
-from caserver.fields import Secret
 from caserver.node.leaf_cache import RENEWALS_MAX
 from caserver.state.lifecycle import renew_window
+from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.leaf_rig import Rig, running
 

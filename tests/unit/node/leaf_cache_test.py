@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from caserver.acl.permissions import SERVICE_WRITE, Caller
 from caserver.environment import within
 from caserver.errors import InvalidRequest, NotInitialized, PermissionDenied, RateLimited, Unavailable
-from caserver.fields import Secret
 from caserver.operations.request import Answer, Failure, Request
 from caserver.state.model import CAState, Index
+from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.rigs.leaf_rig import CALLER, CLUSTER, LIFE, Rig, running
 

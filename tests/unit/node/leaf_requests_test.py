@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CSRRequired, NoLeader, PermissionDenied
-from caserver.fields import Secret
 from caserver.internode.keyring import Sealed
 from caserver.node.channel import FRAME_MAX
 from caserver.node.frames import encode_request
@@ -21,6 +20,7 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.csr import make_csr, read_csr
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
+from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.leaf_rig import CALLER, CLUSTER, StateLog, overload

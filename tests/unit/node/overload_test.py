@@ -8,9 +8,9 @@ import pytest
 
 from caserver.acl.permissions import Caller
 from caserver.errors import RateLimited
-from caserver.fields import Secret
 from caserver.node.overload import BURST, FULL, PLACES, Overload
 from caserver.state.acl import ANONYMOUS_ID
+from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock
 
 

@@ -18,12 +18,12 @@ from caserver.errors import (
     RateLimited,
     Unavailable,
 )
-from caserver.fields import Secret
 from caserver.node.frames import decode_request, encode_answer
 from caserver.node.to_leader import HELD_BYTES_MAX, HELD_MAX, LeaderClient
 from caserver.operations.ca import ChangeConfiguration, Effect, LeavesSigned, Plan, ReadCertificates, SignLeaves
 from caserver.operations.cluster import ReadAt, ReadIndex
 from caserver.operations.request import Answer, Failure, Request
+from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 
 SIGN = SignLeaves(csrs=("pem",))

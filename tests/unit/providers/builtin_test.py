@@ -9,11 +9,11 @@ from cryptography import x509
 
 from caserver.environment import InlineWorkers
 from caserver.errors import InvalidConfig, ProviderRefused
-from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Provider, SignedLeaf, SigningOrder
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.testkit.judges.paths import verify_chain

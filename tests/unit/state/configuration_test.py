@@ -12,10 +12,10 @@ from msgspec import structs
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt, InvalidConfig
-from caserver.fields import REDACTED, Secret
 from caserver.internode.keyring import Keyring
 from caserver.state.configuration import CAConfiguration, Update, same_meaning, seal
 from caserver.state.model import HOUR, Effective
+from caserver.text.fields import REDACTED, Secret
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
 
 KEYRING = Keyring([b"k" * 32])

@@ -7,8 +7,8 @@ import pytest
 
 from caserver.client import ClientSettings
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.net.unix_socket import UnixSocket
+from caserver.text.fields import Secret
 from caserver.workload.access import Access, HostKey, PlatformLogin
 from caserver.workload.settings import Settings, Workload, read_settings
 

@@ -9,9 +9,9 @@ import pytest
 
 from caserver.acl.permissions import Caller
 from caserver.config.acl_settings import ACLSettings
-from caserver.fields import Secret
 from caserver.operations.acl import ModeStored, OfferACLMode
 from caserver.state.acl import ACLMode
+from caserver.text.fields import Secret
 from tests.contract.acl_world import MASTER, UNKNOWN, bootstrap, get, guarded, made_token, put
 from tests.contract.api.handlers.snapshot_test import until
 from tests.contract.world import World, running

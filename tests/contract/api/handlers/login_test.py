@@ -14,11 +14,11 @@ from structlog.testing import capture_logs
 
 from caserver.acl.permissions import Caller
 from caserver.errors import PermissionDenied
-from caserver.fields import Secret
 from caserver.operations.login import LogIn
 from caserver.state.acl import MANAGEMENT_ID
 from caserver.state.codec import decode_state, encode_command, encode_state
 from caserver.state.commands import SetToken
+from caserver.text.fields import Secret
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.world import Response, World, running, waiting
 from tests.testkit.builders import jwts

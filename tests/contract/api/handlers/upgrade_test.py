@@ -7,7 +7,6 @@ import pytest
 from caserver.acl.permissions import Caller
 from caserver.environment import release
 from caserver.errors import Conflict, Corrupt, InvalidRequest
-from caserver.fields import Secret
 from caserver.internode.releases import HIGHEST_LEVEL, Release
 from caserver.node.to_leader import UNREADABLE_FOR
 from caserver.operations.acl import CreateToken, TokenFields
@@ -15,6 +14,7 @@ from caserver.state.apply import apply
 from caserver.state.codec import decode_state
 from caserver.state.commands import ExpireLeaves, RaiseLevel, Refused
 from caserver.state.log import submit
+from caserver.text.fields import Secret
 from tests.contract.world import running
 from tests.testkit.builders.states import NOW, applied, initialized, restores
 

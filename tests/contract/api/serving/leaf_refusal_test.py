@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from caserver.acl.permissions import Caller
-from caserver.fields import Secret
 from caserver.node.overload import FULL, PLACES
+from caserver.text.fields import Secret
 from tests.contract.acl_world import MASTER, guarded, secret_of
 from tests.contract.world import Response, World, closed, parsed
 from tests.testkit.rigs.leaf_rig import overload

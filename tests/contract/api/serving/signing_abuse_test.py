@@ -8,11 +8,11 @@ from collections import Counter
 import pytest
 
 from caserver.acl.permissions import Caller
-from caserver.fields import Secret
 from caserver.operations.ca import ClientCSR, IssuedLeaf, ServiceKey, SignForClients
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
+from caserver.text.fields import Secret
 from tests.contract.acl_world import get, guarded, put, secret_of
 from tests.contract.world import World
 from tests.testkit.keys import private_key

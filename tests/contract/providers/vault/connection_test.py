@@ -12,11 +12,11 @@ import pytest
 
 from caserver.environment import SystemClock, ThreadWorkers
 from caserver.errors import ProviderUnavailable
-from caserver.fields import Secret
 from caserver.providers.vault.answers import Answer
 from caserver.providers.vault.endpoint import Endpoint
 from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.session import VaultSession
+from caserver.text.fields import Secret
 from tests.testkit.doubles.scripted_tcp import GOOD, OK, Script, dripping, flooding, read_request, saying, serving
 
 SHORT = 0.2  # seconds, for calls that must fail

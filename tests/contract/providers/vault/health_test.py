@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from caserver.errors import ProviderUnavailable
-from caserver.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health, Provider, SignedLeaf
 from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.state.configuration import CAConfiguration
 from caserver.state.model import HOUR, Effective
+from caserver.text.fields import Secret
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of, with_vault
 from tests.testkit.programs.vault_programs import both_programs

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from caserver.errors import CaserverError, InvalidConfig
-from caserver.fields import Secret
 from caserver.providers.ports import Prepared, Provider, SignedLeaf
 from caserver.state.configuration import CAConfiguration
+from caserver.text.fields import Secret
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of
 from tests.testkit.programs.vault_programs import both_programs

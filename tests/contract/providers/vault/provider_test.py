@@ -16,12 +16,12 @@ from msgspec.structs import replace
 
 from caserver.environment import SystemClock
 from caserver.errors import CaserverError, ProviderRefused, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.pki.certificates import describe, load_certificate
 from caserver.providers.ports import SignedLeaf
 from caserver.providers.vault.session import Sessions
 from caserver.providers.vault.settings import VaultLocal
 from caserver.state.model import HOUR
+from caserver.text.fields import Secret
 from tests.contract.providers.vault.proxy import proxy
 from tests.contract.providers.vault.steps import prepared_on, refusal, signed_by
 from tests.testkit.judges.paths import verify_chain

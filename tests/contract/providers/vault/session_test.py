@@ -21,10 +21,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from caserver.environment import Clock, SystemClock, ThreadWorkers
 from caserver.errors import ProviderRefused, ProviderUnavailable
-from caserver.fields import Secret
 from caserver.providers.vault.endpoint import Endpoint, Login
 from caserver.providers.vault.lockout import Lockout
 from caserver.providers.vault.session import LOGIN_PAUSE, VaultSession
+from caserver.text.fields import Secret
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import LOOPBACK, free_ports
 from tests.testkit.programs.openbao import Server, unique

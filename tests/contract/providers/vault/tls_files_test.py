@@ -15,7 +15,6 @@ import pytest
 
 from caserver.environment import SystemClock, ThreadWorkers
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.pki.given_chain import GivenChain
 from caserver.providers.vault.endpoint import Endpoint, resolve
 from caserver.providers.vault.health import HealthCheck
@@ -24,6 +23,7 @@ from caserver.providers.vault.pki_engine import PKIEngine
 from caserver.providers.vault.session import VaultSession
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
 from caserver.providers.vault.tls_files import read_certificates
+from caserver.text.fields import Secret
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.scripted_tcp import GOOD, read_request, serving
 from tests.testkit.programs.vault import now, own_root

@@ -15,7 +15,6 @@ from caserver.acl.permissions import Caller
 from caserver.authority.access import limits
 from caserver.environment import epoch_seconds
 from caserver.errors import Conflict, InvalidRequest, RateLimited
-from caserver.fields import Secret
 from caserver.node import archive
 from caserver.operations.acl import (
     BootstrapACL,
@@ -32,6 +31,7 @@ from caserver.state.acl import ACLState, ServiceIdentity, host_token_size, store
 from caserver.state.codec import decode_state, encode_state
 from caserver.state.commands import ExpireLeaves, SetToken
 from caserver.state.lifecycle import EXPIRED_AT_ONCE, expiry_step
+from caserver.text.fields import Secret
 from tests.sim.service_logins import CONFIG
 from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import auth_method, binding_rule, check_derived, host, policy, token

@@ -20,7 +20,6 @@ from caserver.errors import (
     NotInitialized,
     NotLeader,
 )
-from caserver.fields import Secret
 from caserver.operations.acl import (
     CreatePolicy,
     CreateToken,
@@ -36,6 +35,7 @@ from caserver.operations.ca import Removed
 from caserver.operations.request import Answer, Request
 from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from caserver.state.commands import ACLInitialize, Initialize, SetPolicy, SetToken
+from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import policy
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError
-from caserver.fields import Secret
 from caserver.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
@@ -34,6 +33,7 @@ from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import may_prune
 from caserver.state.model import RootID
 from caserver.state.settings import changes
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import open_stored
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock

@@ -10,7 +10,6 @@ from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.plan import plan_change
 from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.operations.ca import Effect, Plan
 from caserver.pki.certificates import describe
@@ -18,6 +17,7 @@ from caserver.providers.ports import Inspection
 from caserver.providers.vault.settings import VaultConfiguration
 from caserver.state.configuration import CAConfiguration, seal
 from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, RootID
+from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import operator_root

@@ -10,13 +10,13 @@ import pytest
 from msgspec import structs
 
 from caserver.errors import InvalidConfig
-from caserver.fields import REDACTED, Secret
 from caserver.internode.keyring import Keyring
 from caserver.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
 from caserver.state.configuration import CAConfiguration, same_meaning, seal
 from caserver.state.model import HOUR
 from caserver.state.settings import not_in_force
-from caserver.text_files import decode
+from caserver.text.fields import REDACTED, Secret
+from caserver.text.text_files import decode
 from tests.testkit.builders import saved
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
 from tests.testkit.keys import key_pem

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from caserver.errors import InvalidConfig
-from caserver.fields import Secret
 from caserver.providers.vault.endpoint import resolve
 from caserver.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
+from caserver.text.fields import Secret
 
 ADDRESS = "https://vault.example.com:8200"
 

@@ -10,8 +10,8 @@ import sys
 from contextlib import nullcontext
 from pathlib import Path
 
-from caserver import pem
-from caserver.fields import Secret
+from caserver.text import pem
+from caserver.text.fields import Secret
 
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
 

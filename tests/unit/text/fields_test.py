@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.fields import (
+from caserver.text.fields import (
     REDACTED,
     Fault,
     Fields,
