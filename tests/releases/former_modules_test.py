@@ -1,5 +1,6 @@
-"""A program that uses the modules below ``caserver.client`` of release 0.2.0 works."""
+"""A program that uses the modules of release 0.2.0 works."""
 
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,11 @@ def test_every_name_and_signature_is_still_there():
     modules = {".".join(each.split()[1].split(".")[:3]) for each in listed}
 
     assert interface.broken(listed, {line for each in modules for line in interface.module(each)}) == []
+
+
+@pytest.mark.parametrize("name", ["fields", "pem", "quoting", "text_files", "untrusted_json"])
+def test_a_moved_module_keeps_its_former_name(name):
+    assert import_module(f"caserver.{name}") is import_module(f"caserver.text.{name}")
 
 
 def test_trust_follows_its_ca_and_refuses_a_withdrawn_root():

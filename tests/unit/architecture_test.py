@@ -24,6 +24,7 @@ BANNED_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "base
 # Top to bottom: packages, and files beside them. Imports go downwards, or stay within one package.
 ROOMS = (
     "__main__",
+    "moved",
     "cli",
     "workload",
     "agent",

@@ -1,0 +1,7 @@
+"""The former name of ``caserver.text.fields``."""
+
+import sys
+
+from caserver.text import fields
+
+sys.modules[__name__] = fields

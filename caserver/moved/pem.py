@@ -1,0 +1,7 @@
+"""The former name of ``caserver.text.pem``."""
+
+import sys
+
+from caserver.text import pem
+
+sys.modules[__name__] = pem

@@ -1,0 +1,7 @@
+"""The former name of ``caserver.text.text_files``."""
+
+import sys
+
+from caserver.text import text_files
+
+sys.modules[__name__] = text_files
