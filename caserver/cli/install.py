@@ -33,6 +33,7 @@ _WORKLOAD, _STATE, _UNITS = "/etc/caserver/workload.hcl", "/var/lib/caserver-wor
 _CA_FILE = "/etc/caserver/servers-ca.pem"
 _ARGS, _PORT_MIN = "/etc/default/caserver", 1024
 _PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
+_CREDENTIALS_SINCE = 247  # the version of systemd that brought LoadCredential=
 _NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
 _HOST = (
     Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path"),
@@ -119,7 +120,7 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
         raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
     config = load(Parsed(), {}, [str(folder / "agent.hcl")])
     text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
-    machine.require("/root", "/home", "/run/user", *_PRIVATE)
+    machine.require("/root", "/home", "/run/user", *_PRIVATE, systemd=_CREDENTIALS_SINCE)
     _refuse_another_server(machine, config, text, secret)
     if start and not config.join_existing:
         _refuse_second_ca(machine)

@@ -62,13 +62,21 @@ class Machine:
                 raise
         return None
 
-    def require(self, *hidden: str) -> None:
-        """Refuse a machine on which the unit cannot run; a dry run only warns. The unit cannot see below ``hidden``."""
+    def require(self, *hidden: str, systemd: int = 0) -> None:
+        """Refuse a machine on which the unit cannot run; a dry run only warns.
+
+        The unit cannot see below ``hidden``, and needs at least the version ``systemd``.
+        """
         faults = []
         if not self.dry_run and self.root.stat().st_uid != os.geteuid():
             faults.append("install needs root; run it with sudo, or look at its steps with -dry-run")
         if not self.at("/run/systemd/system").is_dir():
             faults.append("systemd does not run here; start `caserver agent` or `caserver workload` in another way")
+        elif (found := re.match(r"systemd (\d+)", self.execute(["systemctl", "--version"])[1])) and int(
+            found[1]
+        ) < systemd:
+            remedy = "use a newer system, or start `caserver agent` in another way"
+            faults.append(f"the unit needs systemd {systemd} or later, and this machine has {found[1]}; {remedy}")
         program = Path(self.program[0])
         if places := [each for each in hidden if any(p.is_relative_to(each) for p in (program, program.resolve()))]:
             faults.append(f"the unit hides {places[0]}, so it cannot run {program}; install caserver in /opt/caserver")

@@ -34,7 +34,7 @@ class System:
     def __init__(self, root):
         self.root, self.failing, self.program = root, None, "/opt/ca/bin/caserver"
         self.names, self.owners, self.events = {"group": set(), "passwd": {"root"}}, {}, []
-        self.is_enabled, self.loaded, self.running = False, None, None
+        self.is_enabled, self.loaded, self.running, self.version = False, None, None, 247
         for each in ("run/systemd/system", "var/lib"):
             (root / each).mkdir(parents=True)
 
@@ -58,6 +58,8 @@ class System:
                 self.owners[Path(path).stat().st_ino] = owner
             case ["journalctl", *_]:
                 return 0, "address in use"
+            case ["systemctl", "--version"]:
+                return 0, f"systemd {self.version} ({self.version}.3-7)\n+PAM +AUDIT"
             case ["systemctl", verb, *_]:
                 works = self._systemctl(verb)
         return int(not works), ""
@@ -191,6 +193,7 @@ REFUSED = {
     "has no agent.hcl": lambda _, folder: (folder / "agent.hcl").unlink(),
     "cluster_secret_file: .* cannot be read": lambda _, folder: (folder / "cluster_secret").unlink(),
     "systemd does not run": lambda system, _: (system.root / "run/systemd/system").rmdir(),
+    "needs systemd 247 or later.* has 245": lambda system, _: setattr(system, "version", 245),
     "hides /home": lambda system, _: setattr(system, "program", "/home/me/.venv/bin/caserver"),
 }
 
