@@ -14,6 +14,20 @@ from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
+from caserver.cli.places import (
+    AGENT,
+    ARGS,
+    BACKUPS,
+    CA_FILE,
+    DATA,
+    LOGROTATE,
+    LOGS,
+    RUNTIME,
+    SECRET,
+    STATE,
+    UNITS,
+    WORKLOAD,
+)
 from caserver.cli.workload import EXEC_FLAGS
 from caserver.client import ClientSettings
 from caserver.config.interfaces import local_interfaces
@@ -26,12 +40,8 @@ if TYPE_CHECKING:
     from caserver.config.agent_config import AgentConfig
     from caserver.workload.settings import Settings
 
-_AGENT, _SECRET = "/etc/caserver/conf.d/agent.hcl", "/etc/caserver/cluster_secret"
-_DATA, _BACKUPS, _LOGS = "/var/lib/caserver", "/var/lib/caserver-backups", "/var/log/caserver"
-_LAYOUT = {"data": _DATA, "cluster_secret": _SECRET, "audit.log": f"{_LOGS}/audit.log", "backups": _BACKUPS}
-_WORKLOAD, _STATE, _UNITS = "/etc/caserver/workload.hcl", "/var/lib/caserver-workload", "/etc/systemd/system"
-_CA_FILE = "/etc/caserver/servers-ca.pem"
-_ARGS, _PORT_MIN = "/etc/default/caserver", 1024
+_LAYOUT = {"data": DATA, "cluster_secret": SECRET, "audit.log": f"{LOGS}/audit.log", "backups": BACKUPS}
+_PORT_MIN = 1024
 _PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
 _CREDENTIALS_SINCE = 247  # the version of systemd that brought LoadCredential=
 _NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
@@ -49,24 +59,24 @@ _PLACES = frozenset({"directory", "socket"})
 def _installed_text(folder: Path, config: AgentConfig) -> str:
     """Return agent.hcl with the paths of the unit; CommandFailed if a part of the folder would be lost."""
     text = read_text(folder / "agent.hcl")
-    if config.data_dir and config.data_dir != Path(_DATA) and any(config.data_dir.glob("*")):
+    if config.data_dir and config.data_dir != Path(DATA) and any(config.data_dir.glob("*")):
         raise CommandFailed(
             f"{config.data_dir} has data, so this server has run in place. To keep its CA, stop it and move the data to "
-            f"{_DATA}; otherwise delete the data. Move audit.log and backups out of the folder, too"
+            f"{DATA}; otherwise delete the data. Move audit.log and backups out of the folder, too"
         )
     if further := sorted({each.name for each in folder.iterdir()} - {"agent.hcl", "cluster_secret"}):
         remedy = "move them away, such as to /etc/caserver, and name them in agent.hcl by their absolute paths"
         raise CommandFailed(f"{folder} has files that install does not copy: {', '.join(further)}; {remedy}")
     for name, path in _LAYOUT.items():
         text = text.replace(f'"${{dir}}/{name}"', f'"{path}"')
-    if f'"{_SECRET}"' not in text:
+    if f'"{SECRET}"' not in text:
         raise CommandFailed(f'{folder}/agent.hcl: the unit needs cluster_secret_file = "${{dir}}/cluster_secret"')
     if left := re.search(r'(?m)^(?:[^"#/\n]|"[^"\n]*")*?("\$\{dir\}[^"]*")', text):
         raise CommandFailed(
             f"{folder}/agent.hcl: {left[1]} is in the folder, which install does not keep; write an absolute path"
         )
     for each in (config.data_dir, config.snapshot.dir, config.audit.file):
-        if str(each).startswith("/") and not str(each).startswith((str(folder.resolve()), _DATA, _LOGS)):
+        if str(each).startswith("/") and not str(each).startswith((str(folder.resolve()), DATA, LOGS)):
             complain(f"Warning: the unit cannot write to {each}; add ReadWritePaths= with `systemctl edit caserver`")
     for port in (config.ports.http, config.ports.https, config.ports.server, config.ports.forward):
         if port and port < _PORT_MIN:
@@ -82,36 +92,36 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
     here = [name for name, peer in config.peers.items() if peer.address in local]
     if here and config.node_name not in here:
         raise CommandFailed(f"this machine has the address of {here[0]}, not of {config.node_name}; give that folder")
-    if machine.read(_SECRET) not in (None, secret):
+    if machine.read(SECRET) not in (None, secret):
         remedy = "use the folder of that cluster; if its secret was changed, copy that file into the folder"
-        raise CommandFailed(f"{_SECRET} holds another secret, which the data and backups here need; {remedy}")
-    found = machine.read(_AGENT)
+        raise CommandFailed(f"{SECRET} holds another secret, which the data and backups here need; {remedy}")
+    found = machine.read(AGENT)
     if found not in (None, text):
         remedy = "make your change in that file and restart caserver, or repeat the change in the folder"
-        raise CommandFailed(f"{_AGENT} differs from the file in the folder; {remedy}")
-    others = [each.name for each in machine.at(_AGENT).parent.glob("*") if each.suffix in (".hcl", ".json")]
+        raise CommandFailed(f"{AGENT} differs from the file in the folder; {remedy}")
+    others = [each.name for each in machine.at(AGENT).parent.glob("*") if each.suffix in (".hcl", ".json")]
     if found is None and (others := sorted(set(others) - {"agent.hcl"})):
         remedy = "move them away, and put the settings that you need into agent.hcl of the folder"
         raise CommandFailed(f"/etc/caserver/conf.d has files of another configuration: {', '.join(others)}; {remedy}")
-    if marker := machine.read(f"{_DATA}/{MARKER_FILE}"):
+    if marker := machine.read(f"{DATA}/{MARKER_FILE}"):
         keys = Keyring([decode_secret(each) for each in secret.split()]).file_keys(MARKER_FILE)
         remedy = "use the folder of that server, or stop caserver and move the data away"
         try:
             node = Marker.decode(marker.encode(), keys).node
         except (ValueError, Corrupt) as exc:
-            raise CommandFailed(f"{_DATA} has data that the secret of this folder does not fit; {remedy}") from exc
+            raise CommandFailed(f"{DATA} has data that the secret of this folder does not fit; {remedy}") from exc
         if node != config.node_name:
-            raise CommandFailed(f"{_DATA} has the data of server {node}, not of {config.node_name}; {remedy}")
+            raise CommandFailed(f"{DATA} has the data of server {node}, not of {config.node_name}; {remedy}")
 
 
 def _refuse_second_ca(machine: Machine) -> None:
     """Refuse to start an empty server beside the backups of a CA, unless it restores or rejoins."""
     from caserver.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
 
-    has_backups, has_data = any(machine.at(_BACKUPS).glob("*.snap")), any(machine.at(_DATA).glob(MARKER_FILE))
-    if has_backups and not has_data and not re.search("-restore|-rejoin", machine.read(_ARGS) or ""):
+    has_backups, has_data = any(machine.at(BACKUPS).glob("*.snap")), any(machine.at(DATA).glob(MARKER_FILE))
+    if has_backups and not has_data and not re.search("-restore|-rejoin", machine.read(ARGS) or ""):
         remedy = "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
-        raise CommandFailed(f"{_DATA} is empty, but {_BACKUPS} has backups of a CA; {remedy}")
+        raise CommandFailed(f"{DATA} is empty, but {BACKUPS} has backups of a CA; {remedy}")
 
 
 def install_server(machine: Machine, folder: Path, *, start: bool = True) -> None:
@@ -128,15 +138,15 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
         machine.command("groupadd", "--system", "caserver")
     if machine.execute(["getent", "passwd", "caserver"])[0]:
         machine.command(
-            "useradd", "--system", "-M", "-g", "caserver", "-d", _DATA, "-s", "/usr/sbin/nologin", "caserver"
+            "useradd", "--system", "-M", "-g", "caserver", "-d", DATA, "-s", "/usr/sbin/nologin", "caserver"
         )
-    machine.shipped("caserver.service", f"{_UNITS}/caserver.service", user="caserver")
-    for each in (_DATA, _BACKUPS, _LOGS):
+    machine.shipped("caserver.service", f"{UNITS}/caserver.service", user="caserver")
+    for each in (DATA, BACKUPS, LOGS):
         machine.directory(each, 0o700, "caserver:caserver")
-    machine.file(_SECRET, secret, 0o600, shown="(secret)")
+    machine.file(SECRET, secret, 0o600, shown="(secret)")
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
-    machine.file(_AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
-    machine.shipped("caserver.logrotate", "/etc/logrotate.d/caserver")
+    machine.file(AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
+    machine.shipped("caserver.logrotate", LOGROTATE)
     machine.apply(restart=False, start=start)
     if start and not machine.dry_run:
         if config.join_existing:
@@ -156,19 +166,19 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
     from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
     from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
-    found = machine.read(_WORKLOAD)
-    text = found or f'# `caserver help workload` explains all settings.\nstate_dir = "{_STATE}"\n'
-    flags = {"state_dir": str(machine.at(_STATE))} | ({"ca_file": str(Path(ca_file).absolute())} if ca_file else {})
-    values = parse_hcl(_WORKLOAD, text).values
-    if values and values.get("state_dir") != _STATE:
-        raise CommandFailed(f'{_WORKLOAD} lacks state_dir = "{_STATE}"; edit that file, or move it away')
-    paths = [str(machine.at(_WORKLOAD))] if found else []
+    found = machine.read(WORKLOAD)
+    text = found or f'# `caserver help workload` explains all settings.\nstate_dir = "{STATE}"\n'
+    flags = {"state_dir": str(machine.at(STATE))} | ({"ca_file": str(Path(ca_file).absolute())} if ca_file else {})
+    values = parse_hcl(WORKLOAD, text).values
+    if values and values.get("state_dir") != STATE:
+        raise CommandFailed(f'{WORKLOAD} lacks state_dir = "{STATE}"; edit that file, or move it away')
+    paths = [str(machine.at(WORKLOAD))] if found else []
     settings = read_settings(paths, client=ClientSettings(), flags=flags, workloads={service: block})
     if ca_file:
-        if values.get("ca_file", _CA_FILE) != _CA_FILE:
-            raise CommandFailed(f"{_WORKLOAD} names another ca_file; put the CA there, and leave out -ca-file")
-        machine.file(_CA_FILE, read_certificates(Path(ca_file)))
-        text = text if "ca_file" in values else f'{text.rstrip()}\nca_file   = "{_CA_FILE}"\n'
+        if values.get("ca_file", CA_FILE) != CA_FILE:
+            raise CommandFailed(f"{WORKLOAD} names another ca_file; put the CA there, and leave out -ca-file")
+        machine.file(CA_FILE, read_certificates(Path(ca_file)))
+        text = text if "ca_file" in values else f'{text.rstrip()}\nca_file   = "{CA_FILE}"\n'
     known = values.get("workload")
     if not isinstance(known, dict) or service not in known:
         lines = "".join(f"  {key:9} = {_quoted(value)}\n" for key, value in block.items())
@@ -177,7 +187,7 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
         remedy = (
             "edit its block and run `systemctl reload caserver-workload`, or delete the block and run install again"
         )
-        raise CommandFailed(f'{_WORKLOAD} has "{service}" with another {" and ".join(differing)}; {remedy}')
+        raise CommandFailed(f'{WORKLOAD} has "{service}" with another {" and ".join(differing)}; {remedy}')
     return text, settings
 
 
@@ -188,7 +198,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
 
     if unprintable := [each.name for each in _HOST if not parsed.text(each.name).isprintable()]:
         raise UsageError(f"-{unprintable[0]} has a control character")
-    service, state = parsed.text("service"), machine.at(_STATE)
+    service, state = parsed.text("service"), machine.at(STATE)
     block = {each.key: parsed.text(each.name) for each in _HOST if each.key and parsed.text(each.name)}
     block |= {key: str(Path(value).absolute()) for key, value in block.items() if key in _PLACES}
     join_file = Path(parsed.text("join-file")).absolute() if parsed.text("join-file") else None
@@ -197,20 +207,20 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     if not (join_file or machine.dry_run or has_joined(state)):
         raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
     text, settings = _workload_file(machine, service, block, parsed.text("ca-file"))
-    machine.shipped("caserver-workload.service", f"{_UNITS}/{machine.unit}.service", user="root")
+    machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):
         place = Path(os.path.realpath(block[key] if key == "directory" else Path(block[key]).parent))
-        if place.is_relative_to("/run/caserver"):
+        if place.is_relative_to(RUNTIME):
             continue
         if place == place.parent or any(map(place.is_relative_to, ("/run", *_PRIVATE))):
             raise CommandFailed(f"the unit cannot use {place}; give a path below /run/caserver, or one on a disk")
         machine.directory(str(place))
         setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
-        machine.file(f"{_UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
-    machine.file(_WORKLOAD, text)
+        machine.file(f"{UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
+    machine.file(WORKLOAD, text)
     joined = join_file is not None and not machine.dry_run and join(join_file, state, settings) is not None
     if join_file and machine.dry_run:
-        say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {_STATE}")
+        say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {STATE}")
     elif joined:
         hint = former_host(state)
         say(f"Joined. You can delete {join_file}." + (f"\nNote: {hint}" if hint else ""))
@@ -246,9 +256,9 @@ COMMANDS = (
         usage="[-dry-run] [-no-start] FOLDER | [-dry-run] -join-file=FILE -service=NAME [options]",
         description="Install and start a server or workload agent with systemd. Run it as root. You can repeat it: it takes "
         "only the missing steps, and never replaces another secret or configuration.\n\n"
-        f"With a FOLDER of `caserver init`, it creates the user and the unit caserver, {_AGENT}, {_SECRET}, {_DATA}, "
-        f"{_BACKUPS} and {_LOGS} with its rotation.\n\n"
-        f"With -service, it joins the cluster, adds the service to {_WORKLOAD}, and starts the unit caserver-workload. Run "
+        f"With a FOLDER of `caserver init`, it creates the user and the unit caserver, {AGENT}, {SECRET}, {DATA}, "
+        f"{BACKUPS} and {LOGS} with its rotation.\n\n"
+        f"With -service, it joins the cluster, adds the service to {WORKLOAD}, and starts the unit caserver-workload. Run "
         "it once for each service of the host. A new join token replaces the former one, so it must name all of them.\n\n"
         "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "
         "It never restarts a running server.",

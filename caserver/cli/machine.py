@@ -1,4 +1,4 @@
-"""The steps that install a unit of systemd. All are planned first, so that a refusal changes nothing."""
+"""The steps that install or remove a unit of systemd. All are planned first, so that a refusal changes nothing."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from caserver.cli.output import complain, say
 from caserver.client.files import DRAFT, replacing
 from caserver.text.text_files import Unreadable, read_text
 
+PROGRAM = "/opt/caserver/bin/caserver"  # in the units of deploy/
 _STAMP = "# Written by `caserver install`, which replaces this file only while it is unchanged ({:08x}).\n"
 
 
@@ -46,6 +47,7 @@ class Machine:
     root: Path = Path("/")
     execute: Callable[[Sequence[str]], tuple[int, str]] = execute
     steps: list[tuple[str, Callable[[], object]]] = field(default_factory=list)
+    verb: str = "install"  # the command that messages name
 
     def at(self, path: str) -> Path:
         """Return the place of an absolute path."""
@@ -62,21 +64,27 @@ class Machine:
                 raise
         return None
 
+    def has_systemd(self) -> bool:
+        """Whether systemd runs the machine."""
+        return self.at("/run/systemd/system").is_dir()
+
+    def require_root(self) -> None:
+        """Refuse another user than root, except for a dry run."""
+        if not self.dry_run and self.root.stat().st_uid != os.geteuid():
+            raise CommandFailed(f"{self.verb} needs root; run it with sudo, or look at its steps with -dry-run")
+
     def require(self, *hidden: str, systemd: int = 0) -> None:
         """Refuse a machine on which the unit cannot run; a dry run only warns.
 
         The unit cannot see below ``hidden``, and needs at least the version ``systemd``.
         """
+        self.require_root()
         faults = []
-        if not self.dry_run and self.root.stat().st_uid != os.geteuid():
-            faults.append("install needs root; run it with sudo, or look at its steps with -dry-run")
-        if not self.at("/run/systemd/system").is_dir():
+        if not self.has_systemd():
             faults.append("systemd does not run here; start `caserver agent` or `caserver workload` in another way")
-        elif (found := re.match(r"systemd (\d+)", self.execute(["systemctl", "--version"])[1])) and int(
-            found[1]
-        ) < systemd:
+        elif (version := self._systemd_version()) and version < systemd:
             remedy = "use a newer system, or start `caserver agent` in another way"
-            faults.append(f"the unit needs systemd {systemd} or later, and this machine has {found[1]}; {remedy}")
+            faults.append(f"the unit needs systemd {systemd} or later, and this machine has {version}; {remedy}")
         program = Path(self.program[0])
         if places := [each for each in hidden if any(p.is_relative_to(each) for p in (program, program.resolve()))]:
             faults.append(f"the unit hides {places[0]}, so it cannot run {program}; install caserver in /opt/caserver")
@@ -85,12 +93,17 @@ class Machine:
         for each in faults:
             complain(f"Warning: {each}")
 
-    def run(self, *command: str, remedy: str = "correct that, and run install again") -> str:
+    def _systemd_version(self) -> int | None:
+        found = re.match(r"systemd (\d+)", self.execute(["systemctl", "--version"])[1])
+        return int(found[1]) if found else None
+
+    def run(self, *command: str, remedy: str = "") -> str:
         """Run a command now; CommandFailed with its output."""
         code, output = self.execute(command)
         if code:
             if command[:2] in (("systemctl", "start"), ("systemctl", "restart")):
                 output += "\n" + self.execute(["journalctl", f"--unit={self.unit}", "--lines=15", "--output=cat"])[1]
+            remedy = remedy or f"correct that, and run {self.verb} again"
             raise CommandFailed(f"`{shlex.join(command)}` failed; {remedy}:\n{indent(output, '    ')}")
         return output
 
@@ -120,27 +133,44 @@ class Machine:
             content = f"\n{indent(shown or text.rstrip(), '    ')}" if self.dry_run else ""
             self.steps.append((f"write {path} ({mode:04o} {owner or 'root'}){content}", write))
 
-    def shipped(self, name: str, path: str, *, user: str = "") -> None:
-        """Plan to install or refresh a file of ``deploy/``. An edited file stays. ``user`` must be able to run caserver."""
-        text = (SHIPPED / "deploy" / name).read_text(encoding="utf-8")
-        text = text.replace("=/opt/caserver/bin/caserver ", f"={' '.join(map(unit_word, self.program))} ")
+    def is_shipped(self, name: str, path: str) -> bool:
+        """Whether a file is missing, or an unedited file of ``deploy/``, of this or another release."""
         found = self.read(path)
         body = (found or "").partition("\n")[2]
-        if found not in (None, text, _STAMP.format(crc32(body.encode())) + body):
+        return found in (None, self._shipped_text(name), _STAMP.format(crc32(body.encode())) + body)
+
+    def _shipped_text(self, name: str) -> str:
+        text = (SHIPPED / "deploy" / name).read_text(encoding="utf-8")
+        return text.replace(f"={PROGRAM} ", f"={' '.join(map(unit_word, self.program))} ")
+
+    def shipped(self, name: str, path: str, *, user: str = "") -> None:
+        """Plan to install or refresh a file of ``deploy/``. An edited file stays. ``user`` must be able to run caserver."""
+        text = self._shipped_text(name)
+        if not self.is_shipped(name, path):
             remedy = "to get the file of this release, move yours away and run install again"
             complain(f"Warning: kept {path}, which differs from `caserver help deploy/{name}`; {remedy}")
-        elif body != text:
+        elif (self.read(path) or "").partition("\n")[2] != text:
             if user:
                 probe = ("setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--reset-env", *self.program)
                 remedy = f"the user {user} cannot run caserver; install it in /opt/caserver with umask 022"
                 self.steps.append((f"check the program as {user}", partial(self.run, *probe, "version", remedy=remedy)))
             self.file(path, _STAMP.format(crc32(text.encode())) + text)
 
+    def take_steps(self) -> None:
+        """Name and take each planned step; a dry run only names them."""
+        if self.dry_run:
+            say("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
+            return
+        for text, step in self.steps:
+            say(text[0].upper() + text[1:])
+            sys.stdout.flush()
+            step()
+
     def apply(self, *, restart: bool, force: bool = False, start: bool = True) -> None:
         """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed or ``force`` is set."""
         pending = self.at(f"/run/{self.unit}.installing")  # an interrupted run wrote files that systemd has not read
         changed = bool(self.steps) or pending.exists()
-        has_systemd = self.at("/run/systemd/system").is_dir()
+        has_systemd = self.has_systemd()
         enabled, active = (
             has_systemd and not self.execute(["systemctl", each, self.unit])[0] for each in ("is-enabled", "is-active")
         )
@@ -150,15 +180,11 @@ class Machine:
             self.command("systemctl", "enable", self.unit)
         if start and (not active or ((changed or force) and restart)):
             self.command("systemctl", "restart" if active else "start", self.unit)
-        if self.dry_run:
-            say("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
-            return
-        if changed:
+        if changed and not self.dry_run:
             pending.touch()
-        for text, step in self.steps:
-            say(text[0].upper() + text[1:])
-            sys.stdout.flush()
-            step()
+        self.take_steps()
+        if self.dry_run:
+            return
         pending.unlink(missing_ok=True)
         if start or active:
             say(f"{self.unit} is running." if self.steps else f"{self.unit} is installed and running; no file changed.")

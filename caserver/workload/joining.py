@@ -100,6 +100,12 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
     return answer
 
 
+def host_id(state_dir: Path) -> str | None:
+    """Return the ID of this host; None if it has not joined."""
+    joined = _read(state_dir)
+    return joined.hosts[-1] if joined else None
+
+
 def former_host(state_dir: Path) -> str:
     """Return what to tell the operator after a join; empty after the first one."""
     joined = _read(state_dir)

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from caserver.cli import VERBS, main
 from caserver.cli.flags import CommandFailed, UsageError
 from caserver.cli.install import install_server, install_workload
-from caserver.cli.machine import Machine
+from caserver.cli.machine import PROGRAM, Machine
+from caserver.cli.uninstall import uninstall
 from caserver.client import ClientError
 from caserver.client.join_string import read_join
 from caserver.config.agent_config import AgentConfig
@@ -35,8 +36,10 @@ class System:
         self.root, self.failing, self.program = root, None, "/opt/ca/bin/caserver"
         self.names, self.owners, self.events = {"group": set(), "passwd": {"root"}}, {}, []
         self.is_enabled, self.loaded, self.running, self.version = False, None, None, 247
+        self.state = None  # of the unit, if it is neither active nor inactive
         for each in ("run/systemd/system", "var/lib"):
             (root / each).mkdir(parents=True)
+        self.write("proc/self/mounts", "/dev/vda / ext4 rw 0 0\n/dev/vdb /var ext4 rw 0 0\n")
 
     def __call__(self, command):
         if self.failing in command:
@@ -58,19 +61,27 @@ class System:
                 self.owners[Path(path).stat().st_ino] = owner
             case ["journalctl", *_]:
                 return 0, "address in use"
-            case ["systemctl", "--version"]:
-                return 0, f"systemd {self.version} ({self.version}.3-7)\n+PAM +AUDIT"
             case ["systemctl", verb, *_]:
-                works = self._systemctl(verb)
+                return self._question(verb) or (int(not self._systemctl(verb)), "")
         return int(not works), ""
 
+    def _question(self, verb):
+        state = self.state or ("inactive" if self.running is None else "active")
+        return {
+            "--version": (0, f"systemd {self.version} ({self.version}.3-7)\n+PAM +AUDIT"),
+            "is-active": (int(state != "active"), state),
+            "is-enabled": (int(not self.is_enabled), ""),
+        }.get(verb)
+
     def _systemctl(self, verb):
-        if verb.startswith("is-"):
-            return self.is_enabled if verb == "is-enabled" else self.running is not None
         if verb == "daemon-reload":
             self.loaded = "".join(each.read_text() for each in self.root.glob("etc/systemd/**/*") if each.is_file())
-        elif verb == "enable":
-            self.is_enabled = True
+        elif verb in ("enable", "disable"):
+            self.is_enabled = verb == "enable"
+        elif verb == "stop":
+            self.running = self.state = None
+        elif verb == "reset-failed":
+            return False
         else:
             self.events.append(verb)
             self.running = self.running if verb == "reload" else self.loaded
@@ -88,6 +99,9 @@ class System:
         install_workload(
             Machine("caserver-workload", [self.program], parsed.switch("dry-run"), self.root, self), parsed
         )
+
+    def uninstall(self, *names, dry_run=False, erase=False):
+        uninstall(Machine("caserver", [PROGRAM], dry_run, self.root, self, verb="uninstall"), names, erase=erase)
 
     def write(self, name, text):
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)

@@ -1,0 +1,19 @@
+"""The places on a machine that ``install`` writes and ``uninstall`` removes."""
+
+UNITS = "/etc/systemd/system"
+SETTINGS = "/etc/caserver"
+
+# A server
+AGENT = f"{SETTINGS}/conf.d/agent.hcl"
+SECRET = f"{SETTINGS}/cluster_secret"
+ARGS = "/etc/default/caserver"
+LOGROTATE = "/etc/logrotate.d/caserver"
+DATA = "/var/lib/caserver"
+BACKUPS = "/var/lib/caserver-backups"
+LOGS = "/var/log/caserver"
+
+# The workload agent
+WORKLOAD = f"{SETTINGS}/workload.hcl"
+CA_FILE = f"{SETTINGS}/servers-ca.pem"
+STATE = "/var/lib/caserver-workload"
+RUNTIME = "/run/caserver"

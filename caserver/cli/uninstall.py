@@ -1,0 +1,212 @@
+"""The verb ``uninstall``: take back ``install``. Keys, settings and data stay, unless the operator gives ``-erase``."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path, PurePath
+
+from caserver.cli import places
+from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.machine import PROGRAM, Machine
+from caserver.cli.output import say
+from caserver.client import ClientError
+from caserver.config import document
+
+_ERASE = Flag("erase", "Also delete keys, settings, data, backups and the audit trail.", takes=Takes.NOTHING)
+_CONFIGS = str(PurePath(places.AGENT).parent)
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """The server or the workload agent, as ``install`` sets it up."""
+
+    unit: str
+    shipped: Mapping[str, str]  # path -> its name in deploy/
+    stored: Sequence[str]  # in the order of erasing; settings last, so that a repeated run still finds the other places
+    settings: str  # a file, or a directory of files
+    place_keys: Sequence[str]  # dotted keys of the settings that name a place; * stands for each block
+    farewell: Callable[[Machine], str]  # the remaining step in the cluster
+
+
+def _values(machine: Machine, settings: str, *keys: str) -> Iterator[str]:
+    """Yield the texts at these keys. Faulty files give their readable part, so that they never block a removal."""
+    top = machine.at(settings)
+    for file in sorted(top.glob("*")) if os.path.isdir(top) else [top]:  # noqa: PTH112 - Path raises if it is closed
+        values = document.read(file).values
+        for key in keys:
+            found: list[object] = [values]
+            for name in key.split("."):
+                tables = [each for each in found if isinstance(each, dict)]
+                found = [value for each in tables for known, value in each.items() if name in ("*", known)]
+            yield from (each for each in found if isinstance(each, str))
+
+
+def _server_farewell(machine: Machine) -> str:
+    *_, name = "NAME", *_values(machine, _CONFIGS, "node_name")
+    command = f"caserver operator raft remove-peer -id={shlex.quote(name)}"
+    return f"If other servers go on without this one, and still list it, run with admin.env: {command}"
+
+
+def _host_farewell(machine: Machine) -> str:
+    from caserver.workload.joining import host_id  # noqa: PLC0415 - loads the certificate library
+
+    try:
+        host = host_id(machine.at(places.STATE))
+    except (ClientError, OSError):
+        host = None
+    command = f"caserver acl host delete -id={shlex.quote(host or 'ID')}"
+    return f"The key of this host works until you run with admin.env: {command}"
+
+
+PARTS = {
+    "server": Part(
+        unit="caserver",
+        shipped={f"{places.UNITS}/caserver.service": "caserver.service", places.LOGROTATE: "caserver.logrotate"},
+        stored=(places.DATA, places.BACKUPS, places.LOGS, places.SECRET, places.ARGS, _CONFIGS),
+        settings=_CONFIGS,
+        place_keys=("data_dir", "snapshot.dir", "audit.file", "cluster_secret_file"),
+        farewell=_server_farewell,
+    ),
+    "workload": Part(
+        unit="caserver-workload",
+        shipped={f"{places.UNITS}/caserver-workload.service": "caserver-workload.service"},
+        stored=(places.STATE, places.CA_FILE, places.WORKLOAD),
+        settings=places.WORKLOAD,
+        place_keys=("state_dir", "workload.*.directory"),
+        farewell=_host_farewell,
+    ),
+}
+
+
+def _owned(machine: Machine, part: Part) -> list[str]:
+    """Return the existing paths of a part, in the order of erasing."""
+    paths = [*part.shipped, f"{places.UNITS}/{part.unit}.service.d", *part.stored]
+    if part is PARTS["workload"]:  # the agent has all of this directory, but for the sockets of a server
+        names = sorted(each.name for each in machine.at(places.RUNTIME).glob("*"))
+        paths[:0] = [f"{places.RUNTIME}/{name}" for name in names if name != "server"]
+    return [each for each in paths if os.path.lexists(machine.at(each))]
+
+
+def _chosen(machine: Machine, names: Sequence[str]) -> list[Part]:
+    """Return the named parts that are here; without names, the only one."""
+    if unknown := [each for each in names if each not in PARTS]:
+        raise UsageError(f'there is no part "{unknown[0]}"; give server, workload or both')
+    here = [name for name, part in PARTS.items() if name in (names or PARTS) and _owned(machine, part)]
+    if len(here) > 1 and not names:
+        raise UsageError("this machine has a server and a workload agent; give server, workload or both")
+    return [PARTS[name] for name in here]
+
+
+def _mount_points(machine: Machine) -> list[PurePath]:
+    """Return all mount points. Device numbers would miss a bind mount."""
+    table = machine.at("/proc/self/mounts").read_bytes()
+    unescape = partial(re.compile(rb"\\([0-7]{3})").sub, lambda code: bytes([int(code[1], 8)]))
+    return [PurePath(os.fsdecode(unescape(line.split(b" ")[1]))) for line in table.splitlines()]
+
+
+def _reason_to_keep(machine: Machine, path: str) -> str:
+    """Return why a path is not erased. The operator has placed a link or a mount, and others may share its files."""
+    place = machine.at(path)
+    if place.is_symlink():
+        return f"a link to {place.readlink()}"
+    real = PurePath("/", place.resolve().relative_to(machine.root.resolve()))
+    mounted = [each for each in _mount_points(machine) if each.is_relative_to(real)]
+    return f"a file system is mounted at {mounted[0]}" if mounted else ""
+
+
+def _delete(place: Path) -> None:
+    if place.is_dir() and not place.is_symlink():
+        shutil.rmtree(place)
+    else:
+        place.unlink(missing_ok=True)
+
+
+def _plan(machine: Machine, part: Part, *, erase: bool) -> list[str]:
+    """Plan the removal of a part; return the paths that stay, each with its reason if it has one."""
+    owned, kept = _owned(machine, part), []
+    if machine.has_systemd():
+        if not machine.execute(["systemctl", "is-enabled", part.unit])[0]:
+            machine.command("systemctl", "disable", part.unit)
+        # Not only an "active" unit: it may be starting, or wait for its next attempt.
+        if machine.execute(["systemctl", "is-active", part.unit])[1] not in ("inactive", "failed"):
+            machine.command("systemctl", "stop", part.unit)
+    for path in owned:
+        if not (erase or (path in part.shipped and machine.is_shipped(part.shipped[path], path))):
+            kept.append(f"{path} (edited)" if path in part.shipped else path)
+        elif reason := _reason_to_keep(machine, path):
+            kept.append(f"{path} ({reason})")
+        else:
+            machine.steps.append((f"delete {path}", partial(_delete, machine.at(path))))
+    for path in dict.fromkeys(_values(machine, part.settings, *part.place_keys)):
+        is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in owned)
+        if path.startswith("/") and not is_ours and os.path.lexists(machine.at(path)):
+            kept.append(f"{path} (a place of your own)")
+    return kept
+
+
+def _tidy(machine: Machine, parts: Sequence[Part]) -> None:
+    for part in parts if machine.has_systemd() else ():
+        machine.execute(["systemctl", "reset-failed", part.unit])  # fails if systemd has forgotten the unit
+    for each in map(machine.at, (places.SETTINGS, places.RUNTIME)):
+        if each.is_dir() and not each.is_symlink() and not os.path.ismount(each) and not any(each.iterdir()):
+            each.rmdir()
+
+
+def _foreign_settings(machine: Machine) -> list[str]:
+    """Return the operator's own files beside the settings, such as keys for HTTPS."""
+    ours = {each for part in PARTS.values() for each in part.stored}
+    found = (f"{places.SETTINGS}/{each.name}" for each in sorted(machine.at(places.SETTINGS).glob("*")))
+    return [f"{each} (a file of your own)" for each in found if each not in ours]
+
+
+def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = False) -> None:
+    """Stop and remove the server, the workload agent or both. A failed step ends it; it can be repeated."""
+    parts = _chosen(machine, names)
+    if not parts:
+        say(f"This machine has no {' and no '.join(dict.fromkeys(names or PARTS))} from `caserver install`.")
+        return
+    machine.require_root()
+    kept = [each for part in parts for each in _plan(machine, part, erase=erase)] + _foreign_settings(machine)
+    notes = [part.farewell(machine) for part in parts]
+    if machine.has_systemd():
+        machine.command("systemctl", "daemon-reload")
+    machine.take_steps()
+    if not machine.dry_run:
+        _tidy(machine, parts)
+    if kept:
+        say("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *kept]))
+    if not erase:
+        say(f"To delete keys, settings and data, too: {' '.join(['caserver uninstall -erase', *names])}")
+    if not machine.dry_run:
+        say("\n".join(notes))
+
+
+def _uninstall(parsed: Parsed, _: Mapping[str, str]) -> None:
+    machine = Machine("caserver", [PROGRAM], parsed.switch("dry-run"), verb="uninstall")
+    try:
+        uninstall(machine, parsed.arguments, erase=parsed.switch("erase"))
+    except OSError as exc:
+        raise CommandFailed(f"Cannot uninstall: {exc}. Correct that, and run uninstall again.") from exc
+
+
+COMMANDS = (
+    Command(
+        words="uninstall",
+        usage="[-dry-run] [-erase] [server] [workload]",
+        description="Stop and remove the unit that `caserver install` has set up. Run it as root. On a machine with a "
+        "server and a workload agent, name one or both. Keys, settings and data stay, so that `caserver install` brings "
+        "the same server or host back.\n\n"
+        "With -erase, it deletes those, too. On the last server, that ends the CA, unless you have a backup and the cluster "
+        "secret elsewhere. It only names places that you have chosen: other directories, links and mounted file systems.\n\n"
+        "The program and the user caserver stay. Remove the program in the way that you installed it.",
+        example="caserver uninstall -dry-run -erase",
+        flags=options(DRY_RUN, _ERASE),
+        run=_uninstall,
+    ),
+)

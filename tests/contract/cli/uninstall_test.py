@@ -1,0 +1,174 @@
+"""``caserver uninstall`` on the model of a machine of ``install_test.py``."""
+
+import json
+import shutil
+
+import pytest
+
+from caserver.cli import main
+from caserver.cli.flags import CommandFailed, UsageError
+from tests.contract.cli import install_test
+from tests.contract.cli.install_test import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit, marker
+
+admin, folder, join_flag, system = install_test.admin, install_test.folder, install_test.join_flag, install_test.system
+STORED = {
+    AGENT,
+    SECRET,
+    "var/lib/caserver/node.json",
+    "var/lib/caserver-backups/1.snap",
+    "var/log/caserver/audit.log",
+    "etc/default/caserver",
+    f"{UNIT}.d/override.conf",
+}
+HOST = {WORKLOAD, "var/lib/caserver-workload/host.key", "var/lib/caserver-workload/joined.json"}
+
+
+@pytest.fixture
+def server(system, folder, capsys):
+    """A machine whose server has run."""
+    system.server(folder)
+    for name in STORED - {AGENT, SECRET}:
+        system.write(name, marker("ca1", system.text(SECRET)) if name.endswith("node.json") else "")
+    capsys.readouterr()
+    return system
+
+
+def left(system):
+    """Return the names of all files, but for those of the kernel."""
+    files = {str(each.relative_to(system.root)) for each, content in system.files().items() if content}
+    return files - {"proc/self/mounts"}
+
+
+def test_the_server_stops_and_all_its_data_stays_for_the_next_install(server, folder, capsys):
+    before = server.files()
+
+    server.uninstall()
+
+    assert (server.running, server.is_enabled, server.loaded, left(server)) == (None, False, "", STORED)
+    assert server.files().items() <= before.items()
+    shown = capsys.readouterr().out
+    assert all(each in shown for each in (f"    /{SECRET}\n", "uninstall -erase\n", "remove-peer -id=ca1\n"))
+    server.server(folder)
+    assert (server.running, server.is_enabled) == (server.text(UNIT), True)
+
+
+@pytest.mark.parametrize("before", [[], [False]], ids=["at once", "after a removal"])
+def test_erase_leaves_nothing(before, server, capsys):
+    for erase in (*before, True):
+        server.uninstall(erase=erase)
+
+    assert [each for each in server.files() if "caserver" in each.name] == []
+    server.uninstall(erase=True)
+    assert capsys.readouterr().out.endswith("no server and no workload from `caserver install`.\n")
+
+
+@pytest.mark.parametrize("erase", [False, True])
+def test_a_dry_run_names_the_steps_of_the_real_run_and_takes_none(erase, server, capsys):
+    (server.root / "run/caserver").mkdir()
+    before = server.files()
+    server.uninstall(dry_run=True, erase=erase)
+    planned = [each[6:] for each in capsys.readouterr().out.lower().splitlines() if each.startswith("would ")]
+
+    assert (server.files(), server.is_enabled, server.running is not None) == (before, True, True)
+    assert ("delete /var/lib/caserver" in planned) == erase
+    server.uninstall(erase=erase)
+    assert capsys.readouterr().out.lower().splitlines()[: len(planned)] == planned
+
+
+def test_a_server_that_does_not_stop_keeps_all_its_files(server):
+    before, server.failing = server.files(), "stop"
+
+    with pytest.raises(CommandFailed, match="run uninstall again"):
+        server.uninstall(erase=True)
+
+    assert server.files() == before
+    server.failing = None
+    server.uninstall(erase=True)
+    assert (server.running, left(server)) == (None, set())
+
+
+def test_a_server_that_waits_for_its_next_attempt_is_stopped(server):
+    server.running, server.state = None, "activating"
+
+    server.uninstall()
+
+    assert server.state is None
+
+
+def test_an_edited_unit_is_disabled_but_only_erase_deletes_it(server, capsys):
+    edit(server.root / UNIT, "RestartSec=2", "RestartSec=5")
+
+    server.uninstall()
+
+    assert (server.is_enabled, left(server)) == (False, {*STORED, UNIT})
+    assert f"/{UNIT} (edited)" in capsys.readouterr().out
+    server.uninstall(erase=True)
+    assert left(server) == set()
+
+
+def test_erase_only_names_the_places_that_the_operator_has_chosen(server, capsys):
+    edit(server.root / AGENT, '"/var/log/caserver/audit.log"', '"/var/log/caserver/../audit.log"')
+    server.write("etc/caserver/conf.d/broken.hcl", "data_dir = = {")
+    server.write("etc/caserver/conf.d/more.json", '{"snapshot": {"dir": "/srv/backups"}}')
+    server.write("proc/self/mounts", "/dev/vdb /var/lib/caserver/my\\040disk ext4 rw 0 0\n")
+    shutil.move(server.root / "var/lib/caserver-backups", server.root / "nfs")
+    (server.root / "var/lib/caserver-backups").symlink_to("../../nfs")
+    own = {"var/log/audit.log", "srv/backups/2.snap", "etc/caserver/https.key", "var/lib/caserver/my disk/a"}
+    for name in own:
+        server.write(name, "mine")
+
+    server.uninstall(erase=True)
+
+    assert left(server) == {*own, "nfs/1.snap", "var/lib/caserver/node.json"}
+    assert capsys.readouterr().out.partition("These stay:\n")[2].splitlines()[:-1] == [
+        "    /var/lib/caserver (a file system is mounted at /var/lib/caserver/my disk)",
+        "    /var/lib/caserver-backups (a link to ../../nfs)",
+        "    /var/log/caserver/../audit.log (a place of your own)",
+        "    /srv/backups (a place of your own)",
+        "    /etc/caserver/https.key (a file of your own)",
+    ]
+
+
+def test_erase_follows_no_link_that_a_service_has_put_into_its_directory(server):
+    server.write("home/letters/1", "mine")
+    (server.root / "var/lib/caserver/link").symlink_to(server.root / "home/letters")
+
+    server.uninstall(erase=True)
+
+    assert left(server) == {"home/letters/1"}
+
+
+def test_a_host_returns_without_a_join_until_its_key_is_erased(system, join_flag, capsys):
+    system.workload(join_flag(), *WEB)
+    host = json.loads(system.text("var/lib/caserver-workload/joined.json"))["hosts"][-1]
+
+    system.uninstall()
+
+    assert (system.running, left(system)) == (None, {*HOST, "run/caserver/web/cert.pem"})
+    assert f"caserver acl host delete -id={host}\n" in capsys.readouterr().out
+    system.workload(*WEB)
+    system.workload("-service=db", "-out=/srv/db")
+    system.uninstall(erase=True)
+    assert left(system) == {"srv/db/cert.pem"}
+    assert "/srv/db (a place of your own)" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("name", ["server", "workload"])
+def test_on_a_machine_with_both_parts_only_the_named_one_goes(name, server, join_flag):
+    server.write("run/caserver/server/http.sock", "socket")
+    of_server = left(server)
+    server.workload(join_flag(), *WEB)
+    both = left(server)
+
+    with pytest.raises(UsageError, match="give server, workload or both"):
+        server.uninstall(erase=True)
+    assert left(server) == both
+
+    server.uninstall(name, erase=True)
+    socket = {"run/caserver/server/http.sock"}  # systemd removes it
+    assert left(server) == (of_server if name == "workload" else (both - of_server) | socket)
+
+
+def test_an_unknown_part_is_refused(capsys):
+    assert main(["uninstall", "-dry-run", "agent"], {}) == 1
+    assert 'there is no part "agent"' in capsys.readouterr().err
