@@ -2,8 +2,11 @@
 """Create the lock files from pyproject.toml: exact versions, and hashes of all files that pip may install.
 
 Run it with the environment's Python after a change of the dependencies:  .venv/bin/python scripts/lock.py
+Use the oldest Python of pyproject.toml, because some packages have more dependencies there.
 Locked versions stay. For the newest version of a package, delete its entry first; for all packages, delete the files.
-It hashes the files that pip downloads for each platform below, so no index is named here.
+
+pip chooses a file by Python, machine and C library. So an entry has the hashes of the source archive and of every Linux
+wheel for these Pythons and machines. They come from the index that pip is configured for; no index is named here.
 
 * requirements-build.lock: setuptools, which builds caserver and packages without wheels
 * requirements.lock: dependencies of caserver
@@ -14,7 +17,6 @@ It hashes the files that pip downloads for each platform below, so no index is n
 from __future__ import annotations
 
 import argparse
-import hashlib
 import json
 import re
 import subprocess
@@ -24,26 +26,18 @@ import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from packaging.utils import parse_sdist_filename, parse_wheel_filename
+from packaging.version import Version
+
 ROOT = Path(__file__).resolve().parent.parent
 BUILD, RUN, TEST, FUZZ = (ROOT / f"requirements{part}.lock" for part in ("-build", "", "-test", "-fuzz"))
-PYTHONS = ("3.11", "3.13")  # Debian 12 and 13
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+PYTHONS = re.findall(r"Python :: (3\.\d+)", "\n".join(PROJECT["classifiers"]))
 MACHINES = ("x86_64", "aarch64")
-# pip does not derive the older tags from a newer one when --platform is given.
-TAGS = (
-    "manylinux_2_34",
-    "manylinux_2_31",
-    "manylinux_2_28",
-    "manylinux_2_17",
-    "manylinux2014",
-    "manylinux_2_5",
-    "manylinux1",
-)
-SOURCE_ONLY = {"pysyncobj"}  # publishes no wheel
-X86_ONLY = {"atheris"}  # publishes no wheel for other machines
 BUILD_TOOLS = ["setuptools>=80"]
 HEAD = f"""\
-# Made by scripts/lock.py from pyproject.toml; do not edit. The hashes are those of the files that Python {" and ".join(PYTHONS)}
-# on Linux ({", ".join(MACHINES)}) may install.
+# Made by scripts/lock.py from pyproject.toml; do not edit. The hashes are those of the files that
+# Python {", ".join(PYTHONS)} on Linux ({", ".join(MACHINES)}) may install.
 """
 _ENTRY = re.compile(r"^(\S+==\S+)(?: \\\n    --hash=\S+)+$", re.MULTILINE)
 
@@ -72,25 +66,56 @@ def resolve(wanted: Iterable[str], pins: Iterable[str]) -> set[str]:
     return {f"{item['name'].lower().replace('_', '-')}=={item['version']}" for item in found}
 
 
-def download(directory: Path, pin: str) -> None:
-    """Download all files of one package for the platforms."""
-    name = pin.partition("==")[0]
-    if name in SOURCE_ONLY:
-        pip("download", "--no-deps", "--no-binary", ":all:", "-d", str(directory), pin)
-        return
-    for python in PYTHONS:
-        for machine in ("x86_64",) if name in X86_ONLY else MACHINES:
-            tags = [f"--platform={tag}_{machine}" for tag in TAGS]
-            where = ["-d", str(directory), "--only-binary", ":all:", "--python-version", python]
-            pip("download", "--no-deps", *where, *tags, pin)
+def may_be_chosen(file: str) -> bool:
+    """Return whether pip may choose this file with one of PYTHONS, on one of MACHINES, with any C library."""
+    if not file.endswith(".whl"):
+        return True
+    minors = [int(python.partition(".")[2]) for python in PYTHONS]
+    for tag in parse_wheel_filename(file)[3]:
+        python = re.fullmatch(r"(cp|py)3(\d*)", tag.interpreter)
+        if python and (tag.platform == "any" or ("linux" in tag.platform and tag.platform.endswith(MACHINES))):
+            minor = int(python[2] or 0)
+            if minor in minors or (minor < min(minors) and (python[1] == "py" or tag.abi == "abi3")):
+                return True
+    return False
 
 
-def make_entry(pin: str) -> str:
-    """Return the lines of a lock file for one package."""
-    with tempfile.TemporaryDirectory() as temporary:
-        download(Path(temporary), pin)
-        hashes = sorted(hashlib.sha256(file.read_bytes()).hexdigest() for file in Path(temporary).iterdir())
-    print(f"{pin}: {len(hashes)} files", flush=True)
+def version_of(file: str) -> Version | None:
+    """Return the version of a wheel or source archive, or None for another file."""
+    try:
+        return (parse_wheel_filename if file.endswith(".whl") else parse_sdist_filename)(file)[1]
+    except ValueError:
+        return None
+
+
+def published(pin: str) -> dict[str, str]:
+    """Return the SHA-256 of each file of ``name==version``, by the name of the file."""
+    # No command of pip lists files. Its own classes know the configured index, proxy and credentials.
+    from pip._internal.commands.index import IndexCommand  # noqa: PLC0415
+    from pip._internal.index.collector import LinkCollector, parse_links  # noqa: PLC0415
+    from pip._internal.models.link import Link  # noqa: PLC0415
+
+    name, _, version = pin.partition("==")
+    command = IndexCommand("index", "")
+    with command.main_context():
+        options, _ = command.parse_args([])
+        collector = LinkCollector.create(command.get_default_session(options), options)
+        pages = [collector.fetch_response(Link(url)) for url in collector.search_scope.get_index_urls_locations(name)]
+    links = [link for page in pages if page for link in parse_links(page)]
+    hashes = {link.filename: link.hash for link in links if link.hash_name == "sha256"}
+    return {file: value for file, value in hashes.items() if value and version_of(file) == Version(version)}
+
+
+def make_entry(pin: str, files: Mapping[str, str], before: str = "") -> str:
+    """Return the lines of a lock file for one package. ``before`` is its present entry."""
+    if gone := set(re.findall(r"sha256:(\w+)", before)) - set(files.values()):
+        raise SystemExit(
+            f"scripts/lock.py: the index no longer has the file of {pin} with the hash {min(gone)}; "
+            "find out why, then delete the entry"
+        )
+    hashes = sorted({value for file, value in files.items() if may_be_chosen(file)})
+    if not hashes:
+        raise SystemExit(f"scripts/lock.py: the index lists no file of {pin} for Linux with a SHA-256")
     return " \\\n".join([pin, *(f"    --hash=sha256:{value}" for value in hashes)])
 
 
@@ -102,13 +127,12 @@ def write(lock: Path, pins: set[str], entries: Mapping[str, str]) -> None:
 def main() -> None:
     """Resolve all packages together, so that the files agree, and split the result."""
     argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter).parse_args()
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     present = locked()
-    everything = resolve([*project["dependencies"], *project["optional-dependencies"]["test"], *BUILD_TOOLS], present)
+    everything = resolve([*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["test"], *BUILD_TOOLS], present)
     build = resolve(BUILD_TOOLS, everything)
-    run = resolve(project["dependencies"], everything) - build
-    fuzz = set(project["optional-dependencies"]["fuzz"])  # exact and without dependencies; only x86_64 could resolve it
-    entries = {pin: present.get(pin) or make_entry(pin) for pin in sorted(everything | fuzz)}
+    run = resolve(PROJECT["dependencies"], everything) - build
+    fuzz = set(PROJECT["optional-dependencies"]["fuzz"])  # exact and without dependencies; only x86_64 could resolve it
+    entries = {pin: make_entry(pin, published(pin), present.get(pin, "")) for pin in sorted(everything | fuzz)}
     write(BUILD, build, entries)
     write(RUN, run, entries)
     write(TEST, everything - build - run, entries)

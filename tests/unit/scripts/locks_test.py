@@ -10,6 +10,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from scripts import lock
+
 ROOT = Path(__file__).resolve().parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
@@ -47,3 +49,38 @@ def test_no_package_is_locked_twice() -> None:
 def test_no_lock_file_names_an_index() -> None:
     for file in ROOT.glob("requirements*.lock"):
         assert "://" not in file.read_text()
+
+
+def test_the_lock_files_were_made_for_the_pythons_of_the_project() -> None:
+    assert PROJECT["project"]["requires-python"] == f">={lock.PYTHONS[0]}"
+    for file in ROOT.glob("requirements*.lock"):
+        assert file.read_text().startswith(lock.HEAD)
+
+
+@pytest.mark.parametrize(
+    ("ending", "is_locked"),
+    [
+        (".tar.gz", True),
+        ("-py2.py3-none-any.whl", True),
+        ("-py3-none-manylinux1_x86_64.whl", True),
+        ("-cp39-abi3-manylinux_2_28_x86_64.whl", True),
+        ("-cp311-abi3-manylinux_2_99_aarch64.whl", True),
+        ("-cp312-cp312-manylinux2014_x86_64.manylinux_2_17_x86_64.whl", True),
+        ("-cp314-cp314-musllinux_1_2_aarch64.whl", True),
+        ("-cp310-cp310-manylinux_2_28_x86_64.whl", False),
+        ("-cp399-abi3-manylinux_2_28_x86_64.whl", False),
+        ("-pp311-pypy311_pp73-manylinux_2_28_x86_64.whl", False),
+        ("-cp313-cp313-macosx_10_13_x86_64.whl", False),
+    ],
+)
+def test_an_entry_has_every_file_that_pip_may_choose(ending: str, is_locked: bool) -> None:
+    entry = lock.make_entry("a==1", {"a-1.zip": "00", f"a-1{ending}": "11"})
+
+    assert ("--hash=sha256:11" in entry) == is_locked
+
+
+def test_a_locked_file_that_has_changed_is_not_accepted() -> None:
+    before = lock.make_entry("a==1", {"a-1.tar.gz": "00"})
+
+    with pytest.raises(SystemExit, match="a==1 with the hash 00"):
+        lock.make_entry("a==1", {"a-1.tar.gz": "11"}, before)
