@@ -36,8 +36,11 @@ class WebCA:
         self.file = directory / f"{name}-ca.pem"
         self._key = private_key(key_name)
         self._name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"{name} CA")])
-        builder = self._builder(self._name, self._key.public_key()).add_extension(
-            x509.BasicConstraints(ca=True, path_length=None), critical=True
+        usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)  # certificates and CRLs
+        builder = (
+            self._builder(self._name, self._key.public_key())
+            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+            .add_extension(usage, critical=True)
         )
         certificate = builder.sign(self._key, hashes.SHA256())
         self.file.write_bytes(certificate.public_bytes(Encoding.PEM))
@@ -61,13 +64,17 @@ class WebCA:
     def _builder(
         self, subject: x509.Name, key: ec.EllipticCurvePublicKey | rsa.RSAPublicKey
     ) -> x509.CertificateBuilder:
-        return x509.CertificateBuilder(
-            issuer_name=self._name,
-            subject_name=subject,
-            public_key=key,
-            serial_number=x509.random_serial_number(),
-            not_valid_before=_START,
-            not_valid_after=_END,
+        return (
+            x509.CertificateBuilder(
+                issuer_name=self._name,
+                subject_name=subject,
+                public_key=key,
+                serial_number=x509.random_serial_number(),
+                not_valid_before=_START,
+                not_valid_after=_END,
+            )
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
 
 
@@ -81,6 +88,7 @@ def _general(host: str) -> x509.GeneralName:
 def client_context(ca: Path | None, identity: Pair | None = None) -> ssl.SSLContext:
     """Create a client context that trusts ``ca`` (None: every server) and presents ``identity``."""
     context = ssl.create_default_context(cafile=ca) if ca else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
     if ca is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
