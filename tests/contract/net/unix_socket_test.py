@@ -5,6 +5,7 @@ import errno
 import os
 import socket
 import stat
+import tempfile
 import threading
 from pathlib import Path
 
@@ -56,14 +57,21 @@ def test_another_file_is_not_replaced(tmp_path: Path) -> None:
     assert path.read_text() == "precious"
 
 
-@pytest.mark.skipif(os.getuid() == 0, reason="root can change the owner of a file")
-def test_a_failed_change_of_owner_leaves_no_socket(tmp_path: Path) -> None:
-    path = tmp_path / "s"
+def test_a_failed_change_of_owner_leaves_no_socket() -> None:
+    me = os.geteuid()
+    os.seteuid(me or 1)  # root can change the owner of any file
+    try:
+        with tempfile.TemporaryDirectory() as directory:
+            path = Path(directory, "s")
+            unix_socket.bound(UnixSocket(path))[0].close()  # so only the owner can be refused
+            path.unlink()
 
-    with pytest.raises(PermissionError):
-        unix_socket.bound(UnixSocket(path, user=0))
+            with pytest.raises(PermissionError):
+                unix_socket.bound(UnixSocket(path, user=0))
 
-    assert not path.exists()
+            assert not path.exists()
+    finally:
+        os.seteuid(me)
 
 
 def test_a_listener_removes_only_its_own_socket(tmp_path: Path) -> None:
