@@ -4,28 +4,7 @@
 # As root it installs missing Debian packages; otherwise it prints the command.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-say() { printf '==> %s\n' "$*" >&2; }
-
-need_packages() { # PACKAGE...
-    if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
-        say "missing: $*. Install with:  sudo apt-get update && sudo apt-get install -y --no-install-recommends $*"
-        exit 1
-    fi
-    local service absent=()
-    for service in prometheus nginx haproxy postgresql mosquitto etcd; do
-        [ -e "/etc/init.d/$service" ] || absent+=("$service")
-    done
-    say "installing Debian packages: $*"
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
-    for service in "${absent[@]}"; do # tests start their own on loopback; most of Debian's services listen everywhere
-        if [ -e "/etc/init.d/$service" ]; then
-            invoke-rc.d --quiet "$service" stop
-            update-rc.d "$service" disable
-        fi
-    done
-}
+source scripts/packages.sh
 
 pythons=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml | xargs)
 

@@ -12,6 +12,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
+from tests import skips
 from tests.testkit import seeds
 from tests.testkit.processes.cluster import Cluster
 from tests.testkit.processes.preloaded import Templates
@@ -49,7 +50,12 @@ settings.register_profile(
 settings.load_profile("steady")
 
 
-def pytest_configure() -> None:
+def pytest_addoption(parser: pytest.Parser) -> None:
+    skips.add_option(parser)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(skips.Skips(config))
     gc.set_threshold(20_000)  # each full collection scans all modules and thousands of tests
     os.environ["SSL_CERT_FILE"] = os.devnull  # no test needs public roots, which aiohttp parses twice in every server
     # By default, structlog draws a traceback with rich, which blocks the event loop for seconds.
@@ -98,7 +104,7 @@ def hashicorp(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
     program = shutil.which("vault")
     if program is None:
-        pytest.skip("HashiCorp Vault is not on the PATH; .ci/run shows how to install it")
+        pytest.skip("HashiCorp Vault is not on the PATH")
     with in_memory(tmp_path_factory.mktemp("hashicorp"), program) as server:
         yield server
 

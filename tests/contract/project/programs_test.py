@@ -1,0 +1,155 @@
+"""``scripts/test`` gets the programs that tests need. These tests run it on a machine with a fake apt."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[3]
+BASICS = ("bash", "cat", "chmod", "dirname", "find", "mkdir", "nproc", "sed", "touch")
+NEW_PROGRAM = 'mkdir -p "${new%/*}" && touch "$new" && chmod +x "$new"'
+FAKES = {
+    "bin/id": 'echo "$USER_ID"',
+    "bin/python": 'echo "pytest ran. $TEST_ADVICE"',
+    "bin/apt-cache": '[ "$2" = "$UNKNOWN" ] && echo "  Candidate: (none)" || echo "  Candidate: 1.0"',
+    "bin/apt-get": f"""
+echo "apt-get $1" >>"$HOME/calls"
+[ -z "$OFFLINE" ] || exit 100
+for word; do
+    case $word in
+        DPkg::Path=*) (PATH=${{word#*=}} && command -v invoke-rc.d) >"$HOME/helper" ;;
+        nginx | chromium) new=$HOME/bin/$word && {NEW_PROGRAM} ;;
+    esac
+done""",
+    "bin/micromamba": f"""
+echo micromamba >>"$HOME/calls"
+[ -z "$OFFLINE" ] && new=$5/bin/vault && {NEW_PROGRAM}""",
+    "scripts/consul": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/consul/usr/bin/consul && {NEW_PROGRAM}',
+    "scripts/environment.sh": 'set -euo pipefail; cd "$HOME"; source scripts/packages.sh',
+}
+
+
+class Machine:
+    """A copy of the scripts, whose tests need only nginx and Chromium."""
+
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        (home / "bin").mkdir()
+        (home / "scripts").mkdir()
+        (home / "scripts/no-services").symlink_to(ROOT / "scripts/no-services")
+        for name in ("test", "apt-install", "packages.sh", "programs.sh"):
+            shutil.copy(ROOT / "scripts" / name, home / "scripts")
+        programs = home / "scripts/programs.sh"
+        settings = 'test_packages=(chromium:chromium "nginx:$HOME/b*/nginx")\n'
+        programs.write_text(programs.read_text() + settings)
+        for name in BASICS:
+            (home / "bin" / name).symlink_to(shutil.which(name))
+        for name, text in FAKES.items():
+            (home / name).write_text(f"#!/bin/sh\n{text}\n")
+            (home / name).chmod(0o755)
+
+    def test(self, *arguments: str, **variables: str) -> tuple[str, list[str]]:
+        """Run ``scripts/test``; return its advice, and the calls of installers."""
+        calls = self.home / "calls"
+        calls.write_text("")
+        environ = {"HOME": str(self.home), "PATH": f"{self.home}/bin", "USER_ID": "0", **variables}
+        command = [self.home / "scripts/test", *arguments]
+        done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
+        assert done.stdout.startswith("pytest ran."), done.stderr
+        advice = done.stdout.removeprefix("pytest ran.").strip().replace(f"{self.home}/", "")
+        return advice, calls.read_text().splitlines()
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Machine:
+    return Machine(tmp_path)
+
+
+@pytest.mark.parametrize("arguments", [(), ("e2e",), ("unit", "tests/fault/")])
+def test_root_gets_all_programs_once(machine: Machine, arguments: tuple[str, ...]) -> None:
+    assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", "micromamba"])
+    assert (machine.home / "helper").read_text() == f"{machine.home}/scripts/no-services/invoke-rc.d\n"
+    assert machine.test(*arguments) == ("", [])
+
+
+@pytest.mark.parametrize("argument", ["unit", "sim", "tests/e2e/page_test.py", "--no-install", "--collect-only"])
+def test_a_small_run_installs_nothing(machine: Machine, argument: str) -> None:
+    advice, calls = machine.test(argument)
+
+    assert not calls
+    assert "    scripts/apt-install chromium nginx\n" in advice
+
+
+def test_another_user_gets_the_commands(machine: Machine) -> None:
+    advice, calls = machine.test(USER_ID="1000")
+
+    assert not calls
+    assert "    sudo scripts/apt-install chromium nginx\n    scripts/consul\n    micromamba create " in advice
+
+
+def test_a_machine_without_apt_gets_the_names(machine: Machine) -> None:
+    (machine.home / "bin/apt-get").unlink()
+
+    advice, calls = machine.test()
+
+    assert calls == ["micromamba"]
+    assert "packages for: chromium nginx" in advice
+
+
+def test_an_unknown_package_does_not_keep_the_others_away(machine: Machine) -> None:
+    advice, _ = machine.test(UNKNOWN="chromium")
+
+    assert advice.splitlines()[1:] == ["    scripts/apt-install chromium"]
+
+
+def test_a_failed_attempt_is_repeated_only_in_ci_or_after_a_day(machine: Machine) -> None:
+    advice, calls = machine.test(OFFLINE="yes")
+
+    assert len(advice.splitlines()) == 4
+    assert machine.test(OFFLINE="yes") == (advice, [])
+    assert machine.test("--fail-on-skip", OFFLINE="yes") == (advice, calls)
+    os.utime(machine.home / ".cache/caserver/missing-programs", (0, 0))
+    assert machine.test() == ("", calls)
+
+
+@pytest.mark.parametrize(
+    ("command", "passed_on"),
+    [
+        ("invoke-rc.d nginx start", ""),
+        ("deb-systemd-invoke restart nginx.service", ""),
+        ("pg_createcluster 15 main", ""),
+        ("update-rc.d postgresql defaults 19 21", "postgresql defaults-disabled"),
+        ("update-rc.d -f nginx remove", "-f nginx remove"),
+        ("deb-systemd-helper --user enable a.socket", "--user update-state a.socket"),
+        ("deb-systemd-helper --quiet was-enabled a.service", "--quiet was-enabled a.service"),
+    ],
+)
+def test_a_package_can_neither_start_nor_enable_a_service(tmp_path: Path, command: str, passed_on: str) -> None:
+    real = tmp_path / command.split(maxsplit=1)[0]
+    real.write_text('#!/bin/sh\necho "$@"\n')
+    real.chmod(0o755)
+
+    output = subprocess.check_output(["/bin/sh", "-c", command], env={"PATH": f"{ROOT}/scripts/no-services:{tmp_path}"})
+
+    assert output.decode().strip() == passed_on
+
+
+@pytest.mark.parametrize(("version", "said"), [("3.10", "is Python 3.10.1."), ("", "is no Python that runs.")])
+def test_an_unsuitable_python_is_refused(tmp_path: Path, version: str, said: str) -> None:
+    python = tmp_path / "python"
+    if version:
+        python.write_text(f'#!/bin/sh\n[ "$1" = -V ] && echo Python {version}.1 || echo {version}\n')
+        python.chmod(0o755)
+    shutil.copytree(ROOT / "scripts", tmp_path / "scripts", ignore=shutil.ignore_patterns("*.py", "__pycache__"))
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    environ = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "PYTHON": str(python)}
+
+    done = subprocess.run([tmp_path / "scripts/check"], env=environ, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 1
+    assert f"PYTHON={python} {said} Choose one of 3.11, 3.12" in done.stderr
