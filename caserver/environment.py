@@ -165,11 +165,35 @@ def release() -> str:
         return "unknown"
 
 
+def shielded(event: Awaitable[T]) -> asyncio.Future[T]:
+    """Return a future that ends like ``event``, and can be cancelled without it.
+
+    From Python 3.14 on, ``asyncio.shield`` logs a later exception of ``event`` as an error, even if its owner handles it.
+    """
+    inner = asyncio.ensure_future(event)
+    if inner.done():
+        return inner
+    outer: asyncio.Future[T] = inner.get_loop().create_future()
+
+    def pass_on(_: object) -> None:
+        error = None if inner.cancelled() else inner.exception()
+        if inner.cancelled() or outer.cancelled():
+            outer.cancel()
+        elif error is not None:
+            outer.set_exception(error)
+        else:
+            outer.set_result(inner.result())
+
+    inner.add_done_callback(pass_on)
+    outer.add_done_callback(lambda _: inner.remove_done_callback(pass_on))
+    return outer
+
+
 async def first(*awaitables: Awaitable[object]) -> asyncio.Future[Any]:
     """Wait for the first of several events and return its future; the others are cancelled and awaited.
 
     If several end at once, the earliest argument wins. Raises the exception of any that failed. An argument that must
-    survive needs ``asyncio.shield``.
+    survive needs ``shielded``.
     """
     futures = [asyncio.ensure_future(each) for each in awaitables]
     try:

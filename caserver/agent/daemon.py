@@ -37,7 +37,7 @@ from caserver.agent.supervision import Supervisor
 from caserver.api.serving.server import ApiServer
 from caserver.config.agent_config import AgentConfig
 from caserver.config.listener_tls import check_files
-from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, ThreadWorkers, first
+from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, ThreadWorkers, first, shielded
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.net.descriptors import Shares, raise_limit
 from caserver.net.service_manager import notify, release_reloads
@@ -109,7 +109,7 @@ class _Agent:
             collect_garbage_rarely()
             try:
                 ends = (self._stopping.wait(), log.changed(is_removed, seen=False))
-                await first(*ends, asyncio.shield(log.fatal), asyncio.shield(self._supervisor.failed))
+                await first(*ends, shielded(log.fatal), shielded(self._supervisor.failed))
             except Exception as exc:  # noqa: BLE001 - any failure of the log or of background work ends the agent
                 self._failed = True
                 _log.error("the agent stops, it cannot continue", reason=explain(exc))

@@ -16,7 +16,7 @@ from msgspec.structs import fields, replace
 from caserver.agent.endpoints import Endpoints, read_endpoints, tls_stamp
 from caserver.api.documents.agent import KeptSetting, Reloaded
 from caserver.config.agent_config import AgentConfig, ConnectSettings
-from caserver.environment import Clock, Workers
+from caserver.environment import Clock, Workers, shielded
 from caserver.errors import InvalidConfig, ReloadFailed
 from caserver.internode.keyring import Keyring
 from caserver.pki.certificates import format_time
@@ -80,7 +80,7 @@ class Reloading:
 
     async def reload(self) -> Reloaded:
         """Apply changed settings; ReloadFailed names every fault, and then nothing changed."""
-        apply, initialized = await asyncio.shield(self._started)
+        apply, initialized = await shielded(self._started)
         async with self._one_at_a_time:
             try:
                 config, found, endpoints = await self._workers.run(self._checked, initialized())
@@ -98,7 +98,7 @@ class Reloading:
 
     async def keep_certificate(self) -> None:
         """Renew the certificate of HTTPS, or follow its files, until cancelled. It reads no configuration file."""
-        apply, _ = await asyncio.shield(self._started)
+        apply, _ = await shielded(self._started)
         while True:
             await self._clock.sleep(TLS_CHECK)
             async with self._one_at_a_time:

@@ -12,7 +12,7 @@ import structlog
 
 from caserver.audit.chain import record
 from caserver.audit.file import AuditFile
-from caserver.environment import Clock, Workers, within
+from caserver.environment import Clock, Workers, shielded, within
 from caserver.errors import Unavailable
 
 HELD_MAX = 20_000  # waiting records
@@ -56,7 +56,7 @@ class Trail:
 
     async def written(self) -> None:
         """Wait until all lines are in the file; Unavailable if they cannot be written."""
-        fault = self.fault or await asyncio.shield(self._written)
+        fault = self.fault or await shielded(self._written)
         if fault is not None:
             raise Unavailable(fault)
 
@@ -93,7 +93,7 @@ class Trail:
         written, self._written = self._written, asyncio.Future[str | None]()
         writing = self._writing = asyncio.ensure_future(self._workers.run(self._file.write, self._batch))
         with contextlib.suppress(OSError):  # TimeoutError is one, too
-            await within(self._clock, STALLED, asyncio.shield(writing))
+            await within(self._clock, STALLED, shielded(writing))
         if not writing.done():
             self._fail(written, f"no line was written for {STALLED:g} s: the disk hangs")
             await asyncio.wait((writing,))

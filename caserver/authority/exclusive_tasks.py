@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-from caserver.environment import Clock, first, within
+from caserver.environment import Clock, first, shielded, within
 from caserver.errors import CommitFailed, ProviderUnavailable
 from caserver.raft.ports import Leadership
 from caserver.state.log import Log
@@ -37,7 +37,7 @@ class ExclusiveTasks:
         task = asyncio.get_running_loop().create_task(self._run(work, provider_timeout))
         self._tasks.add(task)
         task.add_done_callback(self._ended)
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     async def at_provider(self, call: Awaitable[T]) -> T:
         """Await a provider call of the running task.

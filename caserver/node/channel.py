@@ -25,6 +25,7 @@ import structlog
 from aiohttp import hdrs, web
 
 from caserver.acl.permissions import Caller
+from caserver.environment import shielded
 from caserver.errors import CaserverError, CommitUnknown, InvalidRequest, NotLeader, Unavailable
 from caserver.internode.identity import NodeIdentity, certified_name
 from caserver.net.host_port import host_port
@@ -209,7 +210,7 @@ class Channel:
             opening = None
         if opening is None:
             opening = self._links[node] = asyncio.get_running_loop().create_task(self._connect(node))
-        return await asyncio.shield(opening)
+        return await shielded(opening)
 
     async def _connect(self, node: str) -> _Link:
         if (address := self._address_of(node)) is None:

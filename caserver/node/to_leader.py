@@ -17,7 +17,7 @@ import msgspec
 
 from caserver.acl.permissions import Caller
 from caserver.backoff import Backoff
-from caserver.environment import Clock, Entropy, first, wait_at_most, within
+from caserver.environment import Clock, Entropy, first, shielded, wait_at_most, within
 from caserver.errors import (
     CaserverError,
     CommitFailed,
@@ -179,7 +179,7 @@ class LeaderClient:
             task = asyncio.get_running_loop().create_task(self._round(request, until))
             task.add_done_callback(_retrieve)
             self._rounds[request.consistent] = task
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     async def _round(self, request: ReadIndex, until: float) -> Answer:
         async with self._round_locks[request.consistent]:
@@ -224,7 +224,7 @@ class LeaderClient:
         send = asyncio.ensure_future(self._hop.send(leader, frame, request.operation.timeout))
         try:
             # most answers arrive before it is necessary to watch the log
-            await wait_at_most(self._clock, _REROUTE_AFTER, asyncio.shield(send))
+            await wait_at_most(self._clock, _REROUTE_AFTER, shielded(send))
             if not send.done() and await first(send, self._log.changed(route, seen)) is not send:
                 raise CommitUnknown(f"{leader} lost the leadership before it answered")
             return self._decode(leader, frame, send.result())

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from caserver.environment import first, within
+from caserver.environment import first, shielded, within
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 
@@ -60,9 +60,34 @@ async def test_cancelling_the_wait_cancels_every_event() -> None:
 
 async def test_a_shielded_event_survives() -> None:
     event = asyncio.get_running_loop().create_future()
-    await first(asyncio.sleep(0), asyncio.shield(event))
+    await first(asyncio.sleep(0), shielded(event))
 
     assert not event.done()
+
+
+async def test_a_shield_ends_like_its_event() -> None:
+    events = [asyncio.get_running_loop().create_future() for _ in range(3)]
+    shields = [shielded(each) for each in events]
+    events[0].set_result(1)
+    events[1].set_exception(error := OSError())
+    events[2].cancel()
+    await asyncio.wait(shields)
+
+    assert (shields[0].result(), shields[1].exception(), shields[2].cancelled()) == (1, error, True)
+
+
+@pytest.mark.parametrize("is_at_once", [True, False])
+async def test_a_failure_behind_a_cancelled_shield_is_left_to_its_owner(is_at_once: bool) -> None:
+    loop, logged = asyncio.get_running_loop(), []
+    loop.set_exception_handler(lambda _, context: logged.append(context))
+    event = loop.create_future()
+    shielded(event).cancel()
+    if not is_at_once:
+        await settle()
+    event.set_exception(error := OSError())
+    await settle()
+
+    assert (event.exception(), logged) == (error, [])
 
 
 async def test_a_timeout_passes_on_the_given_clock() -> None:

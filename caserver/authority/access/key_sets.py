@@ -14,7 +14,7 @@ import structlog
 from immutables import Map
 from msgspec import Struct
 
-from caserver.environment import Clock, first, wait_at_most
+from caserver.environment import Clock, first, shielded, wait_at_most
 from caserver.pki import tls
 from caserver.pki.jws import VerifyingKey, keys_of_set
 from caserver.raft.ports import Leadership
@@ -113,7 +113,7 @@ class KeySets:
         """Wait for one fetch, which all callers share."""
         if known.fetching is None:
             known.fetching = asyncio.ensure_future(self._refresh(source, known))
-        await asyncio.shield(known.fetching)
+        await shielded(known.fetching)
 
     async def _refresh(self, source: Source, known: _Known) -> None:
         try:
