@@ -23,13 +23,14 @@ from caserver.net import unix_socket
 from caserver.net.acceptor import Acceptor
 from caserver.net.open_connections import OpenConnections, client_address
 from caserver.net.throttle import Throttle
-from caserver.net.tls_memory import READ_BYTES, NarrowTLS, return_free_memory
+from caserver.net.tls_memory import READ_BYTES, NarrowTLS, can_narrow, return_free_memory
 from caserver.net.unix_socket import UnixSocket
 
 OPENING_SECONDS = 10.0
 GRACE_SECONDS = 1.0
 MANY = 64  # connections or overlapping handshakes; the memory of fewer is not worth any processor time
 _BACKLOG = 1024
+_CAN_NARROW = can_narrow()  # a later Python may change the private parts of asyncio
 _READ_BYTES = 64 << 10
 _RETURN_SECONDS = 1.0  # between two returns of memory
 
@@ -80,8 +81,13 @@ class Listening:
         connection: Callable[[], Protocol],
         limits: Limits,
         tls: SSLContext | None,
+        narrow: bool = _CAN_NARROW,
     ) -> None:
-        """``address`` is a Unix socket, or host and port (0 for a free one); ``connection`` creates the protocol of a connection."""
+        """``address`` is a Unix socket, or host and port (0 for a free one); ``connection`` creates the protocol of a connection.
+
+        Without ``narrow``, TLS uses only the public interface of asyncio, and 256 KiB more for each connection.
+        """
+        self._narrow = narrow
         self._address = address
         self._inode: unix_socket.Inode | None = None  # of a bound Unix socket
         self._connection, self._limits, self._tls = connection, limits, tls
@@ -203,6 +209,9 @@ class Listening:
         if self._tls is None:
             plain, _ = await loop.connect_accepted_socket(lambda: protocol, connection)
             return plain, False
+        if not self._narrow:
+            wide, _ = await loop.connect_accepted_socket(lambda: protocol, connection, ssl=self._tls)
+            return wide, bool(wide.get_extra_info("peercert"))
         shaken: asyncio.Future[None] = loop.create_future()
         narrow = NarrowTLS(protocol, self._tls, shaken, self._buffer)
         narrow.is_one_of_many = self.count > MANY

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from asyncio import sslproto
 from contextlib import suppress
 from ssl import MemoryBIO, SSLContext, SSLObject, SSLWantReadError
@@ -54,6 +55,21 @@ class NarrowTLS(sslproto.SSLProtocol):
             self._write_buffer_size = len(rest)
             self._transport.write(b"".join(records))
         super()._do_write()  # type: ignore[misc]
+
+
+def can_narrow(base: type = sslproto.SSLProtocol) -> bool:
+    """Return whether asyncio still has the constructor and the private names that ``NarrowTLS`` relies on."""
+    arguments = list(inspect.signature(base).parameters)[:5]
+    used = {name for name in _names_in(NarrowTLS) if name.startswith("_")}
+    return arguments == ["loop", "app_protocol", "sslcontext", "waiter", "server_side"] and (
+        {*used, "max_size"} <= _names_in(base)
+    )
+
+
+def _names_in(owner: type) -> set[str]:
+    """Return the names of the methods and properties of a class, and the names that they mention."""
+    functions = [getattr(member, "fget", member) for member in vars(owner).values()]
+    return {name for each in functions if inspect.isfunction(each) for name in (each.__name__, *each.__code__.co_names)}
 
 
 def return_free_memory() -> None:

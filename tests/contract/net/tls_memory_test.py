@@ -6,6 +6,7 @@ import random
 import socket
 import ssl
 import tracemalloc
+from asyncio import sslproto
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 
@@ -13,7 +14,7 @@ import pytest
 
 from caserver.internode.identity import NodeIdentity
 from caserver.net.listening import MANY, Limits, Listening
-from caserver.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX
+from caserver.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX, can_narrow
 from tests.contract.net.listening_test import KEYRING, until
 
 CLIENT_CONTEXT = NodeIdentity(KEYRING, "n2").client_context()
@@ -77,7 +78,7 @@ class Client:
 
 
 @asynccontextmanager
-async def connections(count, *, others=0) -> AsyncIterator[list[tuple[Client, Served]]]:
+async def connections(count, *, others=0, **options) -> AsyncIterator[list[tuple[Client, Served]]]:
     """Open TLS connections, after others that stay silent."""
     served = []
 
@@ -86,7 +87,7 @@ async def connections(count, *, others=0) -> AsyncIterator[list[tuple[Client, Se
         return served[-1]
 
     context = NodeIdentity(KEYRING, "n1").server_context()
-    listener = Listening(("127.0.0.1", 0), connection=connection, limits=Limits(1000, 0, 600), tls=context)
+    listener = Listening(("127.0.0.1", 0), connection=connection, limits=Limits(1000, 0, 600), tls=context, **options)
     await listener.start()
     try:
         with ExitStack() as stack:
@@ -162,3 +163,25 @@ async def test_a_slow_reader_of_small_records_holds_back_the_sender_and_loses_no
         served.transport.close()
 
         assert (await client.read(len(sent)))[0] == sent
+
+
+@pytest.mark.parametrize("removed", ["_do_write", "__init__"])
+def test_an_asyncio_with_other_private_parts_is_noticed(removed) -> None:
+    members = {name: each for name, each in vars(sslproto.SSLProtocol).items() if callable(each)}
+
+    assert can_narrow(type("Same", (), members))
+    assert not can_narrow(
+        type(
+            "Changed",
+            (),
+            {name: each for name, each in members.items() if removed not in (name, *each.__code__.co_names)},
+        )
+    )
+
+
+async def test_tls_works_without_the_private_parts_of_asyncio() -> None:
+    data = random.randbytes(5000)
+    async with connections(1, others=MANY, narrow=False) as [(client, served)]:
+        served.transport.write(data)
+
+        assert await client.read(len(data)) == (data, len(data))
