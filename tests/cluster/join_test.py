@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from caserver.cli import main
 from caserver.client import Client, ClientError, ClientSettings
 from caserver.client.authorities import Authorities
+from caserver.client.files import DRAFT
 from caserver.client.host_keys import new_key
 from caserver.client.join_string import read_join
 from caserver.client.runtime import SYSTEM, Runtime
@@ -180,7 +181,8 @@ def test_one_line_joins_a_host_which_restarts_without_the_file(single, tmp_path,
 
     state = tmp_path / "host/state"
     assert {each.stat().st_mode & 0o77 for each in (state, *state.iterdir())} == {0}
-    assert sorted(files(state)) == ["host.key", "joined.json", "state"]
+    # The agent may have been killed while it saved the new leaf.
+    assert sorted(files(state).keys() - {f"state{DRAFT}"}) == ["host.key", "joined.json", "state"]
 
 
 def test_a_new_agent_uses_the_token_of_its_join_and_logs_in_for_a_reload(single, tmp_path):
