@@ -18,6 +18,7 @@ LEAST = 0.1  # lowest cost that a curve shows
 
 COLOURS = {  # on a light and on a dark page
     "caserver": ("#0969da", "#4493f8"),
+    "package": ("#54aeff", "#1f6feb"),
     "Consul": ("#e07bb3", "#a8487f"),
     "OpenBao": ("#e39a5f", "#a85a22"),
     "CFSSL": ("#a3abb4", "#6b737c"),

@@ -41,15 +41,21 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument("--work", choices=WORKS, action="append", help="repeatable; default all")
     command.add_argument("--connections", type=int, nargs="+", default=CONNECTIONS, help="default 1 16 64")
     command.add_argument("--without", choices=PEERS, action="append", default=[], help="leave a peer out; repeatable")
+    command.add_argument(
+        "--package", type=Path, metavar="PROGRAM", help="also measure this caserver of scripts/package"
+    )
     command.add_argument("--json", type=Path, metavar="FILE", help="write the results")
     command.add_argument("--svg", type=Path, metavar="FILE", help="draw a chart")
 
 
-def start(stack: ExitStack, without: Sequence[str]) -> tuple[list[Target], dict[str, str]]:
+def start(stack: ExitStack, without: Sequence[str], package: Path | None = None) -> tuple[list[Target], dict[str, str]]:
     """Start caserver and the installed peers; return them with their versions."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="caserver-bench-")))
     targets: list[Target] = [stack.enter_context(start_caserver(directory / PRODUCT))]
     versions = {PRODUCT: metadata.version(PRODUCT)}
+    if package:
+        targets.append(stack.enter_context(start_caserver(directory / "package", package.resolve(strict=True))))
+        versions[targets[-1].name] = version_of(str(package))
     for name, peer in PEERS.items():
         program = None if name in without else peer.find()
         if program is None:
@@ -95,7 +101,7 @@ def run(options: argparse.Namespace) -> None:
     cells = list(product(works, options.connections))
     found: dict[Cell, dict[str, list[Measurement]]] = {cell: defaultdict(list) for cell in cells}
     with ExitStack() as stack:
-        targets, versions = start(stack, options.without)
+        targets, versions = start(stack, options.without, options.package)
         say("warm-up")
         list(one_round(targets, product(works, [max(options.connections)]), 1))
         for number in range(options.rounds):

@@ -199,15 +199,16 @@ class Signer:
 
 
 @contextmanager
-def start_caserver(directory: Path) -> Iterator[Mesh]:
-    """Start three durable servers with ACLs and audit trails, without a limit of CSRs."""
+def start_caserver(directory: Path, program: Path | None = None) -> Iterator[Mesh]:
+    """Start three durable servers with ACLs and audit trails, without a limit of CSRs. ``program``: of a package."""
     settings = {"performance": {"raft_multiplier": 3}, "log_level": "WARN", "acl": ACL_SETTINGS}
     settings["limits"] = {"http_max_conns_per_client": 0}
     with Cluster(directory, settings=settings, connect={"ca_config": {"csr_max_per_second": 0}}) as cluster:
         for node in cluster:
             node.extra = ["-hcl", f'audit {{ file = "{directory}/{node.name}-audit.log" }}']
+            node.program = program
         cluster.start_ready()
-        yield Mesh("caserver", cluster, signs=True)
+        yield Mesh("package" if program else "caserver", cluster, signs=True)
 
 
 @contextmanager

@@ -144,6 +144,7 @@ class Node:
     address: str = LOOPBACK
     prefix: list[str] = field(default_factory=list)  # a command that runs the server, such as nsenter
     module: list[str] = field(default_factory=lambda: ["caserver"])  # what Python runs
+    program: Path | None = None  # an installed caserver that runs instead
     tls: ssl.SSLContext | None = None  # of clients, if ``http_port`` serves HTTPS
 
     @property
@@ -431,7 +432,11 @@ class Cluster:
         """Return the command line of a server."""
         files = [f"-config-file={file}" for file in (node.config_file, *self._extra_files)]
         mode = ["-dev"] if self._dev else []
-        return [*node.prefix, *agent_command("agent", *mode, *files, *node.extra, module=node.module)]
+        words = ("agent", *mode, *files, *node.extra)
+        command = (
+            dies_with_us([str(node.program), *words]) if node.program else agent_command(*words, module=node.module)
+        )
+        return [*node.prefix, *command]
 
     def start(self, *nodes: Node) -> None:
         """Start the given servers, by default all, without waiting."""
