@@ -2,6 +2,7 @@
 
 # Each Debian package, with a command or a file that shows its presence.
 test_packages=(
+    binutils:readelf
     chromium:chromium
     curl:curl
     default-jdk-headless:javac

@@ -27,6 +27,7 @@ LONGEST = (
     "fault/vault_errors",
     "contract/authority/vault_rotation",
     "e2e/production",
+    "e2e/packages",
     "e2e/page",
     "cluster/upgrade",
     "fault/vault_kill",

@@ -1,7 +1,8 @@
 """Throw-away Linux hosts on one network, each with a real systemd as process 1.
 
 A host is a container: it has its own namespaces, a new cgroup, and a root directory in memory. It sees ``/usr`` and
-``/etc`` of the machine through overlays, and no other file of it. All hosts share one ``/opt``.
+``/etc`` of the machine and its list of packages through overlays, and no other file of it. All hosts share one ``/opt``.
+With ``TEST_TREE``, these files come from that directory instead, such as another Debian made by debootstrap.
 
 A keeper process owns network, files and cgroups. It removes them when its input ends, so also after a killed test.
 """
@@ -21,6 +22,7 @@ from pathlib import Path
 from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import ROOT, wait_for
 
+TREE = Path(os.environ.get("TEST_TREE", "/"))
 SYSTEMD = "/usr/lib/systemd/systemd"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # No other unit exists on a host, so nothing loads modules, sets kernel variables or cleans directories.
@@ -37,25 +39,25 @@ _DROPPED = (
 )
 _CONFINED = ("setpriv", "--bounding-set", _DROPPED, "env", "-i", f"PATH={PATH}")
 
-# Both scripts run in the directory of a host. $1 is its name.
+# Both scripts run in the directory of a host. $1 is its name, and $2 the tree.
 _CREATE = f"""
 umask 022
 mkdir -p root ../opt && cd root
-mkdir -p dev etc home opt proc run sys usr var/cache var/lib/nginx var/log/nginx var/log/journal
+mkdir -p dev etc home opt proc run sys usr var/cache/apt var/lib/apt var/lib/dpkg var/lib/nginx var/log/apt var/log/nginx var/log/journal
 mkdir -m 700 root
 mkdir -m 1777 tmp var/tmp
 ln -s ../run var/run
 for name in bin sbin lib lib64; do ln -s usr/$name $name; done
-for name in usr etc; do
-    mkdir ../$name.upper ../$name.work
-    mount -t overlay -o lowerdir=/$name,upperdir=../$name.upper,workdir=../$name.work overlay $name
+for name in usr etc var/lib/dpkg; do
+    mkdir -p ../$name.upper ../$name.work
+    mount -t overlay -o lowerdir="$2"/$name,upperdir=../$name.upper,workdir=../$name.work overlay $name
 done
 mount --bind ../../opt opt
 for name in etc/systemd usr/local usr/lib/systemd/system usr/lib/systemd/system-generators; do
     mount -t tmpfs -o mode=755 empty $name
 done
 mkdir -p etc/systemd/system/sysinit.target.wants usr/local/bin
-for name in {" ".join(UNITS)}; do cp /usr/lib/systemd/system/$name usr/lib/systemd/system/; done
+for name in {" ".join(UNITS)}; do cp "$2"/usr/lib/systemd/system/$name usr/lib/systemd/system/; done
 ln -s /usr/lib/systemd/system/systemd-journald.service etc/systemd/system/sysinit.target.wants/
 rm -f etc/hostname etc/hosts etc/machine-id etc/resolv.conf
 echo $1 > etc/hostname
@@ -86,7 +88,8 @@ exec {" ".join(_CONFINED)} container=caserver-test {SYSTEMD} --unit=multi-user.t
 
 def unavailable() -> str | None:
     """Return why hosts cannot run here; None if they can."""
-    missing = [name for name in (SYSTEMD, "nginx", "curl", "useradd") if shutil.which(name, path=PATH) is None]
+    path = ":".join(f"{TREE}{each}" for each in (*PATH.split(":"), Path(SYSTEMD).parent))
+    missing = [name for name in ("systemd", "nginx", "curl", "useradd") if shutil.which(name, path=path) is None]
     if missing:
         return f"not installed: {', '.join(missing)}"
     if "overlay" not in Path("/proc/filesystems").read_text().split():
@@ -171,7 +174,7 @@ class _Container:
         self._unshare: subprocess.Popen[str] | None = None
         self._pid = 0
         directory.mkdir()
-        subprocess.run(["sh", "-ec", _CREATE, "-", directory.name], cwd=directory, stdout=sys.stderr, check=True)
+        subprocess.run(["sh", "-ec", _CREATE, "-", directory.name, TREE], cwd=directory, stdout=sys.stderr, check=True)
 
     def start(self) -> int:
         """Return the process ID of systemd, once it takes commands."""

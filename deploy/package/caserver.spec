@@ -1,0 +1,33 @@
+# scripts/package stages the files. rpm must not strip or compile them, nor offer their libraries to other packages.
+%global __os_install_post %{nil}
+%global _build_id_links none
+
+Name: caserver
+Version: @VERSION@
+Release: @REVISION@
+Summary: Replicated certificate authority for service meshes
+License: LicenseRef-None
+AutoReqProv: no
+Requires: libc.so.6(GLIBC_@GLIBC@)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()(64bit)
+Requires: coreutils, findutils, grep
+Recommends: ca-certificates
+
+%description
+The server, the workload agent and the command line, with their own Python.
+The package starts nothing; see "caserver help".
+
+%install
+cp -a %{staged}/usr %{buildroot}/
+
+# Only after the transaction are the files of the former version gone.
+%posttrans
+/usr/lib/caserver/package/releases.sh activate
+
+%preun
+[ "$1" -ne 0 ] || /usr/lib/caserver/package/releases.sh remove
+
+%files
+%defattr(-, root, root, -)
+/usr/bin/caserver
+/usr/lib/caserver
+/usr/share/doc/caserver

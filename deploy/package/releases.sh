@@ -1,0 +1,55 @@
+#!/bin/sh
+# Run by the .deb and the .rpm: releases.sh activate|remove
+#
+# Python loads modules while it runs, and a package manager replaces them during an upgrade. So no process runs from
+# the files of the package. Each installation gets a directory of hard links to them, which stays while it is in use.
+set -eu
+umask 022
+cd -P "$(dirname "$0")/.."
+
+is_in_use() { # DIRECTORY
+    find /proc/[0-9]*/exe -maxdepth 0 -lname "$PWD/$1/*" 2>/dev/null | grep -q .
+}
+
+activate() {
+    # The current release stays until the next upgrade, because a process may be starting from it right now.
+    current=$(readlink current || true)
+    for old in release.*; do
+        if [ "$old" != "$current" ] && ! is_in_use "$old"; then
+            rm -rf "$old"
+        fi
+    done
+    new=$(mktemp -d release.XXXXXX)
+    new=${new#./}
+    cp -al package/. "$new" 2>/dev/null || cp -a --remove-destination package/. "$new"
+    sync -f "$new"
+    ln -sfn "$new" current.new
+    mv -T current.new current
+    for unit in $(units); do
+        if systemctl -q is-active "$unit"; then
+            echo "$unit still runs the former release. Run \`systemctl restart $unit\`, on one server at a time."
+        fi
+    done
+}
+
+units() { # those that run the program of this package
+    for unit in caserver caserver-workload; do
+        if [ -d /run/systemd/system ] && systemctl show -p ExecStart "$unit" | grep -qF "path=${PWD%/lib/caserver}/bin/caserver "; then
+            echo "$unit"
+        fi
+    done
+}
+
+remove() {
+    for unit in $(units); do
+        systemctl -q disable --now "$unit"
+        echo "$unit is stopped. Its keys, settings and data stay in /etc/caserver and /var/lib/caserver*."
+        echo "After a new installation, start it with \`systemctl enable --now $unit\`, or erase it with \`caserver uninstall -erase\`."
+    done
+    rm -rf current current.new release.*
+}
+
+case ${1:-} in
+    activate | remove) "$1" ;;
+    *) echo "usage: releases.sh activate|remove" >&2 && exit 2 ;;
+esac

@@ -1,0 +1,1 @@
+"""Builds the packages of ``scripts/package``."""

@@ -1,0 +1,115 @@
+"""Packs a release as a .deb, an .rpm and an archive, with the tools of each format."""
+
+from __future__ import annotations
+
+import hashlib
+import platform
+import re
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+from scripts.packager.elf import GLIBC
+from scripts.packager.release import BUNDLED
+from scripts.packager.tools import FILES, run
+
+_DEBIAN_NAMES = {"x86_64": "amd64", "aarch64": "arm64"}
+_RELEASES = "/usr/lib/caserver/package/releases.sh"
+# dpkg also runs postinst after a removal or an upgrade has failed.
+_SCRIPTS = {"postinst": f"exec {_RELEASES} activate", "prerm": f'[ "$1" != remove ] || exec {_RELEASES} remove'}
+
+
+@dataclass(frozen=True, slots=True)
+class Packer:
+    """Writes the packages of ``release`` into ``out``. ``revision`` counts the builds of one version."""
+
+    release: Path
+    version: str
+    revision: int
+    out: Path
+    scratch: Path
+    compress: bool = True
+
+    def deb(self) -> Path:
+        """Return the new package for Debian and Ubuntu."""
+        staged, architecture = self._stage("deb"), _DEBIAN_NAMES[platform.machine()]
+        files = [each for each in sorted(staged.rglob("*")) if each.is_file()]
+        sums = "".join(f"{_digest(each, 'md5')}  {each.relative_to(staged)}\n" for each in files)
+        size = sum(each.stat().st_size for each in files) // 1024
+        control = staged / "DEBIAN"
+        control.mkdir()
+        (control / "md5sums").write_text(sums)  # for `dpkg --verify`
+        (control / "control").write_text(self._filled("control", ARCHITECTURE=architecture, KIB=str(size)))
+        for name, line in _SCRIPTS.items():
+            (control / name).write_text(f"#!/bin/sh\n{line}\n")
+            (control / name).chmod(0o755)
+        file = self.out / f"caserver_{self.version}-{self.revision}_{architecture}.deb"
+        method = "xz" if self.compress else "none"  # the dpkg of Debian 11 lacks zstd
+        run("dpkg-deb", "--root-owner-group", f"-Z{method}", "--build", staged, file)
+        return file
+
+    def rpm(self) -> Path:
+        """Return the new package for RHEL, Fedora and SUSE."""
+        spec = self.scratch / "caserver.spec"
+        spec.write_text(self._filled(spec.name))
+        file = self.out / f"caserver-{self.version}-{self.revision}.{platform.machine()}.rpm"
+        macros = {
+            "_topdir": self.scratch / "rpmbuild",
+            "_rpmdir": self.out,
+            "_rpmfilename": file.name,
+            "_buildhost": "localhost",
+            "_binary_payload": "w6.xzdio" if self.compress else "w0.gzdio",
+            "staged": self._stage("rpm"),
+        }
+        run("rpmbuild", "-bb", "--quiet", *(f"--define={name} {value}" for name, value in macros.items()), spec)
+        return file
+
+    def archive(self) -> Path:
+        """Return the new archive, to be unpacked in a prefix such as /usr/local.
+
+        The name of its release depends on the content, and the link to it comes last. So unpacking is a safe upgrade.
+        It has no entry for ``bin`` and ``lib``, whose owners and modes must stay.
+        """
+        files = (each for each in sorted(self.release.rglob("*")) if each.is_file())
+        content = "".join(f"{_digest(each)} {each.relative_to(self.release)}\n" for each in files)
+        name = f"{self.version}-{hashlib.sha256(content.encode()).hexdigest()[:12]}"
+        staged = self._copy(self.scratch / "archive", name)
+        (staged / "lib/caserver/current").symlink_to(name)
+        suffix = ".tar.gz" if self.compress else ".tar"
+        file = self.out / f"caserver-{self.version}-{self.revision}-linux-{platform.machine()}{suffix}"
+        options = ("--create", "--auto-compress", "--sort=name", "--owner=root:0", "--group=root:0")
+        members = (f"lib/caserver/{name}", "lib/caserver/current", "bin/caserver")
+        run("tar", *options, f"--file={file}", f"--directory={staged}", *members)
+        return file
+
+    def _copy(self, prefix: Path, name: str) -> Path:
+        shutil.copytree(self.release, prefix / "lib/caserver" / name)
+        _place(FILES / "caserver", prefix / "bin", 0o755)
+        return prefix
+
+    def _stage(self, name: str) -> Path:
+        """Return a new directory with the files of a package."""
+        usr = self._copy(self.scratch / name / "usr", "package")
+        _place(FILES / "releases.sh", usr / "lib/caserver/package", 0o755)
+        _place(self.release / BUNDLED, usr / "share/doc/caserver", 0o644)
+        return usr.parent
+
+    def _filled(self, name: str, **more: str) -> str:
+        values = {"VERSION": self.version, "REVISION": str(self.revision), "GLIBC": GLIBC, **more}
+        return re.sub(r"@([A-Z]+)@", lambda word: values[word[1]], (FILES / name).read_text())
+
+
+def _place(file: Path, directory: Path, mode: int) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    shutil.copyfile(file, directory / file.name).chmod(mode)
+
+
+def _digest(file: Path, algorithm: str = "sha256") -> str:
+    return hashlib.new(algorithm, file.read_bytes(), usedforsecurity=False).hexdigest()
+
+
+def write_checksums(files: list[Path]) -> Path:
+    """Write SHA256SUMS beside the files, for ``sha256sum --check``."""
+    sums = files[0].with_name("SHA256SUMS")
+    sums.write_text("".join(f"{_digest(each)}  {each.name}\n" for each in files))
+    return sums

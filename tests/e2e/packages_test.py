@@ -1,0 +1,201 @@
+"""The packages of ``scripts/package``, built without compression, on hosts with systemd."""
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from scripts.packager import elf, release, runtime
+from scripts.packager.formats import Packer
+from scripts.packager.tools import BuildFailed
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.processes import hosts
+from tests.testkit.processes.cluster import ROOT, wait_for
+
+pytestmark = pytest.mark.timeout(900)
+
+PAGE = "lib/python3.13/site-packages/caserver/ui/index.html"  # a server reads it at the first request
+NEWER = "<!-- newer -->"
+# How to install a file, and how to remove it. The rpm of Debian does not know the libraries of the system.
+WAYS = {
+    "deb": ("apt-get install -y --reinstall --allow-downgrades ./{}", "apt-get purge -y caserver"),
+    "archive": ("tar -C /usr/local -xf {}", None),
+    "rpm": ("rpm --upgrade --nodeps --force {}", "rpm --erase caserver"),
+}
+if Path("/") != hosts.TREE:
+    del WAYS["rpm"]  # a bare Debian has none
+ROOTS = "caserver connect ca roots -format=pem"
+PIDS = "systemctl show -p MainPID caserver caserver-workload"
+STORED = "cat /etc/caserver/cluster_secret /var/lib/caserver-workload/host.key /var/lib/caserver/node.json"
+IMPORT_ALL = """
+import importlib, pkgutil, caserver
+for each in pkgutil.walk_packages(caserver.__path__, "caserver."):
+    if each.name != "caserver.__main__":
+        importlib.import_module(each.name)
+"""
+
+
+@pytest.fixture(scope="module")
+def built(tmp_path_factory):
+    """The directory of a release. The Python that has built it is gone."""
+    if missing := [name for name in ("micromamba", "readelf", "dpkg-deb", "rpmbuild") if not shutil.which(name)]:
+        pytest.skip(f"scripts/package needs {', '.join(missing)}")
+    top, umask = tmp_path_factory.mktemp("packages"), os.umask(0o022)
+    with pytest.MonkeyPatch.context() as environ:
+        environ.delenv("SSL_CERT_FILE")  # the downloads need the public roots
+        release.build(top / "release", runtime.install(top / "build/python"), top / "build")
+    shutil.rmtree(top / "build")
+    yield top / "release"
+    os.umask(umask)
+    shutil.rmtree(top)
+
+
+def pack(built, way, revision, directory):
+    """Return a package. Revision 2 has another page."""
+    scratch, source = directory / "scratch", built
+    scratch.mkdir()
+    if revision == 2:
+        source = shutil.copytree(built, scratch / "newer", copy_function=os.link)
+        (source / PAGE).unlink()
+        (source / PAGE).write_text(NEWER)
+    file = getattr(Packer(source, "0.3.0", revision, directory, scratch, compress=False), way)()
+    shutil.rmtree(scratch)
+    return file
+
+
+@pytest.fixture(scope="module")
+def launcher(built):
+    """The program of an archive that was unpacked anywhere, through a link."""
+    prefix = built.with_name("my prefix")
+    prefix.mkdir()
+    subprocess.run(["tar", "-C", prefix, "-xf", pack(built, "archive", 1, prefix)], check=True)
+    (link := built.with_name("link")).symlink_to(prefix / "bin/caserver")
+    return link
+
+
+@pytest.fixture
+def host(tmp_path):
+    if (reason := hosts.unavailable()) is not None:
+        pytest.skip(reason)
+    with hosts.booted(tmp_path / "hosts", ["ca1"]) as site:
+        yield site["ca1"]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_package_is_installed_upgraded_under_running_processes_and_removed(way, built, host, tmp_path):
+    install, remove = WAYS[way]
+    first, second = (
+        install.format(Path(shutil.move(pack(built, way, revision, tmp_path), host.path("/root"))).name)
+        for revision in (1, 2)
+    )
+    page = f"curl -fsS --cacert $CONSUL_CACERT https://{host.address}:8501/ui/"
+
+    host.run(
+        f"{first}; caserver init -out=cluster ca1={host.address}; caserver install cluster/ca1; . cluster/admin.env"
+    )
+    roots = wait_for("a root", lambda: re.search("(?s)-----BEGIN.*", host.attempt(ROOTS).stdout))[0]
+    host.run("caserver acl join-token create -service=web -out=web.join")
+    host.run("caserver install -join-file=web.join -service=web -out=/run/caserver/web")
+    pids, stored = host.run(PIDS), host.run(STORED)
+
+    host.run(f"{second}; {second}")  # a release stays while it is in use, not only for one upgrade
+    assert "<html" in host.run(page)
+    assert host.run(PIDS) == pids
+    host.run("systemctl restart caserver caserver-workload")
+    assert host.run(page) == NEWER
+
+    if remove:
+        host.run(second)
+        assert len(host.run("ls -d /usr/lib/caserver/release.*").split()) == 2, "only the current and the running one"
+        host.run(remove)
+        assert host.run(f"{PIDS}; find /usr/bin /usr/lib -maxdepth 1 -name 'caserver*'").split() == ["MainPID=0"] * 2
+        assert host.attempt("systemctl is-enabled caserver caserver-workload").returncode
+        host.run(f"{first}; systemctl enable --now caserver caserver-workload")
+    else:
+        host.run("caserver uninstall server workload")
+        assert host.run(PIDS).split() == ["MainPID=0"] * 2
+        host.run("caserver install cluster/ca1; caserver install -service=web -out=/run/caserver/web")
+    assert host.run(STORED) == stored
+    wait_for("the same root", lambda: host.attempt(ROOTS).stdout == roots or None)
+
+    host.run("caserver uninstall -erase server workload")
+    assert (
+        host.run("find /etc /run /var/lib /var/log -name '*caserver*' ! -path '*/dpkg/*'; " + PIDS).split()
+        == ["MainPID=0"] * 2
+    )
+
+
+def test_every_module_finds_its_imports_and_none_is_written(built):
+    before = set(built.rglob("*"))
+
+    subprocess.run([built / "bin/caserver-python", "-c", IMPORT_ALL], check=True)
+
+    assert set(built.rglob("*")) == before
+
+
+def test_the_program_ignores_the_python_of_its_user(launcher, tmp_path):
+    for name in ("json", "caserver", "sitecustomize", "usercustomize"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('a foreign module')")
+    environ = {
+        "PYTHONPATH": str(tmp_path),
+        "PYTHONHOME": str(tmp_path),
+        "PYTHONUSERBASE": str(tmp_path),
+        "PATH": "/none",
+    }
+
+    done = subprocess.run([launcher, "help", "commands"], cwd=tmp_path, env=environ, capture_output=True, check=False)
+
+    assert (done.returncode, done.stderr, b"uninstall" in done.stdout) == (0, b"", True)
+
+
+def test_no_binary_reads_from_the_directory_of_the_build(built):
+    """Any user can create that directory on the target, with settings for OpenSSL."""
+    assert b'OPENSSLDIR: "/usr/lib/caserver/ssl"' in (built / "lib/libcrypto.so.3").read_bytes()
+    assert [each for each in built.rglob("*") if each.is_file() and bytes(built.parent) in each.read_bytes()] == []
+
+
+def test_the_list_of_bundled_software_is_complete(built):
+    rows = [line.split() for line in (built / release.BUNDLED).read_text().partition("\n\n")[2].splitlines()]
+    listed = {(re.sub(r"[-_.]", "-", name.lower()), version) for name, version, *_ in rows}
+    from_conda = {name for name, _, source, *_ in rows if source == "conda-forge"}
+
+    assert listed >= set(re.findall(r"^([\w.-]+)==([\w.]+)", (ROOT / "requirements.lock").read_text(), re.MULTILINE))
+    assert from_conda >= {"python", "openssl", "libzlib", "libexpat"}
+    assert from_conda == {each.parent.name for each in built.glob("licences/*/*")}
+    assert ["part", "of", "cryptography"] in [row[2:5] for row in rows if row[0] == "openssl"]
+
+
+def test_the_cas_of_the_system_are_trusted(built, host, tmp_path):
+    ca = WebCA(tmp_path)
+    pair = ca.issue("localhost")
+    for file in (ca.file, pair.cert, pair.key, pack(built, "archive", 1, tmp_path)):
+        shutil.copy(file, host.path("/root"))
+    settings = f'ports {{ https = 8501 }} cert_file = "/root/{pair.cert.name}" key_file = "/root/{pair.key.name}"'
+    host.run(f"tar -C /usr/local -xf *.tar; caserver agent -dev -hcl '{settings}' > log 2>&1 &")
+    roots = "caserver connect ca roots -http-addr=https://localhost:8501"
+
+    wait_for("a refusal", lambda: "x509" in host.attempt(roots).stdout or None)
+    host.run(f"cat {ca.file.name} >> /etc/ssl/certs/ca-certificates.crt")
+    wait_for("the roots", lambda: host.attempt(roots).returncode == 0 or None)
+    assert "x509" in host.attempt(f"SSL_CERT_FILE=/dev/null {roots}").stdout
+
+
+def test_a_python_with_another_hash_is_refused(built, tmp_path, monkeypatch):
+    monkeypatch.delenv("SSL_CERT_FILE")
+    (lock := tmp_path / "lock").write_text(
+        "".join(f"{each[:-64]}{'0' * 64}\n" for each in runtime.LOCK.read_text().splitlines() if "libzlib=" in each)
+    )
+
+    with pytest.raises(BuildFailed, match=r"libzlib=.*not the file"):
+        runtime.install(tmp_path / "python", lock)
+
+
+def test_a_binary_that_an_old_system_cannot_load_is_refused(built, tmp_path):
+    shutil.copy(*built.rglob("_ssl.*.so"), tmp_path)
+    shutil.copy("/usr/bin/readelf", tmp_path)  # Debian 12 has built it for its own glibc
+
+    with pytest.raises(BuildFailed, match=r"(?s)needs libssl\.so\.3.*readelf needs GLIBC 2\.3\d"):
+        elf.check(tmp_path)
