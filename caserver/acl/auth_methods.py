@@ -27,7 +27,7 @@ _INVALID = "Invalid Auth Method: "
 JWT = "jwt"
 ONLY_JWT = (
     f"{_INVALID}Type should be one of: [{JWT}]\nFor service accounts of Kubernetes use {JWT} with the public keys of the "
-    "cluster; see `caserver help access-control`."
+    "cluster; see `caserver help logins`."
 )
 
 _key_of_pem = lru_cache(256)(key_of_pem)  # reading a key takes as long as verifying a signature

@@ -25,11 +25,28 @@ _ITEM = re.compile(r"^(?=\* |\d+\. )", re.MULTILINE)
 _LINK = re.compile(r"\[([^]]+)\]\(([^)]+)\)")
 _CELL_END = re.compile(r"(?<!\\)\|")
 
+# Pages of earlier releases, and the pages that now have their subjects.
+FORMER = {
+    "operations": {
+        "health": "doctor, the codes of /v1/status/ready, cleanups, clocks, the page for browsers",
+        "rotate": "rotate the root",
+        "roots": "chains, holders that are behind, what expires, denied services",
+        "cluster": "restarts",
+        "change-secret": "change the cluster secret",
+        "proxies": "run the servers behind a proxy",
+        "metrics": "alerts and metrics",
+    },
+}
+
 
 def pages() -> list[str]:
     """Return the names of the pages, sorted."""
-    names = (page.name.removesuffix(".md") for page in _PAGES.iterdir() if page.name.endswith(".md"))
-    return sorted(name for name in names if name != _INDEX)
+    return sorted(_files().keys() - {_INDEX})
+
+
+def _files() -> dict[str, Path]:
+    """Return the file of each page by its name, which is unique over all folders."""
+    return {file.stem: file for file in _PAGES.rglob("*.md")}
 
 
 def render(markdown: str, width: int) -> str:
@@ -75,10 +92,13 @@ def _plain(text: str) -> str:
 
 def _link(match: re.Match[str]) -> str:
     text, target = match.groups()
-    page, ending, _ = target.partition(".md")
+    path, ending, _ = target.partition(".md")
+    page = path.rpartition("/")[2]
     if target.startswith("http"):
         return f"{text} <{target}>"
-    return f"{text} (caserver help {page})" if ending and text != page else text
+    if not ending or text == page:
+        return text
+    return f"{text} (caserver help)" if page == _INDEX else f"{text} (caserver help {page})"
 
 
 def _table(text: str, width: int) -> str:
@@ -119,22 +139,29 @@ def _shipped(name: str) -> str:
     raise UsageError(f'the package has no file "{name}"; `caserver help {name.partition("/")[0]}` lists the files')
 
 
+def _markdown(name: str) -> str:
+    """Return a page, or for a former page the list of its successors; UsageError for any other name."""
+    if file := _files().get(name):
+        return file.read_text(encoding="utf-8")
+    if name in FORMER:
+        rows = "".join(f"| caserver help {page} | {subjects} |\n" for page, subjects in FORMER[name].items())
+        return f"The subjects of this page are now on these pages:\n\n| Command | Subjects |\n|---|---|\n{rows}"
+    near = nearest(name, [*pages(), *FORMER])
+    lists = "`caserver help` lists the pages, `caserver COMMAND -h` explains a command"
+    hint = f'did you mean "{near}"?' if near else lists
+    raise UsageError(f'there is no page "{name}"; {hint}')
+
+
 def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
     import pydoc  # noqa: PLC0415 - as above
 
     if (name := " ".join(parsed.arguments)).partition("/")[0] in ("deploy", "configs"):
         say(_shipped(name))
         return 0
-    wanted = "-".join(parsed.arguments).lower() or _INDEX
-    known = pages()
-    if wanted not in (*known, _INDEX):
-        near = nearest(wanted, known)
-        lists = "`caserver help` lists the pages, `caserver COMMAND -h` explains a command"
-        hint = f'did you mean "{near}"?' if near else lists
-        raise UsageError(f'there is no page "{wanted}"; {hint}')
+    markdown = _markdown("-".join(parsed.arguments).lower() or _INDEX)
     width = min(WIDTH_MAX, shutil.get_terminal_size().columns)
     # A pager is started only in a terminal; elsewhere the text is printed without overstriking.
-    pydoc.pager(render((_PAGES / f"{wanted}.md").read_text(encoding="utf-8"), width))
+    pydoc.pager(render(markdown, width))
     return 0
 
 
@@ -144,7 +171,7 @@ COMMANDS = (
         usage="[PAGE|FILE]",
         description="Show a page of the manual, or the list of pages. The page `commands` lists all commands. "
         "A path that begins with deploy or configs prints that example file, or lists that directory.",
-        example="caserver help operations",
+        example="caserver help rotate",
         run=_help,
     ),
 )

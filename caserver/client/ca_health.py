@@ -11,7 +11,7 @@ from caserver.text.fields import go_duration
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _SERVERS_MIN = 3
-_READ_MANUAL = "follow the reason; `caserver help operations` explains the codes"
+_READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 
 # For each code of /v1/status/ready.
 REMEDIES = {
@@ -27,13 +27,13 @@ REMEDIES = {
     "ClockSkew": "set the clock right; a leader signs again after a steady minute",
     "CANotInitialized": "wait a moment; then look for CATrouble",
     "CATrouble": "follow the reason: correct ca_config or write a configuration",
-    "CARootExpired": "rotate the root (caserver help operations)",
+    "CARootExpired": "rotate the root (caserver help rotate)",
     "CAChainExpired": "have a new intermediate signed, or rotate the root; see caserver connect ca forecast",
     "CANotYetValid": "check the clocks of the servers; then run the command in the reason",
     "RotatedInFuture": "check the clocks of the servers; then run the command in the reason",
     "IntermediateExpiring": "follow the reason; the leader tries again",
     "RotationFailed": "follow the reason; the leader tries again",
-    "CleanupOwed": "caserver connect ca cleanup list shows it; see cleanups (caserver help operations)",
+    "CleanupOwed": "caserver connect ca cleanup list shows it; see cleanups (caserver help health)",
     "ACLModeDiffers": "correct the file, then caserver reload",
     "AuditFailed": "make room, or correct the permissions",
     "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",

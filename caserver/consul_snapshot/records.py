@@ -175,7 +175,7 @@ class Records:
         if kind >= _ENTERPRISE:
             raise Undecodable(
                 f"the snapshot has a record of type {kind}, which belongs to Consul Enterprise and may limit tokens; "
-                "start a new cluster with Consul's root in ca_config instead: caserver help consul"
+                "start a new cluster with Consul's root in ca_config instead: caserver help consul-compatibility"
             )
         if kind not in _KEPT and (kind != _NODE or self.datacenter):
             unpacker.skip()

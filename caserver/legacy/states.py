@@ -33,7 +33,7 @@ def reading(what: str) -> Iterator[None]:
         yield
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError, struct.error) as exc:
         raise Corrupt(
-            f"{what} of release 8dec811 cannot be read ({exc}); use an intact copy, or see `caserver help upgrading`"
+            f"{what} of release 8dec811 cannot be read ({exc}); use an intact copy, or see `caserver help releases`"
         ) from exc
 
 

@@ -132,7 +132,7 @@ def _intermediate_faults(certificate: x509.Certificate, own: list[Fault], proble
     faults = [replace(each, problem=f"{named(certificate)}: {each.problem}") for each in own]
     return [
         *faults,
-        *(Fault(_FIELD, each, "have it signed as `caserver help external-root` says") for each in problems),
+        *(Fault(_FIELD, each, "have it signed as `caserver help company-chain` says") for each in problems),
     ]
 
 

@@ -37,7 +37,7 @@ WITH_VOTE = {Stage.FORMING, Stage.MEMBER}
 WITHOUT_ENTRIES = {Stage.EMPTY, Stage.FORMING}
 _EARLIER_MIGRATION = (
     ". If you migrated a second time, keep this data directory instead: {} may have missed the way back "
-    "(`caserver help upgrading`)"
+    "(`caserver help releases`)"
 )
 
 

@@ -17,7 +17,7 @@ Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active
 
 UNKNOWN_PAST = (
     "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "
-    "and delete tokens, hosts and used join tokens again (`caserver help recovery`)"
+    "and delete tokens, hosts and used join tokens again (`caserver help restore`)"
 )
 
 

@@ -4,11 +4,11 @@ kind: StatefulSet
 metadata:
   name: caserver
 spec:
-  # Another number also needs add-peer or remove-peer; see `caserver help containers`.
+  # Another number also needs add-peer or remove-peer; see `caserver help container-changes`.
   replicas: 3
   serviceName: caserver-peers
   # The first election waits for all servers, so they start together. Later changes replace one pod at a time,
-  # even while another one is down: check that all are ready first; see `caserver help containers`.
+  # even while another one is down: check that all are ready first; see `caserver help container-changes`.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate

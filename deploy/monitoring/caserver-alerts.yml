@@ -1,4 +1,4 @@
-# Alerts for one cluster and its workload agents; see `caserver help monitoring`.
+# Alerts for one cluster and its workload agents; see `caserver help metrics`.
 # Each runbook_url is a path in the repository. Put the address of your copy in front of it.
 groups:
   - name: caserver
@@ -10,7 +10,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No server answers Prometheus. Services work until their leaves expire.
-          runbook_url: caserver/docs/recovery.md#no-server-answers
+          runbook_url: caserver/docs/runbooks/no-server-answers.md
 
       - alert: CaserverNoLeader
         expr: max(up{job="caserver"}) == 1 unless max(consul_server_isLeader{job="caserver"}) == 1
@@ -18,7 +18,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No server that answers is the leader. Without a leader, no leaf is signed.
-          runbook_url: caserver/docs/recovery.md#recover-from-a-lost-majority
+          runbook_url: caserver/docs/runbooks/lost-majority.md
 
       - alert: CaserverServerDown
         expr: up{job="caserver"} == 0 and on () up{job="caserver"} == 1
@@ -26,7 +26,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is down or hangs."
-          runbook_url: caserver/docs/recovery.md#a-server-is-down-or-hangs
+          runbook_url: caserver/docs/runbooks/server-down.md
 
       - alert: CaserverServerBehind
         expr: min(consul_autopilot_healthy{job="caserver"}) == 0 unless on () up{job="caserver"} == 0
@@ -34,14 +34,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: All servers answer, but one does not keep up with the leader.
-          runbook_url: caserver/docs/recovery.md#a-server-is-down-or-hangs
+          runbook_url: caserver/docs/runbooks/server-down.md
 
       - alert: CaserverRootDistrusted
         expr: max(caserver_degraded{job="caserver", code="RootDistrusted"}) == 1
         labels: {severity: critical}
         annotations:
           summary: Services still accept a compromised root. Withdraw it.
-          runbook_url: caserver/docs/recovery.md#replace-a-compromised-root
+          runbook_url: caserver/docs/runbooks/stolen-root.md
 
       # Without the instance, so that a change of the leader does not restart the wait.
       - alert: CaserverSigningAtRisk
@@ -57,7 +57,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A server reports {{ $labels.code }}. Services may get no new leaf."
-          runbook_url: caserver/docs/operations.md#codes
+          runbook_url: caserver/docs/reference/health.md#codes
 
       - alert: CaserverBackupOverdue
         expr: caserver_degraded{job="caserver", code="BackupOverdue"} == 1
@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not written its backup."
-          runbook_url: caserver/docs/recovery.md#automatic-backups
+          runbook_url: caserver/docs/reference/snapshots.md#automatic-backups
 
       # Every code that no rule above covers, also those of later releases.
       - alert: CaserverDegraded
@@ -77,7 +77,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.code }}."
-          runbook_url: caserver/docs/operations.md#codes
+          runbook_url: caserver/docs/reference/health.md#codes
 
       - alert: CaserverReplaceSoon
         expr: min by (subject) (caserver_expiring_seconds{job="caserver"}) >= 86400 < 30 * 86400
@@ -85,14 +85,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replace within 30 days: {{ $labels.subject }}."
-          runbook_url: caserver/docs/operations.md#what-expires
+          runbook_url: caserver/docs/reference/roots.md#what-expires
 
       - alert: CaserverReplaceNow
         expr: min by (subject) (caserver_expiring_seconds{job="caserver"}) < 86400
         labels: {severity: critical}
         annotations:
           summary: "Replace today: {{ $labels.subject }}."
-          runbook_url: caserver/docs/operations.md#what-expires
+          runbook_url: caserver/docs/reference/roots.md#what-expires
 
   - name: caserver-workload
     interval: 15s
@@ -103,7 +103,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The workload agent at {{ $labels.instance }} does not answer. Its leaves may expire unnoticed."
-          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem
+          runbook_url: caserver/docs/runbooks/host-problem.md
 
       - alert: CaserverWorkloadProblem
         expr: caserver_workload_problem{job="caserver-workload"} == 1
@@ -111,7 +111,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot keep the identity of {{ $labels.service }} up to date."
-          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem
+          runbook_url: caserver/docs/runbooks/host-problem.md
 
       - alert: CaserverWorkloadCommandFails
         expr: caserver_workload_commands{job="caserver-workload"} > 0
@@ -119,7 +119,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A service at {{ $labels.instance }} was not reloaded. It uses its former leaf and roots."
-          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem
+          runbook_url: caserver/docs/runbooks/host-problem.md
 
       # This fits every LeafCertTTL: even a leaf of one hour is renewed before its last 20 minutes.
       - alert: CaserverWorkloadLeafExpires
@@ -130,4 +130,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The leaf of {{ $labels.service }} at {{ $labels.instance }} is missing or expires soon."
-          runbook_url: caserver/docs/recovery.md#a-host-has-a-problem
+          runbook_url: caserver/docs/runbooks/host-problem.md

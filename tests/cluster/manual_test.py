@@ -8,18 +8,20 @@ import re
 import shutil
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import pytest
 
-from tests.testkit.manual import DOCS, blocks, section
+from tests.testkit.manual import blocks, page, section
 from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT, Cluster, run_cli, wait_for
 
 README = (ROOT / "README.md").read_text()
 CONSOLE = re.compile(r"^```console\n(.+?)^```", re.MULTILINE | re.DOTALL)
 FILE = re.compile(r"Save this as `(\S+?)`.*?^```\w+\n(.+?)^```", re.MULTILINE | re.DOTALL)
 _, RUN, TEST = CONSOLE.findall(README)  # contract/project/package_test.py installs the package
-BOOTSTRAP, TOKEN, ENABLE = CONSOLE.findall(section("access-control.md#turn-acls-on"))
+BOOTSTRAP, ENABLE = CONSOLE.findall(section("reference/access-control.md#turn-acls-on"))
+TOKEN = "".join(CONSOLE.findall(page("guides/tokens.md")))
 LEAF = "/v1/agent/connect/ca/leaf/web"
 # A script is faster than a reader: it must wait for processes that it started or stopped.
 AFTER = {
@@ -98,7 +100,7 @@ def test_the_readme_names_scripts_that_exist() -> None:
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs Debian's package jq")
 def test_the_query_of_the_audit_trail_finds_the_leaves_of_a_workload_agent(tmp_path: Path) -> None:
-    ((query, _),), trail = blocks("security.md#audit-trail"), tmp_path / "audit.log"
+    ((query, _),), trail = blocks("reference/security.md#audit-trail"), tmp_path / "audit.log"
     settings = {"audit": {"file": str(trail), "required": True}}
     with Cluster(tmp_path / "cluster", ("n1",), settings=settings).start_ready() as cluster:
         address = f"-http-addr={cluster.nodes[0].url}"
@@ -108,7 +110,7 @@ def test_the_query_of_the_audit_trail_finds_the_leaves_of_a_workload_agent(tmp_p
 
 
 def test_getting_started_leads_from_one_server_to_a_rotation(tmp_path: Path) -> None:
-    walk = (DOCS / "getting-started.md").read_text()
+    walk = page("guides/getting-started.md")
     printed = follow(walk, CONSOLE.findall(walk), tmp_path)
 
     assert "connected to spiffe://" in printed
@@ -120,7 +122,7 @@ def test_getting_started_leads_from_one_server_to_a_rotation(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("digest", ["sha256", "sha1"])
 def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -> None:
-    steps = "".join(f"{line}\n" for block in blocks("external-root.md#install-a-chain") for line in block)
+    steps = "".join(f"{line}\n" for block in blocks("guides/external-root.md#install-a-chain") for line in block)
     pss = "openssl x509 -req -in mesh.csr -CA company.crt -CAkey company.key -extfile mesh.ext -sigopt rsa_padding_mode:pss"
     script = f"""
         openssl req -x509 -newkey rsa:2048 -nodes -{digest} -keyout company.key -out company.crt -days 900 -subj /CN=Company
@@ -150,3 +152,34 @@ def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -
     assert re.search(r"WARN +chains", printed)
     assert "The root stays; its intermediate is renewed" in printed
     assert re.search(r"you +Intermediate below root .+ connect ca csr", printed)
+
+
+@pytest.mark.skipif(shutil.which("jq") is None, reason="needs Debian's package jq")
+@pytest.mark.parametrize("below_company", [False, True], ids=["generated", "company"])
+def test_the_manual_moves_to_vault_and_back_with_the_same_settings(tmp_path, vault_server, below_company):
+    def typed(heading):
+        found = re.findall(
+            r"^ *```console\n(.+?)^ *```", section(f"guides/vault.md#{heading}"), re.MULTILINE | re.DOTALL
+        )
+        text = "".join(commands(textwrap.dedent(block)) for block in found)
+        return text.replace("https://vault.example.com:8200", vault_server.address).replace(
+            "connect-", f"{tmp_path.name}-"
+        )
+
+    chain = "\n".join(line for block in blocks("guides/external-root.md#install-a-chain") for line in block)
+    script = f"""
+        vault() {{ {vault_server.command[0]} "$@"; }}
+        openssl req -x509 -newkey rsa:2048 -nodes -keyout company.key -out company.crt -days 900 -subj /CN=Company
+        {chain.replace("pathlen:1", "pathlen:2") if below_company else ""}
+        caserver connect ca update LeafCertTTL=24h
+        {typed("move-to-vault")}
+        {typed("check")}
+        caserver connect ca get-config | jq -r '"now " + .Provider + " " + .Config.LeafCertTTL'
+        {typed("the-way-back")}
+        caserver connect ca get-config | jq -r '"now " + .Provider + " " + .Config.LeafCertTTL'
+    """
+    with Cluster(tmp_path / "cluster", ("n1",)).start_ready() as cluster:
+        access = {"VAULT_ADDR": vault_server.address, "VAULT_TOKEN": vault_server.token}
+        printed = run(script, tmp_path, CONSUL_HTTP_ADDR=cluster.nodes[0].url, **access)
+
+    assert re.findall(r"^now (.+)", printed, re.MULTILINE) == ["vault 24h", "consul 24h"]

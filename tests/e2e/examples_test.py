@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.processes.cluster import ROOT, Cluster, Node, wait_for
+from tests.testkit.manual import blocks, section
+from tests.testkit.processes.cluster import Cluster, Node, wait_for
 from tests.testkit.programs.examples import (
     ENVOY,
     POSTGRESQL,
@@ -30,7 +31,6 @@ from tests.testkit.traffic import callers
 from tests.testkit.traffic.callers import HTTP, Callers, Dialogue, shake, wait_until_accepted
 
 PAUSE = 0.1  # seconds between two connections of a client
-MANUAL = ROOT / "caserver" / "docs" / "workload.md"
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users")
 
 
@@ -118,9 +118,11 @@ def test_only_the_named_service_may_connect(seen: Callers, machine: Machine, pro
 
 @pytest.mark.skipif("nginx" not in INSTALLED, reason="nginx is not installed")
 def test_three_commands_of_the_manual_make_nginx_serve_mutual_tls(server: Node) -> None:
-    section = MANUAL.read_text().partition("in three commands\n")[2]
-    block = section.partition("```console\n")[2].partition("```")[0]
-    commands = [each.strip() for each in re.split("^# ", block, flags=re.MULTILINE)[1:]]
+    (configure,) = re.findall(
+        r"^web# (cat .+?^END)$", section("guides/services.md#join-the-host"), re.MULTILINE | re.DOTALL
+    )
+    (by_hand,) = blocks("reference/workload.md#run-it-by-hand")
+    commands = [configure, *by_hand]
     assert 1 < len(commands) <= 3
 
     address = f"{server.address}:{server.http_port}"

@@ -33,7 +33,10 @@ pytestmark = [
 
 def start_from_snapshot(servers, consul, short_id):
     """Type the steps before the first service moves. Return the addresses of the servers, and the remaining steps."""
-    save, init, install, check, delete, names, *remaining = blocks("consul.md#move-a-ca")
+    save, init, delete, names = blocks("guides/consul.md#move-a-ca")
+    remaining = blocks("guides/consul.md#check") + blocks("guides/consul.md#finish")
+    install, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
+    (check,) = blocks("guides/restore.md#check")
     first = servers.on(servers.nodes[0])
     (first.root / "opt/caserver/bin/consul").symlink_to(CONSUL)
     of_consul = f"unset CONSUL_HTTP_TOKEN_FILE; export CONSUL_HTTP_ADDR={consul.url} CONSUL_HTTP_TOKEN={MANAGEMENT}"
@@ -43,12 +46,12 @@ def start_from_snapshot(servers, consul, short_id):
         terminal = servers.on(node)
         shutil.copytree(first.home / "cluster" / node.name, terminal.home / node.name)
         if terminal is not first:
-            shutil.copy(first.home / "consul.snap", terminal.home)
+            shutil.copy(first.home / "backup.snap", terminal.home)
         terminal.type(*install, FOLDER=node.name)
     servers.wait_ready()
     first.type(" && ".join([*check, *names]), SHORT_ID=short_id)
     for node in servers:
-        servers.on(node).type(*delete)
+        servers.on(node).type(*finish, *delete)
     tls = ssl.create_default_context(cafile=first.home / "cluster/https-ca.pem")
     steps = [f"{check[0]} && {command}" for (command,) in remaining]
     return [Address(servers.https(node), tls) for node in servers], steps

@@ -1,4 +1,4 @@
-"""The commands of production.md, typed with an installed wheel on four hosts with systemd."""
+"""The commands of the guides, typed with an installed wheel on four hosts with systemd."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ SERVERS = ("ca1", "ca2", "ca3")
 # A command may go on in a here-document, or after a backslash.
 TYPED = re.compile(r"^(\w+)# (.*<<'END'\n(?s:.*?)\nEND|(?:.*\\\n)*.*)$", re.MULTILINE)
 STEPS = TYPED.findall(
-    section("production.md#start-the-cluster") + section("production.md#connect-the-first-service"),
+    section("guides/production.md#start-the-cluster")
+    + section("guides/production.md#check")
+    + section("guides/services.md#join-the-host")
+    + section("guides/services.md#check"),
 )
 CURL = STEPS[-1][1]
 DOCTOR = "caserver connect ca doctor"
@@ -35,7 +38,7 @@ Site = dict[str, Host]
 
 def install_package(site: Site, source: Path) -> None:
     """Install a wheel into the shared /opt. The hosts reach no index, so the locked dependencies are copies of ours."""
-    ((create, *_, link),), first = blocks("production.md#install-the-package"), site["ca1"]
+    ((create, *_, link),), first = blocks("guides/install.md#with-pip"), site["ca1"]
     shutil.copytree(ROOT / "caserver", source / "caserver", ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "README.md"):
         shutil.copy(ROOT / name, source)
@@ -99,7 +102,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield site
 
 
-def test_the_page_needs_at_most_ten_commands_and_edits_no_file_of_caserver() -> None:
+def test_the_guides_need_at_most_ten_commands_beside_copies_and_edit_no_file_of_caserver() -> None:
     commands = [command for _, command in STEPS if not command.startswith("scp ")]
 
     assert len(commands) <= 10
@@ -179,7 +182,7 @@ def lose(host: Host, folder: str) -> None:
 
 
 def test_recovery_replaces_a_lost_server(site: Site) -> None:
-    start, finish = blocks("recovery.md#replace-a-lost-server")
+    start, finish = blocks("runbooks/lost-server.md#steps")
     lose(site["ca3"], "ca3")
     site["ca3"].run("\n".join(start))
 
@@ -188,7 +191,7 @@ def test_recovery_replaces_a_lost_server(site: Site) -> None:
 
 
 def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
-    start, finish, _ = blocks("recovery.md#restore-into-a-new-cluster")
+    start, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
     first, roots = site["ca1"], "caserver connect ca roots -format=pem"
     before = first.run(f"caserver snapshot save backup.snap > /dev/null; {roots}")
     for name, folder in zip(SERVERS, ("cluster/ca1", "ca2", "ca3"), strict=True):
@@ -206,7 +209,8 @@ def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
 
 def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(site):
     first, removed, new = site["ca1"], site["ca2"], site["web"]
-    for name, printed in TYPED.findall(section("production.md#add-or-replace-a-server")):
+    steps = section("guides/servers.md#add-a-server") + section("guides/servers.md#remove-a-server")
+    for name, printed in TYPED.findall(steps):
         command = printed.replace("10.0.0.5", new.address)
         copy(site, first, command) if command.startswith("scp ") else site.get(name, new).run(command)
 

@@ -39,7 +39,7 @@ pytestmark = pytest.mark.skipif(
     reason="needs root, and Debian's packages nginx, haproxy, nodejs and chromium",
 )
 
-MANUAL = dict(re.findall(r"```(\w+)\n(.+?)```", section("operations.md#behind-a-proxy"), re.DOTALL))
+MANUAL = dict(re.findall(r"```(\w+)\n(.+?)```", section("reference/proxies.md#behind-a-proxy"), re.DOTALL))
 HAPROXY_DEFAULTS = "defaults\n  timeout connect 5s\n  timeout client 50s\n  timeout server 50s\n"  # as in Debian
 PASSWORD = "ops:s3cr3t"
 BARE_NGINX = """

@@ -107,7 +107,7 @@ def test_the_stock_client_removes_servers_by_id_and_by_address(tmp_path: Path) -
         ("intention check web db", f"404 ({NO_ROUTE})"),
         ("catalog services", f"404 ({NO_ROUTE})"),
         ("kv put a b", f"404 ({NO_ROUTE})"),
-        ("kv get a", "No key exists"),  # consul.md warns of it
+        ("kv get a", "No key exists"),  # consul-compatibility.md warns of it
     ],
 )
 def test_other_commands_of_consul_fail(tmp_path: Path, node: Node, command: str, printed: str) -> None:

@@ -12,10 +12,15 @@ _BLOCK = re.compile(r"^ *```console\n(.+?)^ *```", re.MULTILINE | re.DOTALL)
 _COMMAND = re.compile(r"^ *[$#] (.+?)(?: +# .*)?$", re.MULTILINE)
 
 
+def page(link: str) -> str:
+    """Return the whole page of a link such as ``guides/restore.md#check``."""
+    return (DOCS / link.partition("#")[0]).read_text()
+
+
 def section(link: str) -> str:
-    """Return the text at a link such as ``recovery.md#failing-disks``; without a heading, the top of the page."""
-    page, _, anchor = link.partition("#")
-    parts = ["", *_HEADING.split((DOCS / page).read_text())]
+    """Return the text at a link such as ``guides/restore.md#check``; without a heading, the top of the page."""
+    anchor = link.partition("#")[2]
+    parts = ["", *_HEADING.split(page(link))]
     anchors = [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in parts[::2]]
     assert anchor in anchors, f"the manual has no {link}"
     return parts[1::2][anchors.index(anchor)]

@@ -152,7 +152,9 @@ async def _change_peers(node: NodeView, call: Call, request: AddPeer | RemovePee
     try:
         return await node.leader.execute(call.caller(node), request)
     except NoLeader as exc:
-        remedy = "only a majority of the servers can change their list; start them, or see `caserver help recovery`"
+        remedy = (
+            "only a majority of the servers can change their list; start them, or see `caserver help lost-majority`"
+        )
         raise NoLeader(f"{exc.detail}: {remedy}") from exc
 
 

@@ -92,7 +92,7 @@ def _check_cluster(api: API) -> list[Check]:
     except CommandFailed as exc:
         remedy = "try again, with a token that has operator:read: -token-file=FILE"
         if is_unknown_token(exc.__cause__):
-            remedy += "; if the token is right, the servers may have started empty: caserver help recovery"
+            remedy += "; if the token is right, the servers may have started empty: caserver help restore"
         return [Check("CA", str(exc), remedy), *ca_health.check_problems("this server", problems)]
     known = health.get("Degraded", [])  # by the leader; it alone watches the provider
     problems = [each for each in problems if each not in known and each["Code"] != "ServerUnreachable"]

@@ -1,4 +1,4 @@
-"""Deliberate differences from the recorded Consul. The manual lists each reason in docs/consul.md."""
+"""Deliberate differences from the recorded Consul. The manual lists each reason in consul-compatibility.md."""
 
 from __future__ import annotations
 

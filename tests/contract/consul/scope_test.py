@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from fnmatch import fnmatchcase
-from pathlib import Path
 
 import pytest
 
@@ -16,8 +15,9 @@ from tests.contract.consul.differences import (
     difference,
 )
 from tests.contract.recordings import COMMANDS, FILES, OUT_OF_SCOPE, REQUESTS, RUNS, in_scope, out_of_scope
+from tests.testkit.manual import section
 
-MANUAL = (Path(__file__).resolve().parents[3] / "caserver" / "docs" / "consul.md").read_text()
+MANUAL = section("reference/consul-compatibility.md#deliberate-differences")
 STORED = {**REQUESTS, **FILES, **COMMANDS, **RUNS}
 REPLAYED_RUNS = {
     "c01-blocking-wakeup-on-rotation",

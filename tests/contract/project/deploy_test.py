@@ -23,14 +23,14 @@ from caserver.client import ClientSettings
 from caserver.environment import release
 from caserver.pki.certificates import load_certificate
 from caserver.workload.settings import read_settings
-from tests.testkit.manual import section
+from tests.testkit.manual import page, section
 
 ROOT = Path(__file__).resolve().parents[3]
 DEPLOY = ROOT / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
 HADOLINT = Path(sys.executable).with_name("hadolint")
-MANUAL = (ROOT / "caserver" / "docs" / "containers.md").read_text()
-UPGRADE = section("upgrading.md#containers-of-41916ca")
+MANUAL = page("guides/containers.md") + page("reference/container-changes.md")
+UPGRADE = section("reference/releases.md#containers-of-41916ca")
 OLDEST = re.findall(r"Kubernetes (1\.\d+) or later", MANUAL)[0]
 COMPOSE: Any = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
 KUSTOMIZATION: Any = yaml.safe_load((KUBERNETES / "kustomization.yaml").read_text())
@@ -237,9 +237,7 @@ def test_images_have_the_version_of_the_package() -> None:
 
 @pytest.mark.parametrize("down", ["none", "caserver-0", "caserver-1", "caserver-2"])
 def test_a_rollout_begins_only_while_every_server_is_ready(down: str) -> None:
-    text = (
-        MANUAL[MANUAL.index("## Upgrade and back up") :] + UPGRADE.partition("$ kubectl -n caserver rollout")[0] + "```"
-    )
+    text = MANUAL[MANUAL.index("## Upgrade") :] + UPGRADE.partition("$ kubectl -n caserver rollout")[0] + "```"
     typed = re.sub(r"^\$ ", "", "".join(re.findall(r"```console\n(.+?)```", text, re.DOTALL)), flags=re.MULTILINE)
     kubectl = (
         f'kubectl() {{ echo "$*"; [[ "$*" != *" wait "*"pod/{down}"* ]]; }}\ndocker() {{ :; }}\ncaserver() {{ :; }}\n'

@@ -10,6 +10,7 @@ import pytest
 
 from caserver.acl.permissions import parse_rules
 from caserver.api.routes.table import ROUTES
+from caserver.cli.help import FORMER
 from caserver.client import ClientSettings
 from caserver.client.ca_health import REMEDIES
 from caserver.config.agent_config import KEYS, AgentConfig
@@ -23,12 +24,14 @@ from tests.testkit.builders.formats import FORMATS, parse_initial
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "caserver"
 README = ROOT / "README.md"
-PAGES = {page.stem: page.read_text() for page in sorted((PACKAGE / "docs").glob("*.md"))}
+DOCS = PACKAGE / "docs"
+FILES = sorted(DOCS.rglob("*.md"))
+GUIDES, RUNBOOKS = (sorted(DOCS.glob(f"{folder}/*.md")) for folder in ("guides", "runbooks"))
+PAGES = {page.stem: page.read_text() for page in FILES}
+WORDS_MAX = 16_000  # of guides and runbooks together: one evening
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
 LINKS: list[tuple[Path, str, str | None]] = [
-    (file, match[1], match[2])
-    for file in (README, *sorted((PACKAGE / "docs").glob("*.md")))
-    for match in LINK.finditer(file.read_text())
+    (file, match[1], match[2]) for file in (README, *FILES) for match in LINK.finditer(file.read_text())
 ]
 HCL = [
     pytest.param(block, id=f"{name}-{number}")
@@ -80,7 +83,7 @@ def test_every_login_to_vault_is_described() -> None:
 
 
 def test_every_metric_is_described() -> None:
-    described = [*names("operations", "Monitoring"), *names("workload", "Renewal and failures")]
+    described = [*names("metrics", "Servers"), *names("metrics", "Workload agents")]
 
     assert sorted(described) == sorted(metric.name for metric in METRICS)
 
@@ -114,14 +117,15 @@ def test_every_code_of_ready_is_described_and_has_a_remedy() -> None:
 
     written -= set(FORMATS["vault"].keys)  # settings look like codes
 
-    assert names("operations", "Codes") == sorted(written) == sorted(REMEDIES)
+    assert names("health", "Codes") == sorted(written) == sorted(REMEDIES)
 
 
 def test_the_manual_and_the_doctor_give_the_same_remedies() -> None:
     def plain(text: str) -> str:
-        return re.sub(r"\[(.+?)\]\(#.+?\)", r"\1 (caserver help operations)", text).replace("`", "")
+        text = re.sub(r"\[(.+?)\]\(#.+?\)", r"\1 (caserver help health)", text)
+        return re.sub(r"\[(.+?)\]\(\S+/(\S+)\.md\)", r"\1 (caserver help \2)", text).replace("`", "")
 
-    assert {plain(code): plain(remedy) for code, _, remedy in rows("operations", "Codes")} == REMEDIES
+    assert {plain(code): plain(remedy) for code, _, remedy in rows("health", "Codes")} == REMEDIES
 
 
 def test_every_room_of_the_code_is_described() -> None:
@@ -167,11 +171,47 @@ def test_every_link_leads_to_a_page_and_a_heading(file: Path, target: str, ancho
         assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings]
 
 
-@pytest.mark.parametrize("directory", [README, PACKAGE / "docs" / "README.md"], ids=["readme", "index"])
-def test_every_page_is_listed(directory: Path) -> None:
-    assert {
-        Path(target).stem for file, target, _ in LINKS if file == directory and target.endswith(".md")
-    } == PAGES.keys() - {"README"}
+def test_the_readme_leads_to_the_index_which_lists_every_page():
+    listed = {Path(target).stem for file, target, _ in LINKS if file == DOCS / "README.md"}
+
+    assert (README, "caserver/docs/README.md", None) in LINKS
+    assert listed == PAGES.keys() - {"README"}
+
+
+def test_no_two_pages_have_the_same_name():
+    assert sorted([*(file.stem for file in FILES), *FORMER]) == sorted({*PAGES, *FORMER})
+
+
+def test_guides_and_runbooks_can_be_read_in_one_evening():
+    assert 0 < sum(len(file.read_text().split()) for file in (*GUIDES, *RUNBOOKS)) <= WORDS_MAX
+
+
+@pytest.mark.parametrize("file", [*GUIDES, *RUNBOOKS], ids=lambda file: file.stem)
+def test_every_guide_and_runbook_has_the_same_form(file):
+    form = ["What you need", "Check", "The way back"] if file in GUIDES else ["What you need", "Steps", "Check"]
+    headings = re.findall(r"^## (.+)$", file.read_text(), re.MULTILINE)
+
+    assert file.stem in ("concepts", "install", "recovery") or [each for each in headings if each in form] == form
+
+
+def test_only_one_page_names_commits_and_former_cluster_levels():
+    texts = {**PAGES, "README of the repository": README.read_text()}
+    commit = r"(?<![\w-])(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}(?![\w-])"
+
+    assert [name for name, text in texts.items() if re.search(commit, text)] == ["releases"]
+    # The simulator of development.md begins clusters at every level.
+    assert {name for name, text in texts.items() if re.search(r"\blevel\s+[12]\b", text)} <= {"releases", "development"}
+
+
+def test_every_page_that_a_message_or_a_file_names_exists():
+    files = [README, *(file for top in ("caserver", "configs", "deploy") for file in (ROOT / top).rglob("*"))]
+    texts = (file.read_text() for file in files if file.is_file() and file.suffix not in (".pyc", ".png"))
+    named = {name for text in texts for name in re.findall(r"caserver help ([a-z][\w./-]*\w)", text)}
+    examples = {name for name in named if name.partition("/")[0] in ("configs", "deploy")}
+
+    assert {"health", "recovery", "workload"} <= named
+    assert named - examples - PAGES.keys() == {"commands"}
+    assert [name for name in examples if not (ROOT / name).exists()] == []
 
 
 @pytest.mark.parametrize("block", HCL)

@@ -1,5 +1,6 @@
 """The files of ``deploy/monitoring``, checked by promtool. ``tests/fault/drill_test.py`` runs them against real servers."""
 
+import posixpath
 import re
 import shutil
 import subprocess
@@ -119,7 +120,10 @@ def test_every_code_of_ready_raises_exactly_one_alert(tmp_path):
 
 
 def test_the_manual_lists_every_alert_with_its_remedy():
-    listed = re.findall(r"^\| \[(\w+)\]\((.+?)\) \| (\w+) \| (\w+) ", section("monitoring.md#alerts"), re.MULTILINE)
+    listed = re.findall(
+        r"^\| \[(\w+)\]\((.+?)\) \| (\w+) \| (\w+) ", section("reference/metrics.md#alerts"), re.MULTILINE
+    )
+    listed = [(name, posixpath.normpath(f"reference/{link}"), *rest) for name, link, *rest in listed]
 
     assert [(name, f"caserver/docs/{link}", *rest) for name, link, *rest in listed if section(link)] == [
         (rule["alert"], rule["annotations"]["runbook_url"], rule["labels"]["severity"], rule.get("for", "0m"))

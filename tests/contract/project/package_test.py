@@ -42,8 +42,10 @@ def test_a_wheel_from_the_source_archive_runs_elsewhere(tmp_path: Path) -> None:
     assert "caserver help PAGE" in run("-m", "caserver", "help", directory=tmp_path, PYTHONPATH=str(installed))
     where = run("-c", "import caserver; print(caserver.__file__)", directory=tmp_path, PYTHONPATH=str(installed))
     assert Path(where.strip()).is_relative_to(installed)
-    pages = (ROOT / "caserver" / "docs").iterdir()
-    assert {page.name for page in pages} == {page.name for page in (installed / "caserver" / "docs").iterdir()}
+    source_docs, installed_docs = (each / "caserver" / "docs" for each in (ROOT, installed))
+    assert {page.relative_to(source_docs) for page in source_docs.rglob("*")} == {
+        page.relative_to(installed_docs) for page in installed_docs.rglob("*")
+    }
 
     def shown(name: str) -> str:
         return run("-m", "caserver", "help", name, directory=tmp_path, PYTHONPATH=str(installed))

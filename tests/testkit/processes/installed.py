@@ -48,7 +48,11 @@ class Terminal:
         self.root, self.home = root, root / "root"
         self._environ = {"PATH": os.defpath, "HOME": str(self.home), **environ}
         self._systemctl, self._tell = systemctl, tell
-        (self._exports,) = blocks("recovery.md")
+        (self._exports,) = blocks("runbooks/recovery.md")
+
+    def export(self, **variables: str) -> None:
+        """Set variables for all later commands."""
+        self._environ |= variables
 
     def adapt(self, command: str) -> str:
         return _ABSOLUTE.sub(f"{self.root}/", re.sub(r"( -g|chown) (caserver|prometheus) ", r"\1 root ", command))
@@ -166,6 +170,9 @@ class Installed(Cluster):
                     self.start(node)
             case ["systemctl", "stop", "caserver"]:
                 self.stop(node, within=float(UNIT["TimeoutStopSec"]))
+            case ["systemctl", "restart", "caserver"]:
+                self.stop(node, within=float(UNIT["TimeoutStopSec"]))
+                self.start(node)
             case ["systemctl", "kill", "--signal=KILL", "caserver"]:
                 self.kill(node)
             case _:

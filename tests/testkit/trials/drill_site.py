@@ -115,7 +115,7 @@ def drill_site(
 def _set_up_monitoring(terminal: Terminal) -> Path:
     files = terminal.root / "etc/prometheus"
     files.mkdir()
-    (commands,) = blocks("monitoring.md#set-it-up")
+    (commands,) = blocks("guides/monitoring.md#set-it-up")
     terminal.type(*commands)
     return files
 

@@ -1,4 +1,4 @@
-"""Incidents, and their remedies as recovery.md prints them.
+"""Incidents, and their remedies as the runbooks and guides print them.
 
 Each drill causes an incident, waits for its alert, and types the commands that the alert links to. It leaves a healthy site,
 so drills run in any order. ``tests/fault/drill_test.py`` runs ``SHORT``, ``scripts/drill`` all of them.
@@ -16,7 +16,7 @@ from pathlib import Path
 from caserver.node.archive import read_meta
 from caserver.text.fields import ROOT_ID_SHOWN
 from tests.testkit.builders.forgery import Forgery, forge
-from tests.testkit.manual import blocks, section
+from tests.testkit.manual import DOCS, blocks, page
 from tests.testkit.processes.bad_disk import fill
 from tests.testkit.processes.cluster import Node
 from tests.testkit.processes.installed import Terminal
@@ -24,9 +24,11 @@ from tests.testkit.traffic.service_mesh import MOVED_WITHIN
 from tests.testkit.trials.drill_site import BACKUPS, PROGRAMS, Site
 
 NOTICED_WITHIN = 45.0  # seconds until a host has a new trust bundle although its server hangs
-RELOADED_WITHIN = 15.0  # seconds from new files to the reload; recovery.md says to wait so long
-BACK_UP = "recovery.md#back-up-and-restore"
-COMPROMISED = "recovery.md#replace-a-compromised-root"
+RELOADED_WITHIN = 15.0  # seconds from new files to the reload; stolen-root.md says to wait so long
+BACK_UP = "guides/backup.md"
+RESTORE = "guides/restore.md"
+NEW_CLUSTER = f"{RESTORE}#restore-into-a-new-cluster"
+COMPROMISED = "runbooks/stolen-root.md"
 BREAKS = "services that break"  # in the plan of a withdrawal
 ROTATE = "caserver connect ca rotate"
 
@@ -34,14 +36,15 @@ ROTATE = "caserver connect ca rotate"
 def compromised_root(site: Site, *, newer_than_backup: bool = False) -> None:
     """The key of the root is stolen and withdrawn. Then an older backup is restored."""
     terminal = site.servers.on(site.servers.followers()[0])
-    save, *restore = blocks(BACK_UP)[0]
-    terminal.type(save)
+    (save,), (inspect,) = blocks(f"{BACK_UP}#save-a-backup-now"), blocks(f"{BACK_UP}#check")
+    (restore,) = blocks(f"{RESTORE}#restore-into-the-running-cluster")
+    terminal.type(*save)
     if newer_than_backup:  # the root of the backup cross-signs the stolen one
         terminal.type(ROTATE)
     forgery = _compromise(site, terminal)
     _withdraw(site, terminal, forgery, within=RELOADED_WITHIN)
     site.recovered()
-    terminal.type(*restore)
+    terminal.type(*inspect, *restore)
 
 
 def all_servers_lost(site: Site) -> None:
@@ -49,7 +52,7 @@ def all_servers_lost(site: Site) -> None:
     servers, bundles = site.servers, site.bundles()
     backup = _automatic_backup(site)
     servers.lose(*servers)
-    link = _follow(site.alerted("CaserverAllServersDown"), "restore-into-a-new-cluster")
+    link = _follow(site.alerted("CaserverAllServersDown"), NEW_CLUSTER)
 
     _on_all(site, ["systemctl start caserver"])
     servers.wait_ready()
@@ -60,7 +63,7 @@ def all_servers_lost(site: Site) -> None:
     site.alerted("CaserverAllServersDown")  # the empty servers do not know the token
     assert site.bundles() == bundles, "a host took the roots of the empty servers"
 
-    _on_all(site, blocks(link)[-1])
+    _on_all(site, *blocks(f"{RESTORE}#the-way-back"))
     _restore_into_new_cluster(site, link, backup)
 
 
@@ -71,7 +74,7 @@ def only_a_compromised_backup(site: Site) -> None:
     forgery = _compromise(site, servers.on(node))
     _withdraw(site, servers.on(node), forgery, within=RELOADED_WITHIN)
     servers.lose(*servers)
-    link = _follow(site.alerted("CaserverAllServersDown"), "restore-into-a-new-cluster")
+    link = _follow(site.alerted("CaserverAllServersDown"), NEW_CLUSTER)
     _restore_into_new_cluster(site, link, backup)
     site.alerted("CaserverWorkloadProblem", service="web")
     _distrust(site, servers.on(node), forgery)
@@ -86,7 +89,7 @@ def majority_lost(site: Site) -> None:
     servers.lose(*lost)
     link = site.alerted("CaserverNoLeader")
     site.alerted("CaserverServerDown", instance=servers.https(lost[0]))
-    stop, export, import_, start = blocks(link)
+    stop, export, import_, start = _steps(link)
 
     servers.on(survivor).type(*stop, *export)
     (file,) = servers.on(survivor).home.glob("*.export")
@@ -103,7 +106,7 @@ def server_lost(site: Site) -> None:
     servers.lose(node)
     link = site.alerted("CaserverServerDown", instance=servers.https(node))
     site.alerted("CaserverDegraded", code="ServerUnreachable")
-    start, finish = blocks(_follow(link, "replace-a-lost-server"))
+    start, finish = _steps(_follow(link, "runbooks/lost-server.md"))
     servers.on(node).type(*start)
     site.recovered()
     servers.on(node).type(*finish)
@@ -137,7 +140,7 @@ def full_disk(site: Site) -> None:
     ballast = fill(web.directory / "run")
     site.servers.on(leader).type(ROTATE)
     link = site.alerted("CaserverWorkloadProblem", service="web")
-    look, retry = blocks(_follow(link, "a-host-has-a-full-disk"))
+    look, retry = blocks(_follow(link, "runbooks/host-problem.md#a-full-disk"))
 
     def systemctl(command: str) -> None:
         assert command == "systemctl reload caserver-workload"
@@ -195,7 +198,7 @@ def _compromise(site: Site, terminal: Terminal) -> Forgery:
 def _distrust(site: Site, terminal: Terminal, forgery: Forgery) -> None:
     """Distrust a root, and wait until the servers say that its withdrawal breaks no service."""
     former = {forgery.issuer, *site.mesh.issuers()}
-    distrust, dry_run, _ = blocks(COMPROMISED)
+    distrust, dry_run, _ = _steps(COMPROMISED)
     root_id = forgery.root_id[:ROOT_ID_SHOWN]
     assert root_id in terminal.type(*distrust)
     assert site.alerted("CaserverRootDistrusted") == COMPROMISED
@@ -216,7 +219,7 @@ def _distrust(site: Site, terminal: Terminal, forgery: Forgery) -> None:
 
 def _withdraw(site: Site, terminal: Terminal, forgery: Forgery, *, within: float) -> None:
     """Withdraw a root, which must leave the files of the hosts ``within`` seconds."""
-    terminal.type(*blocks(COMPROMISED)[-1], ROOT_ID=forgery.root_id[:ROOT_ID_SHOWN])
+    terminal.type(*_steps(COMPROMISED)[-1], ROOT_ID=forgery.root_id[:ROOT_ID_SHOWN])
     site.wait_for("files without the root", lambda: forgery.root_pem not in "".join(site.bundles()), within=within)
     site.wait_for("refusals of the forged leaf", lambda: not site.accepting(forgery), within=RELOADED_WITHIN)
     site.check()  # meanwhile the former worker of nginx stops accepting connections
@@ -240,7 +243,7 @@ def _automatic_backup(site: Site) -> bytes:
 
 
 def _restore_into_new_cluster(site: Site, link: str, backup: bytes) -> None:
-    start, finish, _ = blocks(link)
+    start, finish = blocks(link)
     for node in site.servers:
         (site.servers.on(node).home / "backup.snap").write_bytes(backup)
     _on_all(site, start)
@@ -248,10 +251,17 @@ def _restore_into_new_cluster(site: Site, link: str, backup: bytes) -> None:
     _on_all(site, finish)
 
 
-def _follow(link: str, anchor: str) -> str:
-    """Follow a link from one section of recovery.md to another."""
-    assert f"](#{anchor})" in section(link), f"{link} does not lead to #{anchor}"
-    return f"recovery.md#{anchor}"
+def _steps(runbook: str) -> list[list[str]]:
+    return blocks(f"{runbook}#steps")
+
+
+def _follow(link: str, target: str) -> str:
+    """Follow a link from the page of ``link`` to ``target``."""
+    source = DOCS / link.partition("#")[0]
+    found = re.findall(r"\]\(([^)#]*)(#[^)]+)?\)", page(link))
+    targets = [f"{(source.parent / (path or source.name)).resolve()}{anchor}" for path, anchor in found]
+    assert f"{DOCS.resolve()}/{target}" in targets, f"{link} does not lead to {target}"
+    return target
 
 
 def _on_all(site: Site, commands: list[str]) -> None:
@@ -277,7 +287,7 @@ def _wait_for_active_root(site: Site, node: Node, *, within: float) -> None:
 
 
 def _restart_hanging(site: Site, node: Node, other: Node) -> None:
-    look, restart = blocks(site.alerted("CaserverServerDown", instance=site.servers.https(node)))
+    look, restart = _steps(site.alerted("CaserverServerDown", instance=site.servers.https(node)))
     site.alerted("CaserverDegraded", code="ServerUnreachable")
     assert re.search(f"FAIL +servers +{node.name} ", site.servers.on(other).type(*look, fails=True))
     site.servers.on(node).type(*restart)

@@ -5,13 +5,13 @@ import pydoc
 import pytest
 
 from caserver.cli import main
-from caserver.cli.help import pages, render
+from caserver.cli.help import FORMER, pages, render
 
 PAGE = """\
 # Title of a page
 
-A paragraph with `code`, **bold words** and a link to [the operations](operations.md#codes),
-which is filled again. See [recovery](recovery.md) and [Go](https://go.dev).
+A paragraph with `code`, **bold words** and a link to [the operations](../reference/operations.md#codes),
+which is filled again. See [recovery](runbooks/recovery.md) and [Go](https://go.dev).
 
 ![A picture](picture.svg)
 
@@ -63,6 +63,42 @@ def test_every_page_fits_into_a_small_terminal(
     assert len(printed.splitlines()) > 10
     assert [line for line in printed.splitlines() if len(line) > 80 and not line.startswith(" ")] == []
     assert not any(mark in printed for mark in ("](", "|---", "```", "**", "\b"))
+
+
+# Each page of release 0.2.0, and subjects that it had.
+EARLIER_PAGES = {
+    "access-control": ["Turn ACLs on", "Write rules", "tokens", "logins"],
+    "api": ["Endpoints", "Renew a leaf"],
+    "architecture": ["The life of a leaf"],
+    "configuration": ["Address templates", "Reload"],
+    "consul": ["Move a CA", "consul-compatibility"],
+    "containers": ["Docker Compose", "Servers in Kubernetes", "container-changes"],
+    "development": ["Simulator"],
+    "external-root": ["Install a chain", "company-chain"],
+    "getting-started": ["Three servers"],
+    "monitoring": ["Set it up", "metrics lists every alert"],
+    "operations": ["help health", "help rotate", "help change-secret", "help proxies", "help metrics"],
+    "production": ["Start the cluster", "help services", "help servers", "help install"],
+    "providers": ["Your own root", "Vault and OpenBao"],
+    "python": ["Identity", "python-client"],
+    "recovery": ["backup", "restore", "lost-majority", "stolen-root", "servers"],
+    "security": ["What you must protect", "Audit trail"],
+    "sizing": ["Limits", "measurements"],
+    "upgrading": ["upgrade finish", "releases"],
+    "workload": ["Configuration", "exec_roots"],
+}
+
+
+@pytest.mark.parametrize(("name", "subjects"), EARLIER_PAGES.items(), ids=list(EARLIER_PAGES))
+def test_every_page_of_an_earlier_release_still_leads_to_its_subjects(name, subjects, capsys):
+    assert main(["help", name], {}) == 0
+
+    printed = " ".join(capsys.readouterr().out.split())
+    assert [each for each in subjects if each not in printed] == []
+
+
+def test_a_former_page_names_only_pages_that_exist():
+    assert {page for successors in FORMER.values() for page in successors} <= set(pages())
 
 
 def test_several_words_name_one_page(capsys: pytest.CaptureFixture[str]) -> None:

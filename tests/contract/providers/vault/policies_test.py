@@ -10,17 +10,18 @@ from pathlib import Path
 
 import pytest
 
+from caserver.cli import main
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.providers.ports import Prepared, Provider, SignedLeaf
 from caserver.state.configuration import CAConfiguration
 from caserver.text.fields import Secret
+from tests.testkit.manual import section
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of
 from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import CLUSTER_ID
 
 DIRECTORY = Path(__file__).resolve().parents[4] / "deploy" / "vault"
-MANUAL = (DIRECTORY.parents[1] / "caserver" / "docs" / "providers.md").read_text()
 POLICIES: Mapping[str, tuple[str, ...]] = {
     mode: tuple(
         line for line in (DIRECTORY / f"policy-{mode}.hcl").read_text().splitlines() if line.startswith("path ")
@@ -157,8 +158,11 @@ async def test_a_step_without_permission_names_the_missing_line(mode: str, line:
 
 
 @pytest.mark.parametrize("mode", POLICIES)
-def test_the_manual_contains_the_policy(mode: str) -> None:
-    assert all(re.sub(r" +", " ", line) in re.sub(r" +", " ", MANUAL) for line in POLICIES[mode])
+def test_a_command_of_the_manual_prints_the_policy(mode, capsys):
+    (name,) = re.findall(rf"`caserver help (\S+{mode}\.hcl)`", section("reference/providers.md#permissions"))
+
+    assert main(["help", name], {}) == 0
+    assert set(POLICIES[mode]) <= set(capsys.readouterr().out.splitlines())
 
 
 async def test_a_policy_for_another_path_is_not_sufficient(vault: VaultLab) -> None:
