@@ -21,7 +21,9 @@ def run(*command: str | Path, **variables: str) -> str:
     try:
         done = subprocess.run(words, env=os.environ | variables, capture_output=True, text=True, check=False)
     except FileNotFoundError as exc:
-        raise BuildFailed(f"{words[0]} is not on the PATH; install it, and run this again") from exc
+        raise BuildFailed(
+            f"{words[0]} is not on the PATH; `caserver help packages` names the tools of the build"
+        ) from exc
     if done.returncode:
         raise BuildFailed(f"`{shlex.join(words)[:300]}` failed:\n{done.stdout[-2000:]}{done.stderr[-4000:]}")
     return done.stdout

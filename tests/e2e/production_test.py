@@ -1,8 +1,9 @@
-"""The commands of the guides, typed with an installed wheel on four hosts with systemd."""
+"""The commands of the guides, typed on four hosts with systemd. They get a wheel, or the .deb in ``TEST_PACKAGE``."""
 
 from __future__ import annotations
 
 import importlib.metadata
+import os
 import re
 import shutil
 import subprocess
@@ -32,11 +33,19 @@ CURL = STEPS[-1][1]
 DOCTOR = "caserver connect ca doctor"
 BUILD = "import sys; from setuptools import build_meta; build_meta.build_wheel(sys.argv[1])"
 PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
+PACKAGE = os.environ.get("TEST_PACKAGE")  # from scripts/package-trial
 
 Site = dict[str, Host]
 
 
-def install_package(site: Site, source: Path) -> None:
+def install_deb(site: Site) -> None:
+    _, (command, *_) = blocks("guides/install.md#with-a-package")
+    for host in site.values():
+        shutil.copy(PACKAGE, host.path("/root"))
+        host.run(command)
+
+
+def install_wheel(site: Site, source: Path) -> None:
     """Install a wheel into the shared /opt. The hosts reach no index, so the locked dependencies are copies of ours."""
     ((create, *_, link),), first = blocks("guides/install.md#with-pip"), site["ca1"]
     shutil.copytree(ROOT / "caserver", source / "caserver", ignore=shutil.ignore_patterns("__pycache__"))
@@ -76,20 +85,26 @@ def wait_until_healthy(host: Host) -> None:
 
 def served(web: Host) -> str:
     """Return the leaf that nginx presents."""
-    return web.run(f"{CURL} -s -o /dev/null -w '%{{certs}}' | grep -m1 -i '^serial'")
+    client = "openssl s_client -connect localhost:8443 -cert /run/caserver/web/cert.pem -key /run/caserver/web/key.pem"
+    return web.run(f"{CURL} -s -o /dev/null; {client} 2> /dev/null | openssl x509 -noout -serial")
+
+
+def require_python_of_the_system() -> None:
+    if Path("/usr/bin/python3").resolve().name != PYTHON:
+        pytest.skip(f"/usr/bin/python3 is not {PYTHON}, so it cannot use the packages of this environment")
+    if subprocess.run(["/usr/bin/python3", "-c", "import ensurepip"], capture_output=True, check=False).returncode:
+        pytest.skip("needs Debian's package python3-venv")
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     if (reason := hosts.unavailable()) is not None:
         pytest.skip(reason)
-    if Path("/usr/bin/python3").resolve().name != PYTHON:
-        pytest.skip(f"/usr/bin/python3 is not {PYTHON}, so it cannot use the packages of this environment")
-    if subprocess.run(["/usr/bin/python3", "-c", "import ensurepip"], capture_output=True, check=False).returncode:
-        pytest.skip("needs Debian's package python3-venv")
+    if not PACKAGE:
+        require_python_of_the_system()
     directory = tmp_path_factory.mktemp("production")
     with hosts.booted(directory / "hosts", (*SERVERS, "web")) as site:
-        install_package(site, directory / "source")
+        install_deb(site) if PACKAGE else install_wheel(site, directory / "source")
         site["web"].run("systemctl enable --now nginx")
         for name, printed in STEPS:
             command = printed.replace("10.0.0.", f"{netns.PREFIX}.")
