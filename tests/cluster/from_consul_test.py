@@ -1,7 +1,5 @@
 """``agent -restore`` with snapshots that a real Consul saves during the test."""
 
-import json
-from contextlib import contextmanager
 from datetime import UTC, datetime
 
 import pytest
@@ -9,8 +7,19 @@ import pytest
 from tests.contract.authority.vault_intermediate_test import sign_into
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.invariants import verifies
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, ROOT, Cluster, run_cli
-from tests.testkit.programs.consul import ConsulCluster, find_program
+from tests.testkit.programs.consul import consul_server, find_program
+from tests.testkit.programs.consul_tokens import (
+    KEPT,
+    LEFT_OUT,
+    NOT_DB,
+    allowed,
+    create_tokens,
+    secret_of,
+    stored_verdicts,
+    verdicts,
+)
 from tests.testkit.programs.openbao import unique
 
 PROGRAM = find_program()
@@ -20,19 +29,6 @@ TTLS = {"LeafCertTTL": "100h", "IntermediateCertTTL": "8760h"}
 KEY = (ROOT / "tests/testkit/keys/ec-256.pem").read_text()
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Consul 1.8; run scripts/consul")
-
-
-@contextmanager
-def consul_server(directory, default_policy="deny", **connect):
-    with ConsulCluster(directory / "consul", PROGRAM, ("n1",)) as cluster:
-        (node,) = cluster.nodes
-        config = json.loads(node.config_file.read_text())
-        config["acl"]["default_policy"] = default_policy
-        config["connect"] |= connect
-        node.config_file.write_text(json.dumps(config))
-        cluster.start_ready()
-        assert node.get("/v1/catalog/service/consul", token=MANAGEMENT).json()
-        yield node
 
 
 def successor(directory, consul, default_policy="deny", names=("n1",), **options):
@@ -92,7 +88,7 @@ def test_three_servers_continue_a_rotation_of_consul(tmp_path):
             put(node, f"{CA}/distrust?root={active}")
             put(node, f"{CA}/withdraw?root={active}")
             assert not roots.keys() & bundle(node)[2].keys()
-            assert not [secret for secret in (MANAGEMENT, KEY.splitlines()[1]) if secret in cluster.logs()]
+            assert not leaks(cluster.logs(), MANAGEMENT, KEY)
 
 
 def test_vault_keeps_its_root_and_another_root_is_refused(tmp_path, openbao):
@@ -146,74 +142,18 @@ def test_an_intermediate_in_vault_stays_in_the_bundle_for_the_leaves_of_consul(t
         assert (datetime.fromisoformat(removal) - datetime.now(UTC)).days in {89, 90}
 
 
-RULES = {
-    "all": 'service_prefix "" { policy = "write" }',
-    "not-db": 'service "db" { policy = "deny" }',
-    "read-w": 'service_prefix "w" { policy = "read" }\nservice "web-2" { policy = "write" }',
-    "json": '{"service": {"db": {"policy": "write"}}, "key_prefix": {"": {"policy": "list"}}}',
-    "operator": 'operator = "write"\nagent "n1" { policy = "read" }',
-    "reader": 'operator = "read"\nacl = "read"',
-    "twice": 'service "web" { policy = "write" }\nservice "web" { policy = "deny" }',
-    "misspelt": 'service "db" { policy = "deny" }\nservise "web" { policy = "deny" }',
-    "elsewhere": 'service_prefix "" { policy = "deny" }',
-    "deleted": 'service "web" { policy = "write" }',
-}
-ASKED = (
-    *(("GET", f"{LEAF}/{name}") for name in ("web", "web-2", "web-sidecar-proxy", "db")),
-    ("GET", "/v1/agent/self"),
-    ("GET", CONFIGURATION),
-    ("GET", "/v1/acl/auth-methods"),
-    ("PUT", "/v1/acl/token"),
-)
-
-
-def linked(*names):
-    return {"Policies": [{"Name": name} for name in names]}
-
-
-def allowed(node, secret):
-    replies = {
-        path: node.request(method, path, {} if method == "PUT" else None, token=secret) for method, path in ASKED
-    }
-    assert all(
-        each.status == 200 or "Permission denied" in each.text or "ACL not found" in each.text
-        for each in replies.values()
-    )
-    return {path for path, reply in replies.items() if reply.status == 200}
-
-
 @pytest.mark.parametrize("default_policy", ["deny", "allow"])
 def test_a_token_has_the_permissions_that_it_had_in_consul_or_none(tmp_path, default_policy):
-    web = {"ServiceIdentities": [{"ServiceName": "web"}]}
-    same = [
-        *(linked(name) for name in ("all", "json", "operator", "reader", "global-management", "deleted")),
-        *(linked("all", name) for name in ("not-db", "read-w", "elsewhere")),
-        linked("reader", "operator"),
-        {},
-        {**web, "Local": True, "ExpirationTTL": "1h"},
-        {**web, **linked("read-w")},
-        {"ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc2"]}]},
-        {**linked("all"), "Roles": [{"Name": "limited"}]},
-        *({"NodeIdentities": [{"NodeName": "n1", "Datacenter": each}]} for each in ("dc1", "dc2")),
-    ]
-    none = [linked("all", "twice"), linked("all", "misspelt"), {**linked("all"), "Roles": [{"Name": "broken"}]}]
     with consul_server(tmp_path, default_policy) as consul:
-        for name, rules in RULES.items():
-            where = ["dc2"] if name == "elsewhere" else []
-            policy = put(consul, "/v1/acl/policy", {"Name": name, "Rules": rules, "Datacenters": where})
-        put(consul, "/v1/acl/role", {"Name": "limited", **linked("not-db"), **web})
-        put(consul, "/v1/acl/role", {"Name": "broken", **linked("twice")})
-        put(consul, "/v1/acl/token/00000000-0000-0000-0000-000000000002", linked("misspelt"))
-        kept, lost = ([put(consul, "/v1/acl/token", each) for each in given] for given in (same, none))
-        legacy = put(consul, "/v1/acl/create", {"Type": "client", "Rules": RULES["not-db"]})["ID"]
-        assert consul.request("DELETE", f"/v1/acl/policy/{policy['ID']}", token=MANAGEMENT).status == 200
+        create_tokens(consul)
+        legacy = put(consul, "/v1/acl/create", {"Type": "client", "Rules": NOT_DB})["ID"]
 
         with successor(tmp_path, consul, default_policy).start_ready() as cluster:
             (node,) = cluster.nodes
-            for given, token in zip(same, kept, strict=True):
-                assert allowed(node, token["SecretID"]) == allowed(consul, token["SecretID"]), given
-                assert (
-                    node.get("/v1/acl/token/self", token=token["SecretID"]).json()["AccessorID"] == token["AccessorID"]
-                )
-            assert [allowed(node, each) for each in ("", legacy, *(each["SecretID"] for each in lost))] == [set()] * 5
+            assert verdicts(consul) == stored_verdicts(default_policy), "record them again; see consul_tokens.py"
+            assert verdicts(node) == stored_verdicts(default_policy)
+            for name in KEPT:
+                ours, theirs = (each.get("/v1/acl/token/self", token=secret_of(name)).json() for each in (node, consul))
+                assert ours["AccessorID"] == theirs["AccessorID"]
+            assert {allowed(node, each) for each in ("", legacy, *map(secret_of, LEFT_OUT))} == {""}
             assert ("admits clients without a token" in node.log) == (default_policy == "allow")

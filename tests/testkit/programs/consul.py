@@ -7,7 +7,8 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.testkit.processes.cluster import MANAGEMENT, Cluster, Node, dies_with_us, give_back
@@ -68,3 +69,17 @@ class ConsulCluster(Cluster):
         # The leader enters the servers into the catalog only after it has made the CA. A snapshot needs both.
         servers = node.get("/v1/catalog/service/consul", token=MANAGEMENT)
         return True if servers.status == http.client.OK and servers.json() else None
+
+
+@contextmanager
+def consul_server(directory: Path, default_policy: str = "deny", **connect: object) -> Iterator[Node]:
+    """Run a single Consul; ``connect`` adds to that block of its configuration."""
+    with ConsulCluster(directory / "consul", find_program(), ("n1",)) as cluster:
+        (node,) = cluster.nodes
+        config = json.loads(node.config_file.read_text())
+        config["acl"]["default_policy"] = default_policy
+        config["connect"] |= connect
+        node.config_file.write_text(json.dumps(config))
+        cluster.start_ready()
+        assert node.get("/v1/catalog/service/consul", token=MANAGEMENT).json()
+        yield node
