@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.pki.host_proof import make_proof
 from tests.testkit.builders import jwts
+from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 
@@ -72,12 +73,8 @@ def test_tokens_survive_a_restart_and_no_file_contains_a_secret(cluster: Cluster
         assert node.get(f"{LEAF}?token={token['SecretID']}").status == 200
         assert node.get("/v1/acl/tokens", token=token["SecretID"]).status == 403
         assert f"?token={token['SecretID']}" not in node.log
-    for secret in (token["SecretID"], MANAGEMENT):
-        for node in cluster:
-            files = [path for path in node.data_dir.rglob("*") if path.is_file()]
-            assert files
-            for path in (node.log_file, *files):
-                assert secret.encode() not in path.read_bytes(), path.name
+    for node in cluster:
+        assert not leaks(files_in(node.data_dir, node.log_file), token["SecretID"], MANAGEMENT)
     assert any("access denied" in node.log and token["AccessorID"] in node.log for node in cluster)
 
 
@@ -107,12 +104,7 @@ def test_a_login_works_on_all_servers_and_a_join_token_only_once_whoever_leads(c
     cluster.restart(leader)
     cluster.wait_ready()
     for node in cluster:
-        files = [path for path in node.data_dir.rglob("*") if path.is_file()]
-        for path in (node.log_file, *files):
-            data = path.read_bytes()
-            assert not [each for each in (*made, join_token, jwt.rpartition(".")[2]) if each.encode() in data], (
-                path.name
-            )
+        assert not leaks(files_in(node.data_dir, node.log_file), *made, join_token, jwt.rpartition(".")[2])
 
 
 def test_the_reset_file_allows_another_bootstrap(cluster: Cluster) -> None:

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+from tests.testkit.judges.leaks import ANY_KEY, files_in, leaks
 from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, Node, run_cli, wait_for
 
 LEAF = "/v1/agent/connect/ca/leaf/"
@@ -73,9 +74,8 @@ def test_the_trails_contain_issued_leaves_and_changes_with_their_callers(tmp_pat
         verified = run_cli("audit", "verify", f"-config-file={leader.config_file}", *files)
         assert verified.returncode == 0, verified.stderr
         secret = json.loads(leader.config_file.read_text())["cluster_secret"]
-        hidden = [MANAGEMENT, token["SecretID"], secret, leaf["PrivateKeyPEM"].splitlines()[1], "PRIVATE KEY"]
-        written = "".join(trail(node).read_text() for node in cluster)
-        assert [each for each in hidden if each in written] == []
+        hidden = MANAGEMENT, token["SecretID"], secret, leaf["PrivateKeyPEM"], ANY_KEY
+        assert not leaks(files_in(*map(trail, cluster)), *hidden)
 
         trail(leader).write_text(trail(leader).read_text().replace(token["AccessorID"], made["accessor"], 1))
         verified = run_cli("audit", "verify", f"-config-file={leader.config_file}", *files)

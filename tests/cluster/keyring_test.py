@@ -18,6 +18,7 @@ from typing import cast
 
 from caserver.internode.keyring import Keyring
 from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import ENDS_WITHIN, Cluster, Node, keygen, run_cli, wait_for
 from tests.testkit.programs import openssl
 
@@ -189,11 +190,6 @@ def test_the_cluster_secret_is_replaced_under_load(tmp_path: Path) -> None:
         check_invariants(cluster, witness)
         for node in cluster:
             cluster.stop(node)
-        secrets = [text for secret in (old, new) for text in (secret.encode(), base64.b64decode(secret))]
-        secrets += [
-            hashlib.sha256(base64.b64decode(old)).digest(),
-            *(line.encode() for line in own.key.splitlines()[1:3]),
-        ]
-        logs = {node.name: node.log_file.read_bytes() for node in cluster}
-        for name, content in (stored(cluster) | logs).items():
-            assert not [text for text in secrets if text in content], name
+        secrets = old, new, hashlib.sha256(base64.b64decode(old)).digest(), own.key
+        for node in cluster:
+            assert not leaks(files_in(node.data_dir, node.log_file), *secrets)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.judges.leaks import ANY_KEY, files_in, leaks
 from tests.testkit.processes.cluster import Cluster, Node, run_cli, wait_for
 from tests.testkit.programs import openssl
 
@@ -146,12 +147,10 @@ def test_no_file_contains_a_secret(tmp_path: Path) -> None:
         for node in cluster.nodes:
             cluster.stop(node)
 
-        lines = own.key.splitlines()[1:3] + leaf["PrivateKeyPEM"].splitlines()[1:2] + [secret]
         files = [file for node in cluster for file in [node.log_file, *node.data_dir.rglob("*")] if file.is_file()]
         assert any(node.data_dir.exists() for node in cluster)
+        assert not leaks(files_in(*files), own.key, leaf["PrivateKeyPEM"], secret, ANY_KEY)
         for file in files:
-            content = file.read_bytes()
-            assert not [line for line in lines if line.encode() in content], file
             assert file.name.endswith(".log") or f"{file.stat().st_mode & 0o777:o}" == "600", file
 
 

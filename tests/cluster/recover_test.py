@@ -12,6 +12,7 @@ from typing import Any
 
 from caserver.cli import main
 from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import ANSWERS_WITHIN, Cluster, Node, run_cli, wait_for
 from tests.testkit.programs import openssl
 
@@ -145,8 +146,8 @@ def test_a_lost_majority_is_recovered_from_the_survivor_only_with_the_flag(tmp_p
         check_invariants(cluster, witness)
         written = [file for node in cluster for file in node.data_dir.iterdir()] + files
         assert any(file.suffix == ".old" for file in written)
+        assert not leaks(files_in(*written), own.key)
         for file in written:
-            assert own.key.splitlines()[1].encode() not in file.read_bytes(), file
             assert file.stat().st_mode & 0o777 == 0o600, file
 
         again = cluster.followers()[0]

@@ -10,6 +10,7 @@ from typing import Any
 
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.config.acl_settings import ACLSettings
+from caserver.state.codec import encode_command, encode_state
 from caserver.text.fields import Secret
 from tests.contract.world import KEYRING, Response, World, running
 
@@ -67,3 +68,8 @@ async def secret_of(world: World, rules: str) -> str:
 def at(instant: str) -> float:
     """Convert a time of the API to epoch seconds."""
     return datetime.fromisoformat(instant).timestamp()
+
+
+def stored_by(world: World) -> bytes:
+    """Return the state and all commands as a server writes them to its disk."""
+    return b"\n".join((*encode_state(world.log.state), *(encode_command(each) for each, _ in world.log.entries)))

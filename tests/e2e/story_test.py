@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.testkit.judges.invariants import Witness, check_invariants
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.processes.cluster import Cluster, Node, run_cli
 from tests.testkit.programs import openssl
 from tests.testkit.programs.openssl import OwnRoot
@@ -156,7 +157,7 @@ def the_shown_configuration_can_be_set_again(story: Story) -> None:
     assert shown.returncode == 0, shown.stderr
     assert done.returncode == 0, done.stderr
     assert done.stdout == "Configuration updated!\n\nNothing changes: the configuration is already in force.\n"
-    assert story.own.key not in shown.stdout
+    assert not leaks(shown.stdout, story.own.key)
     assert (node.get("/v1/connect/ca/configuration").json(), node.get("/v1/connect/ca/roots").json()) == before
 
 
@@ -200,7 +201,7 @@ def test_the_documented_story(tmp_path: Path) -> None:
 
         leader = story.cluster.leader()
         assert ROTATED in leader.log
-        assert story.own.key.splitlines()[1] not in story.cluster.logs()
+        assert not leaks(story.cluster.logs(), story.own.key)
         check_invariants(story.cluster, story.witness)
 
 
@@ -269,7 +270,7 @@ def check_bootstrapped(nodes: list[Node], own: OwnRoot, directory: Path) -> None
         assert roots["TrustDomain"] == own_trust_domain()
         assert [root["RootCert"] for root in roots["Roots"]] == [own.certificate]
         assert openssl.accepts(directory, leaf["CertPEM"], own.certificate)
-        assert own.key not in json.dumps(shown)
+        assert not leaks(json.dumps(shown), own.key)
         assert shown["Config"]["PrivateKey"] == "<redacted>"
 
 

@@ -38,6 +38,7 @@ from caserver.text.fields import Secret
 from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import auth_method
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
+from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import KEYRING, Node, build_node, operator_root, running
 
@@ -183,8 +184,7 @@ async def test_a_change_shows_caller_and_old_and_new_values_but_no_secret(tmp_pa
     rotated = lines[6]["changed"]
     assert rotated["active_root"][0] == first.id != rotated["active_root"][1]
     assert rotated["PrivateKey"] == [None, "<redacted>"]
-    key = key_pem("ec-384").splitlines()[1]
-    assert key not in found.path.read_text()
+    assert not leaks(found.path.read_text(), key_pem("ec-384"), ANY_KEY)
 
 
 async def test_a_change_completed_during_another_request_has_no_caller(tmp_path: Path) -> None:

@@ -26,6 +26,7 @@ from caserver.operations.ca import (
 )
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
+from caserver.state.codec import encode_state
 from caserver.state.commands import ActivateRoot, BeginChange, RecordSerials, SetConfiguration, SetIntermediate
 from caserver.state.ledger import leaves as recorded_leaves
 from caserver.state.model import HOUR, Index
@@ -34,6 +35,7 @@ from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.states import restores
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
@@ -565,6 +567,5 @@ async def test_no_secret_is_logged_or_shown() -> None:
         async with running(node):
             await put(node, vault(Token="s.very-secret"))
             await put(node, vault("root-b", Token="s.very-secret"))
-    assert "s.very-secret" not in repr(logs)
-    assert "s.very-secret" not in repr(node.state)
-    assert Secret("s.very-secret").reveal() not in repr(node.authority)
+    for content in (repr((logs, node.state, vars(node.authority))), b"".join(encode_state(node.state))):
+        assert not leaks(content, "s.very-secret", ANY_KEY)

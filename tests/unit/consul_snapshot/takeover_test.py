@@ -28,6 +28,7 @@ from caserver.state.sealing import sealed_values
 from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import check_derived
 from tests.testkit.builders.company import Company
+from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.processes.cluster import ROOT, Cluster, run_cli
 from tests.testkit.programs.vault import own_root
 
@@ -98,8 +99,8 @@ def test_every_server_computes_the_same_state_without_a_secret_in_it():
     state = first_state(taken(token()))
 
     assert one == other
-    assert SECRET.encode() not in one
-    assert b"PRIVATE" not in one
+    assert not leaks(one, SECRET, real(KEY)["PrivateKey"], ANY_KEY)
+    assert not leaks(b"".join(encode_state(first_state(taken(CONFIG={"Provider": "vault", "Config": VAULT})))), SECRET)
     assert state.acl.token_of(TokenHasher(KEYRING).hash(state, Secret(SECRET))).accessor_id == "added"
     assert (state.active_root.id, state.active_root.own, state.acl.mode) == (real(CA_ROOT)["ID"], False, None)
 

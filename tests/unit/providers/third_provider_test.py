@@ -25,6 +25,7 @@ from caserver.state.configuration import parse_initial
 from caserver.state.lifecycle import rotation_at
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.key_device import PIN, DeviceSettings, KeyDevice
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.nodes import active, build_node, running, why_not
 
@@ -124,7 +125,7 @@ async def test_its_settings_are_checked_and_its_secret_is_sealed():
         plan = await node.configure({**shown, "LeafCertTTL": "24h"}, provider="device")
 
         assert (plan.effect, [each.key for each in plan.changes]) == (Effect.STORE, ["LeafCertTTL"])
-        assert PIN.encode() not in b"".join(encode_state(node.state))
+        assert not leaks(b"".join(encode_state(node.state)), PIN)
 
 
 async def test_the_next_leader_signs_or_names_the_provider_that_it_lacks():

@@ -17,6 +17,7 @@ from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.identities import Host
+from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.unit.workload.delivery_test import delivering
 
 
@@ -44,7 +45,7 @@ def with_files(tmp_path: Path) -> tuple[Settings, str]:
 def test_beside_a_socket_no_key_is_saved_and_no_root_is_read(tmp_path: Path) -> None:
     settings = settings_of("socket", tmp_path)
     remember(settings, KNOWN)
-    assert "PRIVATE" not in settings.state_path.read_text()
+    assert not leaks(settings.state_path.read_text(), ANY_KEY)
     remember(replace(settings, state_file=settings.state_path), KNOWN)
 
     assert recall(settings, Identities()) == Identities(trust=KNOWN.trust)

@@ -12,8 +12,20 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from tests.contract.acl_world import MASTER, ON, UNKNOWN, bootstrap, bootstrap_secret, get, guarded, made_token, put
+from tests.contract.acl_world import (
+    MASTER,
+    ON,
+    UNKNOWN,
+    bootstrap,
+    bootstrap_secret,
+    get,
+    guarded,
+    made_token,
+    put,
+    stored_by,
+)
 from tests.contract.world import CLUSTER_ID, World, running
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.rigs.nodes import csr_for
 
 WEB = 'service "web" { policy = "write" }'
@@ -72,9 +84,9 @@ async def test_the_state_contains_only_a_keyed_hash_of_a_secret(world: World) ->
     kept = world.log.state.acl.tokens[token["AccessorID"]]
 
     assert len(kept.secret_hash) == 32
-    assert token["SecretID"] not in repr(world.log.state)
+    assert not leaks(stored_by(world), token["SecretID"], MASTER)
     assert repr(kept.secret_hash) not in repr(kept)
-    assert all(token["SecretID"] not in repr(command) for command, _ in world.log.entries)
+    assert not leaks(repr((world.log.state, world.log.entries)), token["SecretID"])
 
 
 async def test_the_life_of_a_policy(world: World) -> None:

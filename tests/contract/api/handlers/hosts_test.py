@@ -17,12 +17,12 @@ from caserver.client.login import HostLogin, Login
 from caserver.pki.certificates import format_time
 from caserver.pki.host_proof import make_proof
 from caserver.pki.jws import signed
-from caserver.state.codec import encode_command, encode_state
 from caserver.state.commands import SetHost
-from tests.contract.acl_world import MASTER, get, guarded, put
+from tests.contract.acl_world import MASTER, get, guarded, put, stored_by
 from tests.contract.api.handlers.login_test import LEAF, REFUSED, post
 from tests.contract.world import Response, World
 from tests.testkit.builders import acl_states, jwts
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import private_key
 
 KEY, OTHER_KEY = (cast("ec.EllipticCurvePrivateKey", private_key(name)) for name in ("ec-256", "ec-256-b"))
@@ -194,10 +194,8 @@ async def test_neither_log_nor_snapshot_holds_a_secret_of_a_host(world: World) -
     host = await made(world, "web")
     token = json.loads((await join(world, proof(world), host["JoinToken"])).text)
 
-    stored = b"".join((*encode_state(world.log.state), *(encode_command(command) for command, _ in world.log.entries)))
-    for secret in (host["JoinToken"], token["SecretID"]):
-        assert secret.encode() not in stored
-        assert secret not in repr(world.log.entries)
+    for content in (stored_by(world), repr(world.log.entries)):
+        assert not leaks(content, host["JoinToken"], token["SecretID"])
 
 
 async def test_the_client_joins_and_renews_its_token(world: World, tmp_path: Path) -> None:

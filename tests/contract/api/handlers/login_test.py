@@ -16,14 +16,15 @@ from caserver.acl.permissions import Caller
 from caserver.errors import PermissionDenied
 from caserver.operations.login import LogIn
 from caserver.state.acl import MANAGEMENT_ID
-from caserver.state.codec import decode_state, encode_command, encode_state
+from caserver.state.codec import decode_state, encode_state
 from caserver.state.commands import SetToken
 from caserver.text.fields import Secret
-from tests.contract.acl_world import MASTER, get, guarded, put
+from tests.contract.acl_world import MASTER, get, guarded, put, stored_by
 from tests.contract.world import Response, World, running, waiting
 from tests.testkit.builders import jwts
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import key_pem
 
 LEAF = "/v1/agent/connect/ca/leaf/"
@@ -99,9 +100,8 @@ async def test_the_log_entry_holds_the_finished_token_and_no_secret(world: World
     assert (kept.accessor_id, kept.auth_method, kept.subject) == (token["AccessorID"], "m1", "system:web")
     assert kept.description == token["Description"] == 'token created via login: {"pod":"web-1"}'
     assert decode_state(snapshot).acl == world.log.state.acl
-    for secret in (jwt.rpartition(".")[2], token["SecretID"]):
-        assert secret.encode() not in encode_command(command) + snapshot
-        assert secret not in repr(command)
+    for content in (stored_by(world), repr(command)):
+        assert not leaks(content, jwt.rpartition(".")[2], token["SecretID"])
 
 
 async def test_a_retry_gets_the_first_token_also_after_the_jwt_has_expired(world: World) -> None:
@@ -229,6 +229,7 @@ async def test_a_private_key_in_the_same_file_is_not_stored(tmp_path, member: st
         shown = (await get(world, f"{METHOD}/m1", MASTER)).text
 
         assert (key.splitlines()[1] in shown, json.dumps(public)[1:-1] in shown) == (False, True)
+        assert not leaks(stored_by(world), key)
         assert await token_of(world)
 
 

@@ -20,7 +20,8 @@ from caserver.pki.leaf_der import Issuer
 from caserver.state.ledger import leaves
 from tests.testkit.doubles.checker import FakeChecker
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
-from tests.testkit.keys import private_key
+from tests.testkit.judges.leaks import ANY_KEY, leaks
+from tests.testkit.keys import key_pem, private_key
 from tests.testkit.rigs.nodes import build_node, csr_for, initial_configuration, operator_root, running, split_chain
 
 KEYS = ("ec-256", "ec-384", "rsa-2048")
@@ -121,11 +122,11 @@ async def test_a_leaf_that_differs_from_its_order_is_found(checker):
 
 async def test_the_checker_gets_no_private_key():
     checker = FakeChecker(lives)
-    async with leader(checker) as node:
+    async with leader(checker, private_key=key_pem("ec-384")) as node:
         results = await sign(node, csr_for("web"), csr_for("db"))
 
     assert split_chain(results[0].chain_pem)[0].splitlines()[1].encode() in checker.jobs[1]
-    assert not any(b"PRIVATE" in each for each in checker.jobs)
+    assert not leaks(b"\n".join(checker.jobs), key_pem("ec-384"), ANY_KEY)
 
 
 async def test_nothing_is_recorded_before_the_csrs_are_checked_or_returned_before_the_leaves_are():

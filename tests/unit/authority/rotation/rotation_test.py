@@ -25,6 +25,7 @@ from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import (
     DAY,
@@ -79,8 +80,7 @@ async def test_no_secret_is_logged_during_a_rotation() -> None:
             await node.configure(operator_root("ec-384"))
             with pytest.raises(InvalidConfig):
                 await node.configure({**operator_root("ec-256"), "PrivateKey": key_pem("ec-256-b")})
-        for name in ("ec-384", "ec-256-b"):
-            assert key_pem(name).splitlines()[1] not in repr(logs)
+        assert not leaks(repr(logs), key_pem("ec-384"), key_pem("ec-256-b"))
 
 
 async def test_a_cross_signed_certificate_outlives_the_overlap_by_one_leaf() -> None:

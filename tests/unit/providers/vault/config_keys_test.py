@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec import structs
 
@@ -19,6 +20,7 @@ from caserver.text.fields import REDACTED, Secret
 from caserver.text.text_files import decode
 from tests.testkit.builders import saved
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
+from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import operator_root
 
@@ -165,7 +167,7 @@ class TestSecrets:
         sealed = seal(config, KEYRING, b"n" * 12)
 
         assert open_stored(sealed, KEYRING) == config
-        assert TOKEN not in sealed.given
+        assert not leaks(msgspec.json.encode(sealed), TOKEN)
 
     def test_erased_secrets_are_absent(self):
         sealed = structs.replace(seal(WITH_APPROLE, KEYRING, b"n" * 12), secrets=())
