@@ -63,6 +63,7 @@ class FakeVault:
     token_expires_at: float | None = None
     token_renews_at: float | None = None
     intermediate_life: timedelta | None = None  # overrides the configuration
+    chain: tuple[str, ...] = ()  # PEM of the CAs between a new intermediate and the root
     latency: float = 0.0  # seconds of every request
     step: Callable[[str], None] = lambda _: None  # called before and after every side effect
     hang: asyncio.Event | None = None  # if set, every request waits for it
@@ -179,6 +180,7 @@ class FakeVaultProvider:
             warnings=() if server.intermediate_life is None else ("the intermediate was clamped",),
             backend={"path": path, "epoch": str(epoch)},
             root_csr=make_root_csr(self._root[1], self._root[0]),
+            chain=server.chain,
         )
 
     async def sign_leaves(self, orders: Sequence[SigningOrder]) -> Sequence[SignedLeaf | CaserverError]:

@@ -1,0 +1,69 @@
+"""A request that waits for a change of the CA is refused if its token is deleted meanwhile."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.acl.gate import UNKNOWN_TOKEN, TokenHasher
+from caserver.acl.permissions import MANAGEMENT_RULES, Caller, parse_rules
+from caserver.errors import PermissionDenied
+from caserver.operations import ca
+from caserver.operations.cluster import CommitRestore
+from caserver.operations.request import CHANGE_TIMEOUT
+from caserver.operations.table import OPERATIONS
+from caserver.state.acl import MANAGEMENT_ID, ACLMode
+from caserver.state.commands import ACLInitialize, BeginChange, DeleteToken, SetToken
+from caserver.text.fields import Secret
+from tests.testkit.builders.acl_states import MANAGEMENT, token
+from tests.testkit.doubles.fakes import settle
+from tests.testkit.rigs.nodes import KEYRING, active, leading_node
+
+CALLER = Caller(Secret("0c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"))
+MAY_DO_ALL = replace(MANAGEMENT, grants=parse_rules(MANAGEMENT_RULES))
+WAITING = {  # name -> request, for the ID of a former root
+    "configuration": lambda _: ca.ChangeConfiguration(body=Secret('{"Config": {"LeafCertTTL": "24h"}}'), patch=True),
+    "install a chain": lambda _: ca.InstallChain(chain=""),
+    "make a CSR": lambda _: ca.MakeCSR(),
+    "discard the CSR": lambda _: ca.MakeCSR(discard=True),
+    "rotate": lambda _: ca.RotateRoot(),
+    "plan a rotation": lambda _: ca.RotateRoot(dry_run=True),
+    "renew": lambda _: ca.RenewIntermediate(),
+    "undo": lambda _: ca.UndoRotation(),
+    "distrust the active root": lambda _: ca.DistrustRoot(),
+    "distrust a former root": lambda root_id: ca.DistrustRoot(root_id=root_id),
+    "withdraw": ca.WithdrawRoot,
+    "shorten chains": ca.ShortenChains,
+    "abandon a cleanup": ca.AbandonCleanup,
+    "restore": lambda _: CommitRestore(0, ""),
+}
+
+
+def test_every_operation_that_may_wait_has_an_example():
+    waiting = {request for request, operation in OPERATIONS.items() if operation.timeout == CHANGE_TIMEOUT}
+
+    assert {type(each("")) for each in WAITING.values()} == waiting
+
+
+@pytest.mark.parametrize("name", WAITING)
+async def test_a_waiting_request_is_refused_if_its_token_was_deleted(name):
+    async with leading_node() as node:
+        former, log, now = active(node).id, node.log, int(node.clock.now().timestamp())
+        await node.change(ca.RotateRoot())
+        log.hold(BeginChange)
+        first = asyncio.ensure_future(node.change(ca.RotateRoot()))
+        await settle()
+        secret_hash = TokenHasher(KEYRING).hash(node.state, CALLER.token)
+        log.commit(ACLInitialize(now, ACLMode(enabled=True, default_allow=False), MAY_DO_ALL, None))
+        log.commit(SetToken("create", now, token("a1", secret_hash=secret_hash, policies=(MANAGEMENT_ID,)), 0))
+        second = asyncio.ensure_future(node.execute(CALLER, WAITING[name](former)))
+        await settle()
+        assert not second.done()
+
+        log.commit(DeleteToken("delete", now, "a1"))
+        log.release()
+        index = (await first).index
+
+        with pytest.raises(PermissionDenied, match=UNKNOWN_TOKEN):
+            await second
+        assert node.state.index == index
