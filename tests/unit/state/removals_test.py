@@ -21,7 +21,17 @@ from caserver.state.holders import Census, Receipt
 from caserver.state.lifecycle import Prune, due, next_due
 from caserver.state.login import Host
 from caserver.state.model import CAState, Removals
-from caserver.state.removals import HOSTS_MAX, ROOTS_MAX, bar_host, bar_roots, barred_roots, with_removals
+from caserver.state.removals import (
+    HOSTS_MAX,
+    INITIAL_TOKENS_MAX,
+    INTERMEDIATES_MAX,
+    KEYS_MAX,
+    ROOTS_MAX,
+    bar_host,
+    bar_roots,
+    barred_roots,
+    with_removals,
+)
 from caserver.state.restore_apply import restored_state
 from tests.testkit.builders.acl_states import token
 from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, new_root, rotated
@@ -126,3 +136,33 @@ def test_a_holder_that_the_list_of_hosts_lacks_is_called_deleted():
     list(census.take(state, receipts, heard=(), restored_at=0, now=NOW))
 
     assert list(census.behind["web"]) == ["host new", "host former (deleted)"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "limit"),
+    [("initial_tokens", INITIAL_TOKENS_MAX), ("intermediates", INTERMEDIATES_MAX), ("discarded_keys", KEYS_MAX)],
+)
+def test_a_full_memory_forgets_its_oldest_entry(kind, limit):
+    entries = tuple(range(limit + 1))
+
+    assert getattr(with_removals(at_level_2(), Removals(**{kind: entries})).removals, kind) == entries[1:]
+
+
+@pytest.mark.parametrize(
+    "important", [{"own": True}, {"backend": (("path", "pki"),)}, {"distrusted_at": NOW}], ids="".join
+)
+def test_a_full_memory_first_forgets_roots_that_cannot_return_and_were_not_stolen(important):
+    harmless = [replace(new_root(f"root {number}"), backend=()) for number in range(ROOTS_MAX)]
+    state = bar_roots(at_level_2(), [replace(harmless[0], id="important", below=("intermediate",), **important)])
+
+    barred = barred_roots(bar_roots(state, harmless))
+
+    assert barred.keys() == {"important", *(each.id for each in harmless[1:])}
+    assert barred["important"].below == ("intermediate",)
+
+
+def test_a_key_is_remembered_only_from_level_3_on_and_a_join_token_is_no_key():
+    join_token = SetHost("create", NOW, Host("a", "", ("web",), b"hash", NOW, NOW + DAY), b"", 0)
+
+    for state, command in ((at_level_2(), joining("a")), (at_level_3(), join_token)):
+        assert applied(state, command, DeleteHost("delete", NOW, "a")).removals == Removals(hosts=Map({"a": NOW}))
