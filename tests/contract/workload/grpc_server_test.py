@@ -17,6 +17,7 @@ from caserver.net.unix_socket import UnixSocket
 from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.grpc_server import CALLS_MAX, REQUESTS_MAX, serve
 from tests.testkit.doubles.identities import Host
+from tests.testkit.doubles.users import believing_to_be
 from tests.testkit.traffic.grpc_client import PREFIX, RawClient
 
 HEADER = {"workload.spiffe.io": "true"}
@@ -113,6 +114,18 @@ async def test_each_user_gets_only_its_own_services(path: Path) -> None:
             assert await services(mine) == ["web"]
             assert await services(others) == ["db"]
             assert await refusal(stranger) == PERMISSION_DENIED
+
+
+async def test_a_caller_does_not_count_as_the_user_of_the_agent(path: Path) -> None:
+    async with serving(path, Host("web", "db"), {"web": ME, "db": OTHER}):
+        with believing_to_be(OTHER), RawClient(path) as client:
+            assert await services(client) == ["web"]
+
+
+async def test_a_caller_without_a_service_is_refused(path: Path) -> None:
+    async with serving(path, Host("web"), {"web": OTHER}):
+        with believing_to_be(OTHER), RawClient(path) as client:
+            assert await refusal(client, metadata=HEADER | {"uid": str(OTHER)}) == PERMISSION_DENIED
 
 
 @needs_root

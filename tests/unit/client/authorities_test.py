@@ -124,3 +124,18 @@ def test_the_roots_show_a_restart_with_other_secrets(secrets, outdated):
 
     assert Authorities(cas(NEW, OLD)).is_outdated(Answer(headers, b"")) == outdated
     assert not Authorities().is_outdated(Answer(headers, b""))
+
+
+def test_the_answer_to_an_earlier_question_does_not_bring_a_replaced_ca_back():
+    authorities, answers = Authorities(cas(OLD)), []
+
+    def recording(*arguments, **options):
+        answers.append(honest(NEW, OLD)(*arguments, **options))
+        return answers[-1]
+
+    for call in (recording, honest(NEW)):
+        authorities.pems = authorities.of_server(SETTINGS, call)
+
+    for client in (authorities, Authorities(cas(NEW))):  # the second one has restarted
+        with pytest.raises(ClientError, match="has another CA than this host knows"):
+            client.of_server(SETTINGS, lambda *_, **__: answers[0])
