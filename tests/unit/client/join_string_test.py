@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client import ClientError, Secret
-from caserver.client.join_string import JoinString, parse_join, read_join
+from caserver.client.join_string import JoinString, is_server, parse_join, read_join
 
 SECRET = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"
 JOIN = JoinString(
@@ -54,3 +54,9 @@ def test_a_wrong_file_is_named_with_its_fault(tmp_path, text, fault):
     with pytest.raises(ClientError, match=f"{tmp_path}/join.*{fault}") as caught:
         read_join(tmp_path / "join")
     assert caught.value.remedy
+
+
+def test_a_server_needs_a_host_and_a_possible_port():
+    texts = "ca1:1", "[::1]:65535", "ca1:0", "ca1:65536", "ca1", "ca1/x:1"
+
+    assert [each for each in texts if is_server(each)] == ["ca1:1", "[::1]:65535"]

@@ -116,6 +116,21 @@ async def test_a_join_token_expires(world: World) -> None:
     assert (await join(world, proof(world), host["JoinToken"])).status == 403
 
 
+async def test_a_join_token_ends_at_its_last_second_even_before_it_is_removed(world: World) -> None:
+    early, late = [await made(world, "web", TTL="1m") for _ in range(2)]
+
+    world.clock.set_wall(59)
+    assert (await join(world, proof(world), early["JoinToken"])).status == 200
+    world.clock.set_wall(1)
+    assert (await join(world, proof(world, OTHER_KEY), late["JoinToken"])).status == 403
+
+
+async def test_a_proof_from_a_clock_that_is_a_minute_ahead_counts_once(world: World) -> None:
+    await join(world, proof(world), (await made(world, "web", TTL="24h"))["JoinToken"])
+
+    assert [(await join(world, proof(world, later=60))).status for _ in range(2)] == [200, 403]
+
+
 @pytest.mark.parametrize("later", [-61, 61, 10**15])
 async def test_a_proof_from_another_time_learns_the_clock_of_the_leader(world: World, later: int) -> None:
     refused = await join(world, proof(world, later=later), (await made(world, "web"))["JoinToken"])
@@ -218,6 +233,9 @@ async def test_the_client_joins_and_renews_its_token(world: World, tmp_path: Pat
         ({}, "Services: name 1 to 100 services"),
         ({"Services": ["Web"]}, 'Services: "Web" is not valid'),
         ({"Services": ["web"], "TTL": "1s"}, "TTL: a join token is valid for 1m0s to 24h0m0s"),
+        ({"Services": ["web"], "TTL": "24h1s"}, "TTL: a join token is valid for 1m0s to 24h0m0s"),
+        ({"Services": [f"s{each}" for each in range(101)]}, "Services: name 1 to 100 services"),
+        ({"Services": ["web"], "Description": "x" * 5000}, "Description"),
         ({"Services": ["web"], "TTL": "x"}, "Bad request: join token decoding failed: time: invalid duration"),
     ],
 )
