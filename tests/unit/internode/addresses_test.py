@@ -46,3 +46,13 @@ def test_the_forward_port_comes_from_the_hello_if_the_operator_gave_none():
     addresses.announce("c", ServerAddress("::1", 9300, 9303))
 
     assert (addresses.of("c"), str(addresses.of("c"))) == (("::1", 9300, 9303), "[::1]:9300")
+
+
+def test_the_links_learn_of_each_change_of_the_other_servers():
+    addresses, seen = AddressBook("a", {"b": BLOCK}), []
+    addresses.on_change = lambda: seen.append(addresses.wanted)
+
+    for servers in ({"a": HELLO, "b": None}, {"a": HELLO, "b": LOG}, {"b": LOG}):
+        addresses.follow(servers)
+
+    assert (seen, addresses.of("c")) == ([{"b": LOG}], None)

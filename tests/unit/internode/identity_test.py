@@ -1,4 +1,6 @@
 import ssl
+from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
@@ -6,6 +8,11 @@ from cryptography import x509
 from caserver.internode.identity import NodeIdentity, certified_name, node_uri
 from caserver.internode.keyring import Keyring
 from caserver.pki import tls
+from caserver.pki.certificates import LeafTemplate
+from caserver.pki.keys import public_key_der
+from caserver.pki.leaf_der import Issuer
+from tests.testkit.builders.mesh import root
+from tests.testkit.keys import private_key
 
 OLD, NEW = bytes(32), bytes([1]) * 32
 NAMES = ("n1", "n2", "an odd/näme with a % and more than the sixty-four characters of a common name")
@@ -101,3 +108,22 @@ def test_server_certificates_cannot_sign_and_escape_names() -> None:
 
 def test_repr_shows_no_key() -> None:
     assert repr(identity("n1")) == "NodeIdentity('n1')"
+
+
+@pytest.mark.parametrize(
+    ("uri", "name"),
+    [
+        ("spiffe://caserver.internal/node/n1", "n1"),
+        ("spiffe://caserver.internal/node/%6e1", None),
+        ("spiffe://caserver.internal/node/a/b", None),
+        ("spiffe://other.internal/node/n1", None),
+    ],
+)
+def test_a_name_has_exactly_one_spelling(uri: str, name: str | None) -> None:
+    key = private_key("ec-256")
+    leaf = Issuer(root("ec-256", start=datetime(2026, 1, 1, tzinfo=UTC)), key).sign(
+        LeafTemplate(uri, public_key_der(key.public_key()), 1, 0, 60)
+    )
+    connection = SimpleNamespace(getpeercert=lambda **_: ssl.PEM_cert_to_DER_cert(leaf))
+
+    assert certified_name(connection) == name

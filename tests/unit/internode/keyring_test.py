@@ -1,8 +1,10 @@
 import base64
+import json
 
 import pytest
 
 from caserver.errors import Corrupt
+from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring, Sealed, decode_secret, sealed_key_id
 
 OLD, NEW = bytes(32), bytes([1]) * 32
@@ -20,6 +22,7 @@ class TestDecodeSecret:
             (base64.b64encode(bytes(16)).decode(), "holds 16 bytes"),
             (base64.b64encode(bytes(33)).decode(), "holds 33 bytes"),
             ("hunter2 hunter2!", "not base64"),
+            ("!" + base64.b64encode(NEW).decode(), "not base64"),
             ("ä" * 44, "not base64"),
         ],
     )
@@ -113,6 +116,19 @@ class TestDerivedKeys:
             ring.seal(b"key", purpose="p", nonce=NONCE).hex()
             == "9c2e72cd2121dd7b0000000000000000000000006ff47112d567b30dd5b2de7554ad48f6560544"
         )
+
+    def test_keys_of_files_trails_and_clients_are_those_of_release_0_2_0(self) -> None:
+        ring = Keyring([OLD])
+        mac = "9c2e72cd2121dd7b61e14ae233d7fedbe0a5dd393966dc7c6f8afcabc63b29e5e3501da85d4f8a3a"
+        file = json.dumps({"format": 2, "a": 1, "mac": mac}).encode()
+
+        assert ring.file_keys("f").decode(file, version=2) == {"format": 2, "a": 1}
+        assert HttpsCA(ring).fingerprints[0].startswith("b763a1ad7df00a45")
+        assert [each.hex() for each in ring.audit_keys.values()] == [
+            "da352541ab066c2e2aa41bf73c094e29639bf29d07cc6df68533bc28c50895f1"
+        ]
+        assert ring.bootstrap_secrets("b") == ("2dea22bed586c60cd6888131dcd295cd0ff3d40a7e86e0616b10f263ff8e5bb3",)
+        assert ring.derive(b"c", 8).hex() == "5f8a97d5e5ddf358"
 
     def test_repr_shows_no_key(self) -> None:
         assert "node_seed" not in repr(Keyring([OLD])._all[0])

@@ -1,10 +1,21 @@
 import json
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.internode.membership import HELLO_BYTES_MAX, PROTOCOL, Hello, Membership, names_digest
+from caserver.internode.membership import (
+    FIRST_FRAMES,
+    HELLO_BYTES_MAX,
+    PROTOCOL,
+    Hello,
+    Membership,
+    generation_number,
+    names_digest,
+)
+from caserver.internode.releases import HIGHEST_LEVEL
 
 NAMES = ("n1", "n2", "n3")
 CLUSTER, OTHER = "11111111-0000-4000-8000-000000000000", "22222222-0000-4000-8000-000000000000"
@@ -165,3 +176,72 @@ def test_a_peer_of_the_first_release_needs_a_migration() -> None:
     assert reason is not None
     assert reason.startswith("n2 runs caserver 0.1.0, this server runs")
     assert "`caserver operator migrate`" in reason
+
+
+@dataclass
+class KnownRemovals:
+    """What the log of a server says about its own vote and the removal of n2."""
+
+    since: int | None
+    n2_removed_at: int = 0
+    heard: int = 0
+
+    def removed_at(self, name):
+        return self.n2_removed_at if name == "n2" else 0
+
+    def hear_removal(self, index):
+        self.heard = index
+
+
+@pytest.mark.parametrize(("since", "is_refused"), [(9, True), (10, False), (11, False), (None, False)])
+def test_a_removed_server_is_refused_and_told_but_its_successor_is_accepted(since, is_refused):
+    ours, theirs = Membership(NAMES), Membership(NAMES)
+    theirs.removals = KnownRemovals(since)
+    assert ours.check(theirs.hello("n2", to="n1")) is None  # its log is not open yet
+    ours.removals = KnownRemovals(1, n2_removed_at=10)
+
+    theirs.meet(ours.hello("n1", to="n2"))
+
+    assert ("was removed" in str(ours.check(theirs.hello("n2", to="n1"))), theirs.removals.heard) == (is_refused, 10)
+
+
+def test_servers_at_the_highest_level_accept_each_other_but_no_former_release():
+    ours = Membership(NAMES)
+    ours.cluster_level, ours.frames = HIGHEST_LEVEL, FIRST_FRAMES + 1
+    hello = ours.hello("n2", to="n1")
+
+    assert (ours.check(hello), hello.protocol) == (None, PROTOCOL + HIGHEST_LEVEL - 1)
+    assert "upgrade n2" in ours.check(replace(hello, level=HIGHEST_LEVEL - 1))
+
+
+def test_the_release_of_a_lost_peer_is_forgotten_only_if_it_was_refused():
+    ours = Membership(NAMES)
+    ours.hear(Membership(NAMES).hello("n2", to="n1"))
+    ours.hear(Hello.decode(fields(node="n3", protocol=1, release="absent")))
+    assert ours.releases("n1")["n3"].version == "unknown"
+
+    for name in ("n2", "n3", "n4"):
+        ours.lose(name)
+
+    assert ours.releases("n1") == {"n1": ours.release, "n2": ours.release}
+
+
+def test_an_empty_server_takes_no_learner_with_other_names():
+    empty = Membership(NAMES, is_empty=lambda: True)
+
+    assert "list of servers" in empty.check(Membership(("n1", "n9"), None).hello("n9", to="n1"))
+
+
+@pytest.mark.parametrize(("before", "after"), [("2:ab", "2:ab"), (None, "0")])
+def test_a_cluster_id_changes_no_generation_but_ends_the_search_for_one(before, after):
+    membership = Membership(NAMES, before)
+    membership.adopt(CLUSTER)
+
+    assert membership.generation == after
+
+
+def test_a_generation_is_0_or_a_number_with_a_hash():
+    assert [generation_number(each) for each in ("0", "1:ab", "12:a:b")] == [0, 1, 12]
+    for text in ("", "1", "0:ab", "+1:ab", "\u0661:ab"):
+        with pytest.raises(ValueError, match="is not a generation"):
+            generation_number(text)
