@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
-from caserver.acl.auth_methods import check_claims, values_of
+from caserver.acl.auth_methods import KEYS_MAX, VALUE_MAX, check_claims, check_config, values_of
+from caserver.errors import InvalidRequest
 from caserver.pki.jws import NotVerified
 from caserver.state.login import JWTConfig
 
@@ -65,3 +67,62 @@ def test_a_jwt_counts_from_its_beginning_to_its_end(times, leeways, first, last)
 @pytest.mark.parametrize("times", [{}, {"exp": "100"}, {"exp": True}, {"iat": [0], "exp": 100}])
 def test_a_jwt_without_numbers_as_times_never_counts(times):
     assert not is_accepted(times, 1)
+
+
+VALID = JWTConfig(bound_issuer="issuer", bound_audiences=("ca",), jwks_url="https://keys.test/set")
+
+
+@pytest.mark.parametrize("url", ["https://keys.test:8443/set", "http://localhost/set", "http://[::1]/set"])
+def test_keys_may_come_by_https_or_from_this_machine(url):
+    check_config(replace(VALID, jwks_url=url))
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "http://keys.test/set",
+        "ftp://localhost/set",
+        "https:///set",
+        "https://user@keys.test/set",
+        "https://keys.test:port/set",
+        "https://keys.test/a set",
+        "https://keys.test/a\nset",
+    ],
+)
+def test_other_urls_of_keys_are_refused(url):
+    with pytest.raises(InvalidRequest, match="use an https URL without a user"):
+        check_config(replace(VALID, jwks_url=url))
+
+
+@pytest.mark.parametrize(
+    ("changes", "said"),
+    [
+        ({"bound_issuer": ""}, "BoundIssuer and BoundAudiences must be set"),
+        ({"bound_audiences": ()}, "BoundIssuer and BoundAudiences must be set"),
+        ({"jwks_ca_cert": "text"}, "JWKSCACert"),
+        ({"jwks_url": "", "jwks": {"keys": "text"}}, "Method: JWKS "),
+        ({"jwks_url": "", "jwt_validation_pub_keys": ("text",) * KEYS_MAX}, "error parsing public key"),
+        ({"jwks_url": "", "jwt_validation_pub_keys": ("text",) * (KEYS_MAX + 1)}, "more than 10 keys"),
+    ],
+)
+def test_an_unsafe_or_unusable_configuration_is_refused(changes, said):
+    with pytest.raises(InvalidRequest, match=said):
+        check_config(replace(VALID, **changes))
+
+
+def test_one_audience_of_several_is_enough():
+    check_claims({"iss": "issuer", "aud": ["other", "ca"], "exp": 10}, VALID, 0)
+
+    with pytest.raises(NotVerified, match="none of its audiences"):
+        check_claims({"iss": "issuer", "aud": ["other"], "exp": 10}, VALID, 0)
+
+
+def test_a_claim_is_a_short_text_or_a_whole_number():
+    config = JWTConfig(list_claim_mappings={"a~1": "plain", "/b~0": "path"})
+
+    found = values_of({"a~1": "text", "b~": ["x" * VALUE_MAX, 2**63 - 1]}, config)
+
+    assert found.lists == {"plain": ("text",), "path": ("x" * VALUE_MAX, str(2**63 - 1))}
+    for value in ("x" * (VALUE_MAX + 1), 2**63, 1.5, {}):
+        with pytest.raises(NotVerified, match="neither a short text nor a whole number"):
+            values_of({"a~1": value}, config)

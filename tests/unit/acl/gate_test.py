@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 from typing import Any, ClassVar, cast
 
 import pytest
@@ -264,3 +265,45 @@ def test_a_decision_uses_one_state() -> None:
 
     rig.gate._log = cast("Any", Moving())
     assert rig.gate.refusal(CALLER, SERVICE_WRITE.of("web")) is not None
+
+
+def test_only_an_existing_token_that_can_be_checked_is_valid() -> None:
+    rig = Rig()
+    rig.give("", expires_at=rig.now + 60)
+    assert [rig.gate.is_valid(each) for each in (SECRET, None, Secret("other \udc80"))] == [True, False, False]
+
+    rig.clock.jump(60)
+
+    assert rig.gate.is_valid(SECRET) is False
+    assert Rig(keyring=Keyring([b"x" * 32])).gate.is_valid(SECRET) is False
+    assert Rig(ACLSettings()).gate.is_valid(SECRET) is None
+
+
+def test_all_policies_and_identities_of_a_token_count() -> None:
+    rig = Rig(ACLSettings(enabled=True, default_allow=True))
+    rules = 'service "db" { policy = "deny" }'
+    rig.commit(SetPolicy("", rig.now, policy("p0", grants=parse_rules('operator = "deny"')), 0))
+    rig.give(rules, policies=("p0", "p1"), service_identities=(ServiceIdentity("db"), ServiceIdentity("web")))
+
+    asked = OPERATOR_READ, SERVICE_WRITE.of("db"), SERVICE_WRITE.of("other"), SERVICE_WRITE.of("web")
+    assert [rig.gate.refusal(CALLER, each) is None for each in asked] == [False, False, False, True]
+
+
+def test_a_caller_without_a_token_loses_a_permission_at_once() -> None:
+    rig = Rig()
+    rig.give('operator = "read"')
+    for policies in (("p1",), ()):
+        anonymous = rig.log.state.acl.tokens[ANONYMOUS_ID]
+        rig.commit(SetToken("", rig.now, replace(anonymous, policies=policies), anonymous.modify_index))
+
+        assert (rig.gate.refusal(Caller(), OPERATOR_READ) is None) == bool(policies)
+
+
+def test_hashes_follow_the_key_of_a_restored_state() -> None:
+    rig = Rig()
+    restored = replace(rig.log.state, sealed_hmac_key=KEYRING.seal(b"r" * 32, purpose=HMAC_KEY_PURPOSE, nonce=NONCE))
+
+    hashes = [rig.hasher.hash(each, SECRET) for each in (rig.log.state, restored)]
+
+    assert hashes == [hmac.digest(each * 32, SECRET.reveal().encode(), "sha256") for each in (b"h", b"r")]
+    assert rig.hasher.origin(restored) == hmac.digest(b"r" * 32, b"\0origin", "sha256")[:8].hex()  # clients store it

@@ -170,3 +170,15 @@ def test_invalid_rules_are_refused(rules: str, text: str):
         parse_rules(rules)
 
     assert text in refused.value.detail
+
+
+def test_a_prefix_matches_the_equal_name_and_a_longer_one_that_does_not_match_hides_nothing():
+    rules = 'service_prefix "web" { policy = "deny" }\nservice_prefix "other" { policy = "write" }'
+
+    found = [allowed(rules, SERVICE_WRITE.of(each), default_allow=True) for each in ("web", "web-12", "we")]
+
+    assert found == [False, False, True]
+
+
+def test_rules_of_later_versions_of_consul_are_accepted_and_ignored():
+    assert parse_rules('mesh = "write"\npeering = "read"\nidentity "web" { policy = "write" }') == ()

@@ -122,3 +122,14 @@ def test_a_log_line_for_several_refusals_has_their_count() -> None:
 
     assert [line.get("count") for line in lines] == [None, 7]
     assert {line["event"] for line in lines} == {"access denied"}
+
+
+def test_other_clients_users_and_permissions_are_reported_apart() -> None:
+    rig = Rig()
+    addresses = "n1 10.0.0.2:5000", "n1 2001:db8:1::1:5000", "n1 2001:db8:2::1:5000", "n1 uid=1", "n1 uid=2"
+    others = [ONE, replace(ONE, needs="node:read on web"), *(replace(ONE, address=each) for each in addresses)]
+
+    for refusal in (*others, replace(ONE, needs="service:write on a on b")):
+        rig.refusals.record(refusal)
+
+    assert rig.take() == [(each, 1) for each in others]

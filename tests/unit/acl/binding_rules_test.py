@@ -1,0 +1,21 @@
+"""The services that binding rules give a JWT."""
+
+from caserver.acl.binding_rules import has_ambiguous_name, services_of
+from caserver.acl.selector import Values
+from tests.testkit.builders.acl_states import binding_rule
+
+
+def test_a_rule_that_does_not_match_or_lacks_a_claim_leaves_the_later_ones_alone():
+    rules = [
+        binding_rule(selector="value.team == ops", name="db"),
+        binding_rule(name="web-${value.missing}"),
+        binding_rule(name="web-${value.team}"),
+    ]
+
+    assert services_of(rules, Values({"team": "shop"}, {})) == ("web-shop",)
+
+
+def test_a_name_of_two_claims_is_ambiguous():
+    names = "web", "${value.a}", "${value.a}-${value.b}"
+
+    assert [has_ambiguous_name(binding_rule(name=each)) for each in names] == [False, False, True]
