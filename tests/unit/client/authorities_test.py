@@ -6,7 +6,7 @@ from email.message import Message
 import msgspec
 import pytest
 
-from caserver.client import Answer, ClientError, ClientSettings, Secret, UnexpectedResponse
+from caserver.client import Answer, ClientError, ClientSettings, ConnectionFailed, Secret, UnexpectedResponse
 from caserver.client.authorities import Authorities
 from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring
@@ -139,3 +139,24 @@ def test_the_answer_to_an_earlier_question_does_not_bring_a_replaced_ca_back():
     for client in (authorities, Authorities(cas(NEW))):  # the second one has restarted
         with pytest.raises(ClientError, match="has another CA than this host knows"):
             client.of_server(SETTINGS, lambda *_, **__: answers[0])
+
+
+def test_a_directory_of_cas_decides_like_a_file(tmp_path):
+    (tmp_path / "ca.pem").write_text(cas(OLD)[0])
+
+    assert Authorities().of_server(replace(SETTINGS, ca_path=tmp_path), honest(FOREIGN)) == ()
+
+
+def test_a_client_that_has_joined_keeps_its_cas_if_a_server_does_not_answer():
+    authorities = Authorities(fingerprints=[fingerprint(cas(OLD)[0])])
+    authorities.pems = authorities.of_server(SETTINGS, honest(NEW, OLD))
+
+    assert authorities.of_server(SETTINGS, failing(503)) == cas(NEW, OLD)
+
+
+def test_a_failed_connection_is_reported_without_the_nonce():
+    def call(_client, method, path, query):
+        raise ConnectionFailed(f"{method} {path}?nonce={query['nonce']}: refused")
+
+    with pytest.raises(ConnectionFailed, match=r"^GET /v1/status/https-ca: refused$"):
+        Authorities(cas(OLD)).of_server(SETTINGS, call)

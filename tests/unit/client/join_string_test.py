@@ -43,6 +43,7 @@ def test_every_cut_and_every_changed_character_is_noticed():
     [
         (SECRET, "has no join string"),
         ("", "it is empty"),
+        (replace(JOIN, services=()).reveal(), "was cut or changed"),
         (WORD[:-20], "was cut or changed"),
         (f"{WORD}\n{WORD[:-1]}", "has several join strings"),
         (WORD.replace("join-1", "join-2"), "of a later release"),
@@ -54,6 +55,11 @@ def test_a_wrong_file_is_named_with_its_fault(tmp_path, text, fault):
     with pytest.raises(ClientError, match=f"{tmp_path}/join.*{fault}") as caught:
         read_join(tmp_path / "join")
     assert caught.value.remedy
+
+
+def test_a_string_with_the_word_only_allows_no_other_servers():
+    assert replace(JOIN, fixed=True).reveal().startswith("caserver-join-1/only,ca1:8501,")
+    assert WORD.startswith("caserver-join-1/ca1:8501,")
 
 
 def test_a_server_needs_a_host_and_a_possible_port():

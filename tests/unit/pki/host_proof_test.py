@@ -2,7 +2,7 @@
 
 import pytest
 
-from caserver.pki.host_proof import AUDIENCE, Untimely, checked_proof, make_proof, wanted_time
+from caserver.pki.host_proof import Untimely, checked_proof, make_proof, wanted_time
 from caserver.pki.jws import NotVerified, signed
 from tests.testkit.keys import private_key
 
@@ -25,4 +25,4 @@ def test_a_proof_of_another_time_learns_the_right_one(issued_at):
 @pytest.mark.parametrize("issued_at", [None, True, str(NOW), NOW + 0.5])
 def test_a_proof_needs_whole_seconds(issued_at):
     with pytest.raises(NotVerified, match="has no time"):
-        checked_proof(signed({"aud": AUDIENCE, "iat": issued_at}, KEY), NOW)
+        checked_proof(signed({"aud": "caserver/join", "iat": issued_at}, KEY), NOW)

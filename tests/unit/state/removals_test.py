@@ -19,7 +19,7 @@ from caserver.state.commands import (
 )
 from caserver.state.holders import Census, Receipt
 from caserver.state.lifecycle import Prune, due, next_due
-from caserver.state.login import Host
+from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState, Removals
 from caserver.state.removals import (
     HOSTS_MAX,
@@ -166,3 +166,33 @@ def test_a_key_is_remembered_only_from_level_3_on_and_a_join_token_is_no_key():
 
     for state, command in ((at_level_2(), joining("a")), (at_level_3(), join_token)):
         assert applied(state, command, DeleteHost("delete", NOW, "a")).removals == Removals(hosts=Map({"a": NOW}))
+
+
+def with_token(command, name):
+    return replace(command, token=replace(token(name), auth_method=HOST_METHOD, subject=command.host.id))
+
+
+def test_a_key_that_joins_again_ends_its_former_host_but_a_login_does_not():
+    joined = applied(at_level_3(), with_token(joining("a"), "first"))
+    host = joined.acl.host("a")
+    logged_in = applied(joined, with_token(SetHost("log in", NOW, host, b"key", host.modify_index), "second"))
+    assert ({"first", "second"} <= {*logged_in.acl.tokens}, logged_in.removals) == (True, joined.removals)
+
+    again = applied(logged_in, with_token(joining("b"), "third"))
+
+    assert {"first", "second", "third"} & {*again.acl.tokens} == {"third"}
+    assert again.removals == Removals(hosts=Map({"a": NOW}))
+
+
+def test_a_restore_brings_back_only_the_tokens_of_hosts_that_return():
+    backup = applied(at_level_3(), *(with_token(joining(each, each.encode()), each) for each in "ab"))
+
+    restored = restored_state(applied(backup, DeleteHost("delete", NOW, "a")), backup, NOW)
+
+    assert {"a", "b"} & {*restored.acl.tokens} == {"b"}
+
+
+def test_a_join_cannot_replace_a_token():
+    state = applied(at_level_3(), SetToken("create", NOW, token("a1"), 0))
+
+    assert isinstance(apply(state, with_token(joining("a"), "a1"))[1], Refused)

@@ -1,14 +1,16 @@
 import json
+import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from msgspec.structs import replace
 
-from caserver.client import ClientError, ClientSettings
+from caserver.client import ClientError, ClientSettings, Secret
 from caserver.workload import joining
 from caserver.workload.access import Access
 from caserver.workload.settings import Settings
-from tests.testkit.doubles.fake_ca import FakeCA, serving
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.fake_ca import FakeCA, Refusal, serving
 from tests.unit.client.authorities_test import NEW, cas
 from tests.unit.client.join_string_test import JOIN
 
@@ -40,6 +42,29 @@ def test_servers_of_the_settings_or_of_the_operator_are_not_replaced(tmp_path):
     assert not access(tmp_path, "https://lb:8501").follows
     joined(tmp_path, fixed=True)
     assert not access(tmp_path).follows
+
+
+def test_the_latest_host_counts(tmp_path):
+    joined(tmp_path, hosts=["a", "b", "c"])
+    joining.save_learned(tmp_path, "c", {"servers": ("https://ca4:8501",)})
+
+    assert (access(tmp_path).host, access(tmp_path).servers) == ("c", ("https://ca4:8501",))
+    assert access(tmp_path, "https://lb:8501").servers == ("https://lb:8501",)
+
+
+def test_a_server_that_has_not_shown_the_named_ca_gets_no_join_token(tmp_path):
+    fake, ca = FakeCA(), WebCA(tmp_path)
+    fake.refusals["/v1/status/https-ca"] = Refusal(200, '{"Certificates": [], "Signatures": []}')
+    (tmp_path / "join").write_text(JOIN.reveal())
+    context, issued = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ca.issue("127.0.0.1")
+    context.load_cert_chain(issued.cert, issued.key)
+    with serving(fake, context) as address:
+        careless = ClientSettings(verify=False, token=Secret("token"))
+        wanted = Settings(Access((address,), careless), None, None, "INFO", False, (), "")
+        with pytest.raises(ClientError, match="another CA than the join string names"):
+            joining.join(tmp_path / "join", tmp_path, wanted)
+
+    assert {(path.partition("?")[0], token) for _, path, token in fake.asked} == {("/v1/status/https-ca", "")}
 
 
 def test_two_writers_keep_the_changes_of_each_other(tmp_path):
