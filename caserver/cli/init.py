@@ -302,7 +302,7 @@ COMMANDS = (
         "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
         "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
         "The file of a single first server gets the new blocks, too, so that it never starts alone again.",
-        example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.4",
+        example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.5",
         flags=(
             *options(
                 Flag("out", "Directory for the files; new or empty, except with -add.", placeholder="path"), *_SETTINGS

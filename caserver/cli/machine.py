@@ -87,7 +87,7 @@ class Machine:
             faults.append(f"the unit needs systemd {systemd} or later, and this machine has {version}; {remedy}")
         program = Path(self.program[0])
         if places := [each for each in hidden if any(p.is_relative_to(each) for p in (program, program.resolve()))]:
-            faults.append(f"the unit hides {places[0]}, so it cannot run {program}; install caserver in /opt/caserver")
+            faults.append(f"the unit hides {places[0]}, so it cannot run {program}; see `caserver help install`")
         if faults and not self.dry_run:
             raise CommandFailed("\n".join(faults))
         for each in faults:

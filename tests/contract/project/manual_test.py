@@ -191,7 +191,7 @@ def test_every_guide_and_runbook_has_the_same_form(file):
     form = ["What you need", "Check", "The way back"] if file in GUIDES else ["What you need", "Steps", "Check"]
     headings = re.findall(r"^## (.+)$", file.read_text(), re.MULTILINE)
 
-    assert file.stem in ("concepts", "install", "recovery") or [each for each in headings if each in form] == form
+    assert file.stem in ("concepts", "recovery") or [each for each in headings if each in form] == form
 
 
 def test_only_one_page_names_commits_and_former_cluster_levels():

@@ -46,7 +46,7 @@ class Terminal:
         tell: Callable[[str], None],
     ) -> None:
         self.root, self.home = root, root / "root"
-        self._environ = {"PATH": os.defpath, "HOME": str(self.home), **environ}
+        self._environ = {"PATH": f"{root}/opt/caserver/bin:{os.defpath}", "HOME": str(self.home), **environ}
         self._systemctl, self._tell = systemctl, tell
         (self._exports,) = blocks("runbooks/recovery.md")
 
