@@ -27,6 +27,8 @@ WAYS = {
 }
 if Path("/") != hosts.TREE:
     del WAYS["rpm"]  # a bare Debian has none
+# Each installation of the whole release takes seconds, so only scripts/package-trial takes all ways with it.
+WHOLE = list(WAYS) if "TEST_PACKAGE" in os.environ else ["deb"]
 ROOTS = "caserver connect ca roots -format=pem"
 PIDS = "systemctl show -p MainPID caserver caserver-workload"
 STORED = "cat /etc/caserver/cluster_secret /var/lib/caserver-workload/host.key /var/lib/caserver/node.json"
@@ -38,18 +40,28 @@ for each in pkgutil.walk_packages(caserver.__path__, "caserver."):
 """
 
 
+def require(*programs):
+    if missing := [name for name in programs if not shutil.which(name)]:
+        pytest.skip(f"scripts/package needs {', '.join(missing)}")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def umask_of_the_script():
+    before = os.umask(0o022)
+    yield
+    os.umask(before)
+
+
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
     """The directory of a release. The Python that has built it is gone."""
-    if missing := [name for name in ("micromamba", "readelf", "dpkg-deb", "rpmbuild") if not shutil.which(name)]:
-        pytest.skip(f"scripts/package needs {', '.join(missing)}")
-    top, umask = tmp_path_factory.mktemp("packages"), os.umask(0o022)
+    require("micromamba", "readelf", "dpkg-deb", "rpmbuild")
+    top = tmp_path_factory.mktemp("packages")
     with pytest.MonkeyPatch.context() as environ:
         environ.delenv("SSL_CERT_FILE")  # the downloads need the public roots
         release.build(top / "release", runtime.install(top / "build/python"), top / "build")
     shutil.rmtree(top / "build")
     yield top / "release"
-    os.umask(umask)
     shutil.rmtree(top)
 
 
@@ -84,13 +96,46 @@ def host(tmp_path):
         yield site["ca1"]
 
 
+def deliver(directory, way, host, scratch):
+    """Put two revisions of a release on a host, and return the commands that install them."""
+    files = [Path(shutil.move(pack(directory, way, revision, scratch), host.path("/root"))) for revision in (1, 2)]
+    return [WAYS[way][0].format(each.name) for each in files]
+
+
 @pytest.mark.parametrize("way", WAYS)
+def test_a_release_stays_as_long_as_a_process_runs_from_it(way, host, tmp_path):
+    """``tail`` stands in for Python: it prints the launcher, and with -f it goes on running."""
+    require("dpkg-deb", "rpmbuild")
+    for name in ("bin/caserver-python", PAGE, release.BUNDLED):
+        (tmp_path / "release" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "release" / name).write_text("older")
+    shutil.copy(hosts.TREE / "usr/bin/tail", tmp_path / "release/bin/caserver-python")
+    first, second = deliver(tmp_path / "release", way, host, tmp_path)
+
+    def start():
+        pid = host.run("caserver -f > /dev/null 2>&1 & echo $!").strip()
+        return pid, wait_for(
+            "the start", lambda: re.match("(.*)/bin/caserver-python", host.run(f"readlink /proc/{pid}/exe"))
+        )[1]
+
+    host.run(first)
+    pid, older = start()
+    host.run(f"{second}; {second}")
+    _, newer = start()
+
+    assert [host.run(f"cat {each}/{PAGE}") for each in (older, newer)] == ["older", NEWER]
+    if remove := WAYS[way][1]:
+        host.run(f"kill {pid}; tail --pid={pid} -s 0.05 -f /dev/null; {second}")
+        assert set(host.run("ls -d /usr/lib/caserver/release.*; readlink -f /usr/lib/caserver/current").split()) == {
+            newer,
+            start()[1],
+        }
+        assert host.run(f"{remove} > /dev/null 2>&1; find /usr/bin /usr/lib -maxdepth 1 -name 'caserver*'") == ""
+
+
+@pytest.mark.parametrize("way", WHOLE)
 def test_a_package_is_installed_upgraded_under_running_processes_and_removed(way, built, host, tmp_path):
-    install, remove = WAYS[way]
-    first, second = (
-        install.format(Path(shutil.move(pack(built, way, revision, tmp_path), host.path("/root"))).name)
-        for revision in (1, 2)
-    )
+    (first, second), remove = deliver(built, way, host, tmp_path), WAYS[way][1]
     page = f"curl -fsS --cacert $CONSUL_CACERT https://{host.address}:8501/ui/"
 
     host.run(
@@ -101,17 +146,15 @@ def test_a_package_is_installed_upgraded_under_running_processes_and_removed(way
     host.run("caserver install -join-file=web.join -service=web -out=/run/caserver/web")
     pids, stored = host.run(PIDS), host.run(STORED)
 
-    host.run(f"{second}; {second}")  # a release stays while it is in use, not only for one upgrade
+    host.run(second)
     assert "<html" in host.run(page)
     assert host.run(PIDS) == pids
     host.run("systemctl restart caserver caserver-workload")
     assert host.run(page) == NEWER
 
     if remove:
-        host.run(second)
-        assert len(host.run("ls -d /usr/lib/caserver/release.*").split()) == 2, "only the current and the running one"
         host.run(remove)
-        assert host.run(f"{PIDS}; find /usr/bin /usr/lib -maxdepth 1 -name 'caserver*'").split() == ["MainPID=0"] * 2
+        assert host.run(PIDS).split() == ["MainPID=0"] * 2
         assert host.attempt("systemctl is-enabled caserver caserver-workload").returncode
         host.run(f"{first}; systemctl enable --now caserver caserver-workload")
     else:
