@@ -39,7 +39,7 @@ ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
 _HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
 _CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
-_OUT_OF_DATE = (9, 10)  # codes of OpenSSL: a certificate is not yet valid, or has expired
+_OUT_OF_DATE = {9: "is not yet valid", 10: "has expired"}  # by code of OpenSSL, whose own words vary with its version
 _RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TOKEN = re.compile(r"[\x20-\x7e]*")
@@ -474,9 +474,11 @@ def _tls_context(
 
 def _tls_reason(exc: ssl.SSLError) -> str:
     if isinstance(exc, ssl.SSLCertVerificationError):
+        if exc.verify_code not in _OUT_OF_DATE:
+            return f"x509: {exc.verify_message}"
         # Only the day, so that a log can leave out repetitions. OpenSSL reads the clock of the system.
-        clock = time.strftime(" by the clock of this host, which shows %Y-%m-%d", time.gmtime())
-        return f"x509: {exc.verify_message}{clock if exc.verify_code in _OUT_OF_DATE else ''}"
+        today = time.strftime("%Y-%m-%d", time.gmtime())
+        return f"x509: certificate {_OUT_OF_DATE[exc.verify_code]} by the clock of this host, which shows {today}"
     return f"tls: {exc.reason or exc}"
 
 
