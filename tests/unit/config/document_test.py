@@ -163,7 +163,7 @@ def test_only_the_first_faults_are_reported(faulty: str) -> None:
         ('{"a": {"b": 1, "b": 1}}', 'key "b" is given twice in one object'),
         ('{"a": ', "invalid JSON: Expecting value: line 1 column 7 (char 6)"),
         ('{"a": NaN}', "invalid JSON: NaN is not a number"),
-        ("[" * 2_000, "exceeded max depth"),
+        ("[" * 2_000 + "]" * 2_000, "exceeded max depth"),
     ],
 )
 def test_json_faults_name_place_and_remedy(text: str, fault: str) -> None:

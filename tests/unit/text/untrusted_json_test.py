@@ -27,7 +27,7 @@ VALUES = st.recursive(
         ("-Infinity", "invalid JSON: -Infinity is not a number"),
         ('{"a":1,"b":{"c":1,"d":2,"c":2}}', 'key "c" is given twice in one object'),
         ("[1e999]", "json: cannot unmarshal number 1e999 into Go value of type float64"),
-        ("[" * 4000, "exceeded max depth"),
+        ("[" * 4000 + "]" * 4000, "exceeded max depth"),
         (f"[{'0,' * untrusted_json.MAX_VALUES}0]", "more than 5000 values"),
         (f"[{'[],' * untrusted_json.MAX_VALUES}0]", "more than 5000 values"),
         (f"{'[' * untrusted_json.MAX_VALUES}[", "more than 5000 values"),
