@@ -45,7 +45,7 @@ time_t time(time_t *result) {
     return result ? (*result = now.tv_sec) : now.tv_sec;
 }
 
-// The kernel compares deadlines with its own clocks. These three calls are the ones that Python uses.
+// The kernel compares deadlines with its own clocks. These four calls are the ones that Python uses.
 static struct timespec for_kernel(clockid_t clock, const struct timespec *deadline) {
     int64_t real = deadline->tv_sec - ahead(clock);
     return (struct timespec){real < 0 ? 0 : real, deadline->tv_nsec};
@@ -54,6 +54,11 @@ static struct timespec for_kernel(clockid_t clock, const struct timespec *deadli
 int sem_clockwait(sem_t *semaphore, clockid_t clock, const struct timespec *deadline) {
     struct timespec real = for_kernel(clock, deadline);
     return NEXT(sem_clockwait)(semaphore, clock, &real);
+}
+
+int sem_timedwait(sem_t *semaphore, const struct timespec *deadline) {  // of a Python built for a glibc before 2.30
+    struct timespec real = for_kernel(CLOCK_REALTIME, deadline);
+    return NEXT(sem_timedwait)(semaphore, &real);
 }
 
 int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
