@@ -101,6 +101,8 @@ class Listening:
 
     async def start(self) -> None:
         """Bind all addresses of the host and accept connections; OSError if one cannot be bound, and then none is."""
+        if self._tls is not None and not self._narrow:
+            _log.warning("TLS needs 256 KiB more for each connection with this Python", listener=self._shown)
         try:
             if isinstance(self._address, UnixSocket):
                 listening, self._inode = unix_socket.bound(self._address)

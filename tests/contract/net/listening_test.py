@@ -41,7 +41,9 @@ class Greeting(asyncio.Protocol):
 
 
 @asynccontextmanager
-async def listening(limits: Limits, *, tls: bool = False, unauthenticated: bool = False) -> AsyncIterator[Listening]:
+async def listening(
+    limits: Limits, *, tls: bool = False, unauthenticated: bool = False, **options
+) -> AsyncIterator[Listening]:
     served: list[Greeting] = []
 
     def connection() -> Greeting:
@@ -49,7 +51,7 @@ async def listening(limits: Limits, *, tls: bool = False, unauthenticated: bool 
         return served[-1]
 
     context = NodeIdentity(KEYRING, "n1").server_context() if tls else None
-    listener = Listening(("127.0.0.1", 0), connection=connection, limits=limits, tls=context)
+    listener = Listening(("127.0.0.1", 0), connection=connection, limits=limits, tls=context, **options)
     await listener.start()
     try:
         yield listener
@@ -246,6 +248,23 @@ async def test_a_client_certificate_authenticates_a_connection() -> None:
         assert await asyncio.wait_for(late.read(), 10) == b""  # its timeout has passed, although it connected later
         assert server.count == 1
         assert not known.at_eof()
+
+
+@pytest.mark.parametrize("narrow", [True, False])
+async def test_a_handshake_without_a_certificate_authenticates_nobody(narrow) -> None:
+    limits = Limits(connections=2, per_client=2, opening_seconds=2.0)
+    optional, anonymous = NodeIdentity(KEYRING, "n1").server_context(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    optional.verify_mode, anonymous.check_hostname, anonymous.verify_mode = ssl.CERT_OPTIONAL, False, ssl.CERT_NONE
+    async with listening(limits, tls=True, unauthenticated=True, narrow=narrow) as server:
+        server.renew(limits=limits, tls=optional)
+        async with connected(server, tls=True) as (known, _):
+            reader, writer = await asyncio.open_connection(*server.addresses[0], ssl=anonymous)
+            with suppress(ConnectionError):
+                await asyncio.wait_for(reader.read(), 10)  # until its timeout
+            writer.transport.abort()
+
+            await until(lambda: server.count == 1)
+            assert (await known.read(100), known.at_eof()) == (b"hello", False)
 
 
 async def test_a_slow_handshake_is_cancelled() -> None:
