@@ -20,6 +20,7 @@ FAKES = {
     "bin/apt-get": f"""
 echo "apt-get $1" >>"$HOME/calls"
 [ -z "$OFFLINE" ] || exit 100
+echo "$*" >"$HOME/words"
 for word; do
     case $word in
         DPkg::Path=*) (PATH=${{word#*=}} && command -v invoke-rc.d) >"$HOME/helper" ;;
@@ -153,3 +154,9 @@ def test_an_unsuitable_python_is_refused(tmp_path: Path, version: str, said: str
 
     assert done.returncode == 1
     assert f"PYTHON={python} {said} Choose one of 3.11, 3.12" in done.stderr
+
+
+def test_no_package_of_the_machine_is_removed_or_upgraded(machine: Machine) -> None:
+    machine.test()
+
+    assert {"install", "--no-remove", "--no-upgrade"} <= set((machine.home / "words").read_text().split())
