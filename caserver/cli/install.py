@@ -24,6 +24,7 @@ from caserver.cli.places import (
     LOGS,
     RUNTIME,
     SECRET,
+    SETTINGS,
     STATE,
     UNITS,
     WORKLOAD,
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
 _LAYOUT = {"data": DATA, "cluster_secret": SECRET, "audit.log": f"{LOGS}/audit.log", "backups": BACKUPS}
 _PORT_MIN = 1024
 _PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
+_HIDDEN = ("/root", "/home", "/run/user", *_PRIVATE)  # from a server
 _CREDENTIALS_SINCE = 247  # the version of systemd that brought LoadCredential=
 _NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
 _HOST = (
@@ -97,7 +99,7 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
         raise CommandFailed(f"{SECRET} holds another secret, which the data and backups here need; {remedy}")
     found = machine.read(AGENT)
     if found not in (None, text):
-        remedy = "make your change in that file and restart caserver, or repeat the change in the folder"
+        remedy = f"to keep that file, run `caserver install {SETTINGS}`; make changes in it, and restart caserver"
         raise CommandFailed(f"{AGENT} differs from the file in the folder; {remedy}")
     others = [each.name for each in machine.at(AGENT).parent.glob("*") if each.suffix in (".hcl", ".json")]
     if found is None and (others := sorted(set(others) - {"agent.hcl"})):
@@ -124,16 +126,8 @@ def _refuse_second_ca(machine: Machine) -> None:
         raise CommandFailed(f"{DATA} is empty, but {BACKUPS} has backups of a CA; {remedy}")
 
 
-def install_server(machine: Machine, folder: Path, *, start: bool = True) -> None:
-    """Install and start the server whose folder ``init`` wrote."""
-    if not (folder / "agent.hcl").exists():
-        raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
-    config = load(Parsed(), {}, [str(folder / "agent.hcl")])
-    text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
-    machine.require("/root", "/home", "/run/user", *_PRIVATE, systemd=_CREDENTIALS_SINCE)
-    _refuse_another_server(machine, config, text, secret)
-    if start and not config.join_existing:
-        _refuse_second_ca(machine)
+def _plan_unit(machine: Machine) -> None:
+    """Plan all of a server but its settings."""
     if machine.execute(["getent", "group", "caserver"])[0]:
         machine.command("groupadd", "--system", "caserver")
     if machine.execute(["getent", "passwd", "caserver"])[0]:
@@ -143,10 +137,40 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     machine.shipped("caserver.service", f"{UNITS}/caserver.service", user="caserver")
     for each in (DATA, BACKUPS, LOGS):
         machine.directory(each, 0o700, "caserver:caserver")
+    machine.shipped("caserver.logrotate", LOGROTATE)
+
+
+def _install_again(machine: Machine, *, start: bool) -> None:
+    """Install the unit for the settings that are on the machine already."""
+    from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
+
+    text = machine.read(AGENT)
+    if text is None or machine.read(SECRET) is None:
+        raise CommandFailed(f"{SETTINGS} lacks {SECRET if text else AGENT}; give the folder that `caserver init` wrote")
+    machine.require(*_HIDDEN, systemd=_CREDENTIALS_SINCE)
+    if start and not parse_hcl(AGENT, text).values.get("join_existing"):
+        _refuse_second_ca(machine)
+    _plan_unit(machine)
+    machine.apply(restart=False, start=start)
+
+
+def install_server(machine: Machine, folder: Path, *, start: bool = True) -> None:
+    """Install and start the server whose folder ``init`` wrote, or whose settings are in /etc/caserver."""
+    if folder.resolve() == machine.at(SETTINGS).resolve():
+        _install_again(machine, start=start)
+        return
+    if not (folder / "agent.hcl").exists():
+        raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
+    config = load(Parsed(), {}, [str(folder / "agent.hcl")])
+    text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
+    machine.require(*_HIDDEN, systemd=_CREDENTIALS_SINCE)
+    _refuse_another_server(machine, config, text, secret)
+    if start and not config.join_existing:
+        _refuse_second_ca(machine)
+    _plan_unit(machine)
     machine.file(SECRET, secret, 0o600, shown="(secret)")
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
     machine.file(AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
-    machine.shipped("caserver.logrotate", LOGROTATE)
     machine.apply(restart=False, start=start)
     if start and not machine.dry_run:
         if config.join_existing:
@@ -261,7 +285,7 @@ COMMANDS = (
         f"With -service, it joins the cluster, adds the service to {WORKLOAD}, and starts the unit caserver-workload. Run "
         "it once for each service of the host. A new join token replaces the former one, so it must name all of them.\n\n"
         "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "
-        "It never restarts a running server.",
+        f"It never restarts a running server. For that, and after `caserver uninstall`, FOLDER may be {SETTINGS}.",
         example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "
         "-exec='systemctl try-reload-or-restart nginx'",
         flags=(*options(DRY_RUN, _NO_START), ("For the workload agent", _HOST)),

@@ -152,7 +152,9 @@ class Machine:
         elif (self.read(path) or "").partition("\n")[2] != text:
             if user:
                 probe = ("setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--reset-env", *self.program)
-                remedy = f"the user {user} cannot run caserver; install it in /opt/caserver with umask 022"
+                remedy = (
+                    f"the user {user} cannot run caserver; install it with umask 022, as `caserver help install` shows"
+                )
                 self.steps.append((f"check the program as {user}", partial(self.run, *probe, "version", remedy=remedy)))
             self.file(path, _STAMP.format(crc32(text.encode())) + text)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import shlex
@@ -31,7 +32,8 @@ class Part:
     stored: Sequence[str]  # in the order of erasing; settings last, so that a repeated run still finds the other places
     settings: str  # a file, or a directory of files
     place_keys: Sequence[str]  # dotted keys of the settings that name a place; * stands for each block
-    farewell: Callable[[Machine], str]  # the remaining step in the cluster
+    farewell: Callable[[Machine], str]  # the step that belongs to the cluster
+    has_runtime: bool = False  # it owns /run/caserver, but for the sockets of a server
 
 
 def _values(machine: Machine, settings: str, *keys: str) -> Iterator[str]:
@@ -50,7 +52,7 @@ def _values(machine: Machine, settings: str, *keys: str) -> Iterator[str]:
 def _server_farewell(machine: Machine) -> str:
     *_, name = "NAME", *_values(machine, _CONFIGS, "node_name")
     command = f"caserver operator raft remove-peer -id={shlex.quote(name)}"
-    return f"If other servers go on without this one, and still list it, run with admin.env: {command}"
+    return f"If other servers go on without this one, take it off their list first, with admin.env: {command}"
 
 
 def _host_farewell(machine: Machine) -> str:
@@ -70,7 +72,7 @@ PARTS = {
         shipped={f"{places.UNITS}/caserver.service": "caserver.service", places.LOGROTATE: "caserver.logrotate"},
         stored=(places.DATA, places.BACKUPS, places.LOGS, places.SECRET, places.ARGS, _CONFIGS),
         settings=_CONFIGS,
-        place_keys=("data_dir", "snapshot.dir", "audit.file", "cluster_secret_file"),
+        place_keys=("data_dir", "snapshot.dir", "audit.file", "cluster_secret_file", "key_file", "connect.file_dir"),
         farewell=_server_farewell,
     ),
     "workload": Part(
@@ -80,6 +82,7 @@ PARTS = {
         settings=places.WORKLOAD,
         place_keys=("state_dir", "workload.*.directory"),
         farewell=_host_farewell,
+        has_runtime=True,
     ),
 }
 
@@ -87,7 +90,7 @@ PARTS = {
 def _owned(machine: Machine, part: Part) -> list[str]:
     """Return the existing paths of a part, in the order of erasing."""
     paths = [*part.shipped, f"{places.UNITS}/{part.unit}.service.d", *part.stored]
-    if part is PARTS["workload"]:  # the agent has all of this directory, but for the sockets of a server
+    if part.has_runtime:
         names = sorted(each.name for each in machine.at(places.RUNTIME).glob("*"))
         paths[:0] = [f"{places.RUNTIME}/{name}" for name in names if name != "server"]
     return [each for each in paths if os.path.lexists(machine.at(each))]
@@ -127,6 +130,19 @@ def _delete(place: Path) -> None:
         place.unlink(missing_ok=True)
 
 
+def _refuse_running_server(machine: Machine) -> None:
+    """CommandFailed if a server that no unit of ours has started uses the data."""
+    from caserver.raft.storage.disk import LOCK_FILE  # noqa: PLC0415 - few commands need the storage
+
+    try:
+        with (machine.at(places.DATA) / LOCK_FILE).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except FileNotFoundError:
+        pass
+    except BlockingIOError as exc:
+        raise CommandFailed(f"a server still uses {places.DATA}; stop it, and run uninstall again") from exc
+
+
 def _plan(machine: Machine, part: Part, *, erase: bool) -> list[str]:
     """Plan the removal of a part; return the paths that stay, each with its reason if it has one."""
     owned, kept = _owned(machine, part), []
@@ -136,6 +152,8 @@ def _plan(machine: Machine, part: Part, *, erase: bool) -> list[str]:
         # Not only an "active" unit: it may be starting, or wait for its next attempt.
         if machine.execute(["systemctl", "is-active", part.unit])[1] not in ("inactive", "failed"):
             machine.command("systemctl", "stop", part.unit)
+    if erase and places.DATA in owned:
+        machine.steps.append((f"check that no server uses {places.DATA}", partial(_refuse_running_server, machine)))
     for path in owned:
         if not (erase or (path in part.shipped and machine.is_shipped(part.shipped[path], path))):
             kept.append(f"{path} (edited)" if path in part.shipped else path)
@@ -144,7 +162,7 @@ def _plan(machine: Machine, part: Part, *, erase: bool) -> list[str]:
         else:
             machine.steps.append((f"delete {path}", partial(_delete, machine.at(path))))
     for path in dict.fromkeys(_values(machine, part.settings, *part.place_keys)):
-        is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in owned)
+        is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in (*owned, places.SETTINGS))
         if path.startswith("/") and not is_ours and os.path.lexists(machine.at(path)):
             kept.append(f"{path} (a place of your own)")
     return kept
@@ -173,7 +191,7 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
         return
     machine.require_root()
     kept = [each for part in parts for each in _plan(machine, part, erase=erase)] + _foreign_settings(machine)
-    notes = [part.farewell(machine) for part in parts]
+    say("\n".join(f"Note: {part.farewell(machine)}" for part in parts))
     if machine.has_systemd():
         machine.command("systemctl", "daemon-reload")
     machine.take_steps()
@@ -181,10 +199,11 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
         _tidy(machine, parts)
     if kept:
         say("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *kept]))
+    if kept and PARTS["server"] in parts:
+        hint = "Data and backups that stay need the cluster secret, which is also in the folder of `caserver init`."
+        say(hint if erase else f"To bring the server back: caserver install {places.SETTINGS}")
     if not erase:
         say(f"To delete keys, settings and data, too: {' '.join(['caserver uninstall -erase', *names])}")
-    if not machine.dry_run:
-        say("\n".join(notes))
 
 
 def _uninstall(parsed: Parsed, _: Mapping[str, str]) -> None:

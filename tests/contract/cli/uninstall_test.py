@@ -1,6 +1,8 @@
 """``caserver uninstall`` on the model of a machine of ``install_test.py``."""
 
+import fcntl
 import json
+import os
 import shutil
 
 import pytest
@@ -52,6 +54,77 @@ def test_the_server_stops_and_all_its_data_stays_for_the_next_install(server, fo
     assert (server.running, server.is_enabled) == (server.text(UNIT), True)
 
 
+def test_a_server_returns_from_its_edited_settings_without_the_folder(server, folder):
+    edit(server.root / AGENT, "connect {", 'log_level = "debug"\nconnect {')
+    before = {name: server.text(name) for name in left(server)}
+    shutil.rmtree(folder)
+    server.uninstall()
+
+    server.server(server.root / "etc/caserver")
+
+    assert (server.running, server.is_enabled) == (server.text(UNIT), True)
+    assert {name: server.text(name) for name in left(server)} == before
+
+
+@pytest.mark.parametrize(
+    ("lost", "message"),
+    [(SECRET, f"lacks /{SECRET}"), (AGENT, f"lacks /{AGENT}"), ("var/lib/caserver/node.json", "has backups of a CA")],
+)
+def test_a_server_does_not_return_from_a_part_of_its_files(lost, message, server):
+    server.uninstall()
+    (server.root / lost).unlink()
+
+    with pytest.raises(CommandFailed, match=message):
+        server.server(server.root / "etc/caserver")
+
+    assert (server.running, UNIT in left(server)) == (None, False)
+
+
+def test_nothing_is_erased_under_a_server_that_was_started_by_hand(server):
+    with (server.root / "var/lib/caserver/lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        before = server.files()
+
+        with pytest.raises(CommandFailed, match="a server still uses"):
+            server.uninstall(erase=True)
+
+    assert server.files() == before
+    server.uninstall(erase=True)
+    assert left(server) == set()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give the machine to another user")
+def test_only_the_owner_of_the_machine_changes_it(server):
+    before = server.files()
+    os.chown(server.root, 1, 1)
+
+    with pytest.raises(CommandFailed, match="uninstall needs root"):
+        server.uninstall(erase=True)
+
+    assert (server.files(), server.is_enabled) == (before, True)
+
+
+def test_erase_leaves_a_disk_of_the_data_alone(server, capsys):
+    server.write("proc/self/mounts", "/dev/vdb /var/lib/caserver ext4 rw 0 0\n")
+
+    server.uninstall(erase=True)
+
+    assert left(server) == {"var/lib/caserver/node.json"}
+    assert "need the cluster secret" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "setting", ["data_dir = {}", "key_file = {}", "cluster_secret_file = {}", "connect {{ file_dir = {} }}"]
+)
+def test_each_place_of_secrets_elsewhere_is_named(setting, server, capsys):
+    server.write("etc/caserver/conf.d/own.hcl", setting.format('"/srv/own"'))
+    server.write("srv/own", "")
+
+    server.uninstall(erase=True)
+
+    assert "    /srv/own (a place of your own)\n" in capsys.readouterr().out
+
+
 @pytest.mark.parametrize("before", [[], [False]], ids=["at once", "after a removal"])
 def test_erase_leaves_nothing(before, server, capsys):
     for erase in (*before, True):
@@ -67,12 +140,13 @@ def test_a_dry_run_names_the_steps_of_the_real_run_and_takes_none(erase, server,
     (server.root / "run/caserver").mkdir()
     before = server.files()
     server.uninstall(dry_run=True, erase=erase)
-    planned = [each[6:] for each in capsys.readouterr().out.lower().splitlines() if each.startswith("would ")]
+    note, *lines = capsys.readouterr().out.lower().splitlines()
+    planned = [each[6:] for each in lines if each.startswith("would ")]
 
     assert (server.files(), server.is_enabled, server.running is not None) == (before, True, True)
     assert ("delete /var/lib/caserver" in planned) == erase
     server.uninstall(erase=erase)
-    assert capsys.readouterr().out.lower().splitlines()[: len(planned)] == planned
+    assert capsys.readouterr().out.lower().splitlines()[: len(planned) + 1] == [note, *planned]
 
 
 def test_a_server_that_does_not_stop_keeps_all_its_files(server):
@@ -148,6 +222,7 @@ def test_a_host_returns_without_a_join_until_its_key_is_erased(system, join_flag
     assert f"caserver acl host delete -id={host}\n" in capsys.readouterr().out
     system.workload(*WEB)
     system.workload("-service=db", "-out=/srv/db")
+    system.write("etc/caserver/servers-ca.pem", "of -ca-file")
     system.uninstall(erase=True)
     assert left(system) == {"srv/db/cert.pem"}
     assert "/srv/db (a place of your own)" in capsys.readouterr().out
