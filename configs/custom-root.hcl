@@ -6,7 +6,7 @@
 #     -addext "basicConstraints=critical,CA:TRUE" -addext "keyUsage=critical,digitalSignature,keyCertSign,cRLSign" \
 #     -addext "subjectAltName=URI:spiffe://$(cat /proc/sys/kernel/random/uuid).consul"
 #
-# Protect a file with a key: chmod 600.
+# Put your key into a copy outside the clone, because an installation takes this directory along. Then run chmod 600.
 datacenter = "dc1"
 node_name  = "custom-root"
 data_dir   = ".dev/custom-root"

@@ -21,10 +21,12 @@ cp -a %{staged}/usr %{buildroot}/
 
 # Only after the transaction are the files of the former version gone.
 %posttrans
-/usr/lib/caserver/package/releases.sh activate
+@RELEASES@
+activate
 
 %preun
-[ "$1" -ne 0 ] || /usr/lib/caserver/package/releases.sh remove
+@RELEASES@
+[ "$1" -ne 0 ] || remove
 
 %files
 %defattr(-, root, root, -)

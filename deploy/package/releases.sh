@@ -1,17 +1,25 @@
-#!/bin/sh
-# Run by the .deb and the .rpm: releases.sh activate|remove
+# The beginning of each script of the .deb and the .rpm; a last line calls activate or remove.
 #
 # Python loads modules while it runs, and a package manager replaces them during an upgrade. So no process runs from
 # the files of the package. Each installation gets a directory of hard links to them, which stays while it is in use.
 set -eu
 umask 022
-cd -P "$(dirname "$0")/.."
+home=/usr/lib/caserver
 
-is_in_use() { # DIRECTORY
-    find /proc/[0-9]*/exe -maxdepth 0 -lname "$PWD/$1/*" 2>/dev/null | grep -q .
+units() { # those that run the program of this package
+    for unit in caserver caserver-workload; do
+        if [ -d /run/systemd/system ] && systemctl show -p ExecStart "$unit" | grep -qF "path=/usr/bin/caserver "; then
+            echo "$unit"
+        fi
+    done
+}
+
+is_in_use() { # RELEASE; in a container, even root may be unable to read /proc/PID/exe
+    grep -qsF "/$1/bin/caserver-python" /proc/[0-9]*/cmdline
 }
 
 activate() {
+    cd "$home"
     # The current release stays until the next upgrade, because a process may be starting from it right now.
     current=$(readlink current || true)
     for old in release.*; do
@@ -20,7 +28,6 @@ activate() {
         fi
     done
     new=$(mktemp -d release.XXXXXX)
-    new=${new#./}
     cp -al package/. "$new" 2>/dev/null || cp -a --remove-destination package/. "$new"
     sync -f "$new"
     ln -sfn "$new" current.new
@@ -32,24 +39,13 @@ activate() {
     done
 }
 
-units() { # those that run the program of this package
-    for unit in caserver caserver-workload; do
-        if [ -d /run/systemd/system ] && systemctl show -p ExecStart "$unit" | grep -qF "path=${PWD%/lib/caserver}/bin/caserver "; then
-            echo "$unit"
-        fi
-    done
-}
-
 remove() {
+    [ -L "$home/current" ] || return 0
     for unit in $(units); do
         systemctl -q disable --now "$unit"
         echo "$unit is stopped. Its keys, settings and data stay in /etc/caserver and /var/lib/caserver*."
         echo "After a new installation, start it with \`systemctl enable --now $unit\`, or erase it with \`caserver uninstall -erase\`."
     done
-    rm -rf current current.new release.*
+    rm -rf "$home"/release.* "$home/current.new" "$home/current"
+    rmdir "$home" 2>/dev/null || true
 }
-
-case ${1:-} in
-    activate | remove) "$1" ;;
-    *) echo "usage: releases.sh activate|remove" >&2 && exit 2 ;;
-esac

@@ -1,6 +1,7 @@
 """Build a .deb, an .rpm and an archive for machines like this one. They bring their own Python.
 
-It needs micromamba, which fetches that Python from conda-forge. All downloads must have the hashes in the lock files.
+They have caserver of the last commit, without uncommitted changes, and the versions of the present lock files.
+The build needs micromamba, which fetches that Python from conda-forge. All downloads must have the hashes in the lock files.
 """
 
 from __future__ import annotations
@@ -10,13 +11,12 @@ import os
 import shutil
 import sys
 import tempfile
-import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from scripts.packager import release, runtime
 from scripts.packager.formats import Packer, write_checksums
-from scripts.packager.tools import ROOT, BuildFailed
+from scripts.packager.tools import BuildFailed
 
 
 def parse() -> argparse.Namespace:
@@ -33,10 +33,9 @@ def parse() -> argparse.Namespace:
 
 def build(out: Path, revision: int, scratch: Path) -> list[Path]:
     """Build all files; they replace those in ``out`` only when all are there."""
-    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     out.mkdir(parents=True, exist_ok=True)
-    print(f"==> installing Python {runtime.PYTHON}, caserver {version} and its dependencies", file=sys.stderr)
-    release.build(scratch / "release", runtime.install(scratch / "python"), scratch)
+    print(f"==> installing Python {runtime.PYTHON}, caserver of the last commit, and its dependencies", file=sys.stderr)
+    version = release.build(scratch / "release", runtime.install(scratch / "python"), scratch)
     print("==> packing", file=sys.stderr)
     packer = Packer(scratch / "release", version, revision, out=scratch, scratch=scratch)
     with ThreadPoolExecutor() as pool:

@@ -14,9 +14,12 @@ from scripts.packager.release import BUNDLED
 from scripts.packager.tools import FILES, run
 
 _DEBIAN_NAMES = {"x86_64": "amd64", "aarch64": "arm64"}
-_RELEASES = "/usr/lib/caserver/package/releases.sh"
-# dpkg also runs postinst after a removal or an upgrade has failed.
-_SCRIPTS = {"postinst": f"exec {_RELEASES} activate", "prerm": f'[ "$1" != remove ] || exec {_RELEASES} remove'}
+_RELEASES = FILES / "releases.sh"
+_SCRIPTS = {
+    "postinst": "activate",  # also after a failed removal or upgrade
+    "prerm": '[ "$1" != remove ] || remove',
+    "postrm": '[ "$1" != remove ] || remove',  # after an interrupted upgrade, dpkg leaves out prerm
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +44,7 @@ class Packer:
         (control / "md5sums").write_text(sums)  # for `dpkg --verify`
         (control / "control").write_text(self._filled("control", ARCHITECTURE=architecture, KIB=str(size)))
         for name, line in _SCRIPTS.items():
-            (control / name).write_text(f"#!/bin/sh\n{line}\n")
+            (control / name).write_text(f"#!/bin/sh\n{_RELEASES.read_text()}\n{line}\n")
             (control / name).chmod(0o755)
         file = self.out / f"caserver_{self.version}-{self.revision}_{architecture}.deb"
         method = "xz" if self.compress else "none"  # the dpkg of Debian 11 lacks zstd
@@ -51,7 +54,7 @@ class Packer:
     def rpm(self) -> Path:
         """Return the new package for RHEL, Fedora and SUSE."""
         spec = self.scratch / "caserver.spec"
-        spec.write_text(self._filled(spec.name))
+        spec.write_text(self._filled(spec.name, RELEASES=_RELEASES.read_text().replace("%", "%%")))
         file = self.out / f"caserver-{self.version}-{self.revision}.{platform.machine()}.rpm"
         macros = {
             "_topdir": self.scratch / "rpmbuild",
@@ -72,13 +75,20 @@ class Packer:
         """
         files = (each for each in sorted(self.release.rglob("*")) if each.is_file())
         content = "".join(f"{_digest(each)} {each.relative_to(self.release)}\n" for each in files)
-        name = f"{self.version}-{hashlib.sha256(content.encode()).hexdigest()[:12]}"
+        name = f"{self.version}-{self.revision}-{hashlib.sha256(content.encode()).hexdigest()[:12]}"
         staged = self._copy(self.scratch / "archive", name)
         (staged / "lib/caserver/current").symlink_to(name)
         suffix = ".tar.gz" if self.compress else ".tar"
         file = self.out / f"caserver-{self.version}-{self.revision}-linux-{platform.machine()}{suffix}"
         options = ("--create", "--auto-compress", "--sort=name", "--owner=root:0", "--group=root:0")
-        members = (f"lib/caserver/{name}", "lib/caserver/current", "bin/caserver")
+        members = (
+            "--no-recursion",
+            "lib/caserver",
+            "--recursion",
+            f"lib/caserver/{name}",
+            "lib/caserver/current",
+            "bin/caserver",
+        )
         run("tar", *options, f"--file={file}", f"--directory={staged}", *members)
         return file
 
@@ -90,7 +100,6 @@ class Packer:
     def _stage(self, name: str) -> Path:
         """Return a new directory with the files of a package."""
         usr = self._copy(self.scratch / name / "usr", "package")
-        _place(FILES / "releases.sh", usr / "lib/caserver/package", 0o755)
         _place(self.release / BUNDLED, usr / "share/doc/caserver", 0o644)
         return usr.parent
 

@@ -30,8 +30,8 @@ of any of them needs a new package of caserver. Their licences are in {licences}
 """
 
 
-def build(release: Path, runtime: Runtime, scratch: Path) -> None:
-    """Create the directory ``release``."""
+def build(release: Path, runtime: Runtime, scratch: Path) -> str:
+    """Create the directory ``release``; return its version."""
     originals = _copy_python(release, runtime)
     _install_wheels(release / _PACKAGES, runtime, scratch)
     elf.check(release)
@@ -46,6 +46,8 @@ def build(release: Path, runtime: Runtime, scratch: Path) -> None:
     (release / BUNDLED).write_text(_HEAD.format(licences="licences/") + "".join(sorted(rows, key=str.lower)))
     for each in (release, *release.rglob("*")):
         each.chmod(0o755 if each.is_dir() or each == release / _PROGRAM else 0o644)
+    (own,) = metadata.distributions(name="caserver", path=[str(release / _PACKAGES)])
+    return own.version
 
 
 def _copy_python(release: Path, runtime: Runtime) -> list[Path]:
@@ -64,6 +66,15 @@ def _copy_python(release: Path, runtime: Runtime) -> list[Path]:
     return [runtime.program, *((runtime.directory / "lib" / name).resolve() for name in libraries)]
 
 
+def export(clone: Path, directory: Path) -> Path:
+    """Write the last commit into a new directory. The files of a clone may hold secrets, above all those in configs/."""
+    directory.mkdir(parents=True)
+    files = ("pyproject.toml", "README.md", "caserver", "configs", "deploy")
+    run("git", "-c", f"safe.directory={clone}", "-C", clone, "archive", f"--output={directory}.tar", "HEAD", *files)
+    run("tar", "--extract", f"--file={directory}.tar", f"--directory={directory}")
+    return directory
+
+
 def _install_wheels(target: Path, runtime: Runtime, scratch: Path) -> None:
     """Install caserver and the locked dependencies, from the wheels for the oldest system."""
     pip = (runtime.program, "-I", "-m", "pip", "--disable-pip-version-check", "--no-input")
@@ -73,14 +84,9 @@ def _install_wheels(target: Path, runtime: Runtime, scratch: Path) -> None:
     tags = (*(f"manylinux_2_{minor}" for minor in minors), "manylinux2014", "manylinux2010", "manylinux1")
     place = (f"--target={target}", *(f"--platform={tag}_{platform.machine()}" for tag in tags))
     run(*install, *place, "--require-hashes", f"--requirement={ROOT}/requirements.lock")
-    # A copy, because setuptools would take the files of earlier builds along.
-    source = shutil.copytree(
-        ROOT / "caserver", scratch / "source/caserver", ignore=shutil.ignore_patterns("__pycache__")
-    )
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(ROOT / name, source.parent)
-    run(runtime.program, "-I", "-c", _BUILD, source.parent)
-    run(*install, *place, "--no-index", f"--find-links={source.parent}/dist", "caserver")
+    source = export(ROOT, scratch / "source")
+    run(runtime.program, "-I", "-c", _BUILD, source)
+    run(*install, *place, "--no-index", f"--find-links={source}/dist", "caserver")
     shutil.rmtree(target / "bin")  # they name the Python of the build
 
 

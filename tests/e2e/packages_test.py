@@ -22,7 +22,7 @@ NEWER = "<!-- newer -->"
 # How to install a file, and how to remove it. The rpm of Debian does not know the libraries of the system.
 WAYS = {
     "deb": ("apt-get install -y --reinstall --allow-downgrades ./{}", "apt-get purge -y caserver"),
-    "archive": ("tar -C /usr/local -xf {}", None),
+    "archive": ("mkdir -p /usr/local/lib; (umask 077; tar -C /usr/local -xf {})", None),
     "rpm": ("rpm --upgrade --nodeps --force {}", "rpm --erase caserver"),
 }
 if Path("/") != hosts.TREE:
@@ -89,6 +89,17 @@ def launcher(built):
 
 
 @pytest.fixture
+def small(tmp_path):
+    """A release in which ``tail`` stands in for Python: it prints the launcher, and with -f it goes on running."""
+    require("dpkg-deb", "rpmbuild")
+    for name in ("bin/caserver-python", PAGE, release.BUNDLED):
+        (tmp_path / "release" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "release" / name).write_text("older")
+    shutil.copy(hosts.TREE / "usr/bin/tail", tmp_path / "release/bin/caserver-python")
+    return tmp_path / "release"
+
+
+@pytest.fixture
 def host(tmp_path):
     if (reason := hosts.unavailable()) is not None:
         pytest.skip(reason)
@@ -103,34 +114,65 @@ def deliver(directory, way, host, scratch):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_release_stays_as_long_as_a_process_runs_from_it(way, host, tmp_path):
-    """``tail`` stands in for Python: it prints the launcher, and with -f it goes on running."""
-    require("dpkg-deb", "rpmbuild")
-    for name in ("bin/caserver-python", PAGE, release.BUNDLED):
-        (tmp_path / "release" / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / "release" / name).write_text("older")
-    shutil.copy(hosts.TREE / "usr/bin/tail", tmp_path / "release/bin/caserver-python")
-    first, second = deliver(tmp_path / "release", way, host, tmp_path)
+def test_a_release_stays_as_long_as_a_process_runs_from_it(way, small, host, tmp_path):
+    first, second = deliver(small, way, host, tmp_path)
 
     def start():
-        pid = host.run("caserver -f > /dev/null 2>&1 & echo $!").strip()
+        pid = host.run("setpriv --reuid=1 caserver -f > /dev/null 2>&1 & echo $!").strip()
         return pid, wait_for(
             "the start", lambda: re.match("(.*)/bin/caserver-python", host.run(f"readlink /proc/{pid}/exe"))
         )[1]
 
     host.run(first)
     pid, older = start()
-    host.run(f"{second}; {second}")
-    _, newer = start()
+    host.run(f"{second}; setpriv --bounding-set=-sys_ptrace bash -c '{second}'")  # as in a container
+    other, newer = start()
 
     assert [host.run(f"cat {each}/{PAGE}") for each in (older, newer)] == ["older", NEWER]
     if remove := WAYS[way][1]:
-        host.run(f"kill {pid}; tail --pid={pid} -s 0.05 -f /dev/null; {second}")
-        assert set(host.run("ls -d /usr/lib/caserver/release.*; readlink -f /usr/lib/caserver/current").split()) == {
-            newer,
-            start()[1],
-        }
+        host.run(f"for pid in {pid} {other}; do kill $pid; tail --pid=$pid -s 0.05 -f /dev/null; done; {second}")
+        # A process may be about to start from the release that was current.
+        assert set(host.run("ls -d /usr/lib/caserver/release.*").split()) == {newer, start()[1]}
+        if way == "deb":
+            host.run("dpkg --unpack caserver_*-1_*.deb")  # an interrupted upgrade
         assert host.run(f"{remove} > /dev/null 2>&1; find /usr/bin /usr/lib -maxdepth 1 -name 'caserver*'") == ""
+
+
+@pytest.mark.parametrize(
+    ("way", "lister"),
+    [
+        ("deb", ("dpkg-deb", "--contents")),
+        ("archive", ("tar", "-tvf")),
+        ("rpm", ("rpm", "--query", "-lv", "--package")),
+    ],
+)
+def test_all_files_belong_to_root_whoever_has_built_them(way, lister, small, tmp_path):
+    groups = os.getegid()
+    os.setegid(groups or 1)
+    try:
+        file = pack(small, way, 1, tmp_path)
+    finally:
+        os.setegid(groups)
+
+    rows = subprocess.run([*lister, file], capture_output=True, text=True, check=True).stdout.splitlines()
+
+    assert len(rows) > 5
+    assert [row for row in rows if not re.match(r"([d-]rw.r-.r-.|lrwxrwxrwx) +(\d+ )?root[/ ]+root ", row)] == []
+
+
+def test_no_uncommitted_file_gets_into_a_package(tmp_path):
+    clone = tmp_path / "clone"
+    for name in ("pyproject.toml", "README.md", "caserver/a.py", "configs/root.hcl", "deploy/unit"):
+        (clone / name).parent.mkdir(parents=True, exist_ok=True)
+        (clone / name).write_text("example")
+    commit = "git init -q && git add . && git -c user.name=test -c user.email=test@localhost commit -qm first"
+    subprocess.run(["sh", "-c", commit], cwd=clone, check=True)
+    for name in ("configs/root.hcl", "configs/root.key"):
+        (clone / name).write_text("secret")
+
+    source = release.export(clone, tmp_path / "source")
+
+    assert [(each.name, each.read_text()) for each in source.glob("configs/*")] == [("root.hcl", "example")]
 
 
 @pytest.mark.parametrize("way", WHOLE)
@@ -160,7 +202,7 @@ def test_a_package_is_installed_upgraded_under_running_processes_and_removed(way
     else:
         host.run("caserver uninstall server workload")
         assert host.run(PIDS).split() == ["MainPID=0"] * 2
-        host.run("caserver install cluster/ca1; caserver install -service=web -out=/run/caserver/web")
+        host.run("caserver install /etc/caserver; caserver install -service=web -out=/run/caserver/web")
     assert host.run(STORED) == stored
     wait_for("the same root", lambda: host.attempt(ROOTS).stdout == roots or None)
 
