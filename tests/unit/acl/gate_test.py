@@ -9,6 +9,7 @@ import pytest
 import structlog
 from msgspec.structs import replace
 
+from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.acl.gate import HMAC_KEY_PURPOSE, Gate, TokenHasher, admit
 from caserver.acl.permissions import (
     ACL_MODE,
@@ -307,3 +308,16 @@ def test_hashes_follow_the_key_of_a_restored_state() -> None:
 
     assert hashes == [hmac.digest(each * 32, SECRET.reveal().encode(), "sha256") for each in (b"h", b"r")]
     assert rig.hasher.origin(restored) == hmac.digest(b"r" * 32, b"\0origin", "sha256")[:8].hex()  # clients store it
+
+
+def test_a_rule_for_one_service_lets_a_request_for_any_service_be_read() -> None:
+    rig = Rig()
+    rig.give('service "web" { policy = "write" }')
+
+    assert (rig.gate.refusal(CALLER, SERVICE_WRITE), rig.gate.refusal(Caller(), SERVICE_WRITE) is None) == (None, False)
+
+
+def test_there_is_no_bootstrap_secret_before_the_cluster_has_an_id() -> None:
+    (derived,) = KEYRING.bootstrap_secrets("None/0")
+
+    assert not BootstrapSecret(KEYRING).is_shown(CAState(), Secret(derived))

@@ -56,3 +56,13 @@ def test_the_links_learn_of_each_change_of_the_other_servers():
         addresses.follow(servers)
 
     assert (seen, addresses.of("c")) == ([{"b": LOG}], None)
+
+
+def test_a_block_keeps_its_forward_port_and_gets_a_missing_one_from_the_hello():
+    addresses = AddressBook("a", {"b": ServerAddress("b", 8300), "c": ServerAddress("c", 8300, 8303)})
+    assert addresses.to_try("b") == ("b", 8300, 0)
+
+    for name in "bc":
+        addresses.announce(name, ServerAddress("hello", 8300, 9303))
+
+    assert [addresses.to_try(each) for each in "bc"] == [("b", 8300, 9303), ("c", 8300, 8303)]

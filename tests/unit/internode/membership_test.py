@@ -245,3 +245,13 @@ def test_a_generation_is_0_or_a_number_with_a_hash():
     for text in ("", "1", "0:ab", "+1:ab", "\u0661:ab"):
         with pytest.raises(ValueError, match="is not a generation"):
             generation_number(text)
+
+
+def test_a_learner_keeps_its_names_if_a_former_release_sends_none():
+    former = {"protocol": 3, "node": "n2", "to": "n1", "names": names_digest(NAMES), "generation": "0"}
+    hello, learner = Hello.decode(json.dumps(former).encode()), Membership(NAMES, None)
+    assert (learner.check(hello), hello.frames, hello.removed_at) == (None, 6, 0)
+
+    learner.meet(hello)
+
+    assert (learner.generation, learner.digest) == ("0", hello.names)

@@ -30,6 +30,7 @@ from caserver.state.removals import (
     bar_host,
     bar_roots,
     barred_roots,
+    may_create_initial,
     with_removals,
 )
 from caserver.state.restore_apply import restored_state
@@ -196,3 +197,23 @@ def test_a_join_cannot_replace_a_token():
     state = applied(at_level_3(), SetToken("create", NOW, token("a1"), 0))
 
     assert isinstance(apply(state, with_token(joining("a"), "a1"))[1], Refused)
+
+
+def test_the_secret_of_every_deleted_initial_token_stays_known():
+    state = at_level_2()
+    for name, description in (("a1", INITIAL_DESCRIPTION), ("a2", INITIAL_DESCRIPTION), ("a3", "other")):
+        made = token(name, description=description)
+        state = applied(state, SetToken(f"create {name}", NOW, made, 0), DeleteToken(f"delete {name}", NOW, name))
+
+    assert [may_create_initial(state, token(each).secret_hash) for each in ("a1", "a2", "a3")] == [False, False, True]
+
+
+def test_a_cluster_without_the_memory_takes_another_secret_for_its_initial_token():
+    state = applied(initialized(), SetToken("create", NOW, token("a1", description=INITIAL_DESCRIPTION), 0))
+
+    assert [may_create_initial(state, token(each).secret_hash) for each in ("a1", "a2")] == [False, True]
+
+
+@pytest.mark.parametrize(("name", "key"), [("", b"key"), ("a", b"")])
+def test_a_host_needs_an_id_and_a_credential(name, key):
+    assert isinstance(apply(at_level_3(), joining(name, key))[1], Refused)

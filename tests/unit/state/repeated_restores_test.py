@@ -125,6 +125,9 @@ def test_a_distrusted_root_that_is_withdrawn_after_the_snapshot_stays_away():
 
     assert removals_of(restored(backup, backup)).roots == ()  # it is still listed
     assert [each.id for each in restored(state, backup, backup).roots] == [second]
+    listed_again = restored(state, OTHER_CA, backup)
+    for each in (listed_again, restored(OTHER_CA, listed_again)):
+        assert [root.id for root in removals_of(each).roots] == [first]
 
 
 @pytest.mark.parametrize("saved", [None, (), (b"old",)])

@@ -1,5 +1,7 @@
+import fcntl
 import json
 import ssl
+from collections import UserDict
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,6 +10,7 @@ from msgspec.structs import replace
 from caserver.client import ClientError, ClientSettings, Secret
 from caserver.workload import joining
 from caserver.workload.access import Access
+from caserver.workload.files import opened
 from caserver.workload.settings import Settings
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fake_ca import FakeCA, Refusal, serving
@@ -75,6 +78,19 @@ def test_two_writers_keep_the_changes_of_each_other(tmp_path):
             list(pool.map(lambda each: joining.save_learned(tmp_path, "b", each), changes))
 
             assert (access(tmp_path).servers, access(tmp_path).authorities) == (("https://ca4:8501",), cas(NEW))
+
+
+def test_a_writer_holds_the_lock_between_reading_and_writing(tmp_path):
+    class Learned(UserDict):
+        def __getitem__(self, name):
+            with opened(tmp_path) as other, pytest.raises(BlockingIOError):
+                fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return self.data[name]
+
+    joined(tmp_path)
+    joining.save_learned(tmp_path, "b", Learned(servers=("https://ca4:8501",)))
+
+    assert access(tmp_path).servers == ("https://ca4:8501",)
 
 
 def test_a_running_agent_does_not_overwrite_a_newer_join(tmp_path):
