@@ -18,6 +18,7 @@ from caserver.node import archive
 from caserver.providers.registry import config_formats
 from caserver.state.codec import decode_state, encode_state
 from scripts.trials.parsers.checks import ROOT, require, require_equal, require_message
+from tests.testkit.judges.leaks import ANY_KEY, leaks
 
 WORDS = (b"\xa5vault", b"\xaaPrivateKey", b"\xa8RootCert", b"\xb1TemplatedPolicies", b"\xa5Roles", b"\xc0", b"\x91\x80")
 _META, _WHOLE = archive.unpack(io.BytesIO((ROOT / "tests/contract/data/consul-snapshot.tgz").read_bytes()))
@@ -48,4 +49,5 @@ def check(data: bytes) -> None:
         return
     encoded = b"".join(encode_state(state))
     require_equal(decode_state(encoded), state, "the state changed when it was stored")
-    require(b"BEGIN EC PRIVATE KEY-----\\nMH" not in encoded, "the state has a private key in plain text")
+    # The fuzzer may copy the label of a key into a description. A real key is also found without its label.
+    require(not leaks(encoded.replace(b"PRIVATE KEY", b""), ANY_KEY), "the state has a private key in plain text")

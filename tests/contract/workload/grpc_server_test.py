@@ -116,6 +116,8 @@ async def test_each_user_gets_only_its_own_services(path: Path) -> None:
             assert await refusal(stranger) == PERMISSION_DENIED
 
 
+# The server takes no user as an argument: the kernel names the caller. Without root, both ends have the same user.
+# So the next two tests change the user that ``os`` reports, to notice a server that takes its own user for the caller.
 async def test_a_caller_does_not_count_as_the_user_of_the_agent(path: Path) -> None:
     async with serving(path, Host("web", "db"), {"web": ME, "db": OTHER}):
         with believing_to_be(OTHER), RawClient(path) as client:

@@ -2,16 +2,22 @@
 
 import asyncio
 import json
-from datetime import timedelta
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import pytest_asyncio
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 
+from caserver.api.serving.server import ApiServer, Listener
 from caserver.client import ClientError, ClientSettings, Secret
 from caserver.client.join_string import JoinString
 from caserver.client.runtime import Runtime
 from caserver.client.state_file import write_state
+from caserver.environment import SystemEntropy
+from caserver.pki.tls import server_context
 from caserver.workload import joining
 from caserver.workload.access import Access, ClocksDiffer, leaf_hashes
 from caserver.workload.settings import read_settings
@@ -21,6 +27,8 @@ from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.unit.workload.restart_test import KNOWN
 
+ROOTS = "/v1/connect/ca/roots"
+
 
 class Machine:
     """A host whose settings name the leader."""
@@ -28,14 +36,14 @@ class Machine:
     def __init__(self, world, directory):
         self.world, self.directory, self.state = world, directory, directory / "state"
         self.clock = world.clock
+        self.servers = ("http://{}:{}".format(*world.server.addresses[0]),)
         directory.mkdir(exist_ok=True)
 
     def settings(self, services=("web",), **flags):
         workloads = {each: {"directory": f"{self.directory}/{each}"} for each in services}
         flags = {"state_dir": str(self.state), **flags}
         found = read_settings([], client=ClientSettings(), flags=flags, workloads=workloads)
-        server = "http://{}:{}".format(*self.world.server.addresses[0])
-        return replace(found, access=replace(found.access, servers=(server,)))
+        return replace(found, access=replace(found.access, servers=self.servers))
 
     async def join(self, given, **settings):
         (file := self.directory / "join").write_text(given.reveal())
@@ -55,6 +63,19 @@ async def invitation(world, server="ca1:8501", **members):
     host = await made(world, "web")
     expires_at, secret = int(at(host["ExpirationTime"])), Secret(host["JoinToken"])
     return JoinString((server,), (), ("web",), host["ID"].partition("-")[0], expires_at, secret, **members)
+
+
+@asynccontextmanager
+async def answering(status, roots):
+    """Run a server that shows these roots and answers all else with ``status``; yield its address and the requested paths."""
+    paths = []
+
+    async def answer(request):
+        paths.append(request.path)
+        return web.json_response(roots, status=200 if request.path == ROOTS else status)
+
+    async with RawTestServer(answer) as server:
+        yield f"http://{server.host}:{server.port}", paths
 
 
 @pytest_asyncio.fixture
@@ -152,3 +173,28 @@ async def test_the_leaves_from_before_a_join_are_known_as_inherited(world, machi
     await machine.join(await invitation(world))
 
     assert machine.access.inherited == leaf_hashes(KNOWN) != ()
+
+
+async def test_after_a_failure_the_join_token_goes_only_to_a_server_that_shows_roots(world, machine):
+    given, roots = await invitation(world), {"TrustDomain": world.log.state.trust_domain}
+    async with answering(500, roots) as (failing, of_failing), answering(200, {}) as (foreign, of_foreign):
+        in_turn, start = (failing, foreign, *machine.servers), int(given.host, 16)
+        machine.servers = tuple(in_turn[(each - start) % 3] for each in range(3))  # the ID selects the first server
+
+        assert await machine.join(given)
+
+    assert ("/v1/acl/join" in of_failing, {*of_foreign}) == (True, {ROOTS})
+
+
+async def test_a_host_keeps_the_ca_that_its_join_string_names(world, machine):
+    ca = world.node.https_ca
+    certificate = ca.issue(["127.0.0.1"], datetime.now(UTC), SystemEntropy())  # OpenSSL reads the real clock
+    server = ApiServer(world.node, [Listener("127.0.0.1", 0, server_context(*certificate, require_client=False))])
+    await server.start()
+    try:
+        given, machine.servers = await invitation(world, "{}:{}".format(*server.addresses[0])), ()
+        assert await machine.join(replace(given, fingerprints=ca.fingerprints))
+    finally:
+        await server.close()
+
+    assert machine.access.authorities == ca.pems

@@ -13,13 +13,13 @@ from cryptography.x509.verification import PolicyBuilder, Store, VerificationErr
 from structlog.testing import capture_logs
 
 from caserver.agent.reloading import TLS_CHECK, Reloading
-from caserver.environment import InlineWorkers
+from caserver.environment import InlineWorkers, SystemEntropy
 from caserver.errors import InvalidConfig
 from caserver.internode.https_ca import HttpsCA
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
-from caserver.pki.tls import client_context
+from caserver.pki.tls import client_context, server_context
 from caserver.text.fields import Secret
 from tests.testkit.builders.der import with_unknown_version
 from tests.testkit.builders.web_certs import WebCA
@@ -120,6 +120,20 @@ async def test_no_other_key_of_the_cluster_can_pose_as_a_server():
             served(agent)
     with pytest.raises(ssl.SSLCertVerificationError):
         connected(NodeIdentity(KEYRING, "n1").server_context(), client_context(None, None, ca_pems=[CA]))
+
+
+def test_the_certificate_is_no_client_certificate_even_where_its_ca_is_trusted():
+    pair = HttpsCA(KEYRING).issue(["n1"], ManualClock().now(), SystemEntropy())
+
+    with pytest.raises(ssl.SSLCertVerificationError, match="certificate purpose"):
+        connected(server_context(*pair, ca_pems=[CA]), client_context(*pair, ca_pems=[CA]))
+
+
+def test_the_certificate_is_no_certificate_of_a_peer():
+    pair, peer = HttpsCA(KEYRING).issue(["n1"], ManualClock().now(), SystemEntropy()), NodeIdentity(KEYRING, "n2")
+
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connected(server_context(*pair, require_client=False), peer.client_context())
 
 
 async def test_changed_files_are_noticed_once_they_fit(tmp_path):

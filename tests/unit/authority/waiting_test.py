@@ -1,23 +1,27 @@
-"""A request that waits for a change of the CA is refused if its token is deleted meanwhile."""
+"""A request that waits for a change of the CA is refused if its caller loses the permission meanwhile."""
 
 import asyncio
 
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.gate import UNKNOWN_TOKEN, TokenHasher
+from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, TokenHasher
 from caserver.acl.permissions import MANAGEMENT_RULES, Caller, parse_rules
+from caserver.authority.ca_keys import CAKeys
+from caserver.authority.initialization import Initialization
+from caserver.environment import InlineWorkers
 from caserver.errors import PermissionDenied
 from caserver.operations import ca
 from caserver.operations.cluster import CommitRestore
 from caserver.operations.request import CHANGE_TIMEOUT
 from caserver.operations.table import OPERATIONS
+from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.state.acl import MANAGEMENT_ID, ACLMode
 from caserver.state.commands import ACLInitialize, BeginChange, DeleteToken, SetToken
 from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import MANAGEMENT, token
-from tests.testkit.doubles.fakes import settle
-from tests.testkit.rigs.nodes import KEYRING, active, leading_node
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.rigs.nodes import KEYRING, active, initial_configuration, leading_node
 
 CALLER = Caller(Secret("0c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"))
 MAY_DO_ALL = replace(MANAGEMENT, grants=parse_rules(MANAGEMENT_RULES))
@@ -67,3 +71,37 @@ async def test_a_waiting_request_is_refused_if_its_token_was_deleted(name):
         with pytest.raises(PermissionDenied, match=UNKNOWN_TOKEN):
             await second
         assert node.state.index == index
+
+
+class SlowQuorum(FakeLog):
+    """A log whose barriers wait for ``confirmed``."""
+
+    def __init__(self):
+        super().__init__()
+        self.asked, self.confirmed = asyncio.Event(), asyncio.Event()
+
+    async def barrier(self, **options):
+        self.asked.set()
+        await self.confirmed.wait()
+        await super().barrier(**options)
+
+
+async def test_a_waiting_request_does_not_initialize_the_ca_after_it_lost_its_permission():
+    """No token exists yet, but a reload of the settings may turn ACLs on."""
+    log, clock, entropy, allowed = SlowQuorum(), ManualClock(), SeededEntropy(1), True
+    keys = CAKeys({"consul": BuiltinFactory(clock, entropy, InlineWorkers())}, KEYRING)
+    initialization = Initialization(log, keys=keys, clock=clock, entropy=entropy)
+    request = ca.ChangeConfiguration(body=Secret('{"Provider": "consul", "Config": {}}'))
+
+    def admit():
+        if not allowed:
+            raise PermissionDenied(DENIED)
+
+    waiting = asyncio.ensure_future(initialization.from_request(request, initial_configuration(), admit=admit))
+    await log.asked.wait()
+    allowed = False
+    log.confirmed.set()
+
+    with pytest.raises(PermissionDenied):
+        await waiting
+    assert log.entries == ()

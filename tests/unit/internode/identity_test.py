@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from caserver.internode.identity import NodeIdentity, certified_name, node_uri
 from caserver.internode.keyring import Keyring
@@ -104,6 +105,12 @@ def test_server_certificates_cannot_sign_and_escape_names() -> None:
     assert authority.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length == 0
     assert certificate(of).extensions.get_extension_for_class(x509.BasicConstraints).value.ca is False
     assert node_uri("a/b %") == "spiffe://caserver.internal/node/a%2Fb%20%25"
+
+
+def test_server_certificates_serve_only_the_two_ends_of_tls() -> None:
+    purposes = certificate(identity("n1")).extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+
+    assert {*purposes} == {ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH}
 
 
 def test_repr_shows_no_key() -> None:

@@ -193,6 +193,25 @@ def test_a_restore_brings_back_only_the_tokens_of_hosts_that_return():
     assert {"a", "b"} & {*restored.acl.tokens} == {"b"}
 
 
+def test_a_restore_drops_the_tokens_of_a_host_whose_key_has_joined_again():
+    backup = applied(at_level_3(), with_token(joining("a"), "of a"))
+
+    restored = restored_state(applied(backup, joining("b")), backup, NOW)
+
+    assert ([each.id for each in restored.acl.hosts.values()], "of a" in restored.acl.tokens) == (["b"], False)
+
+
+@pytest.mark.parametrize("change", [{"proved_at": NOW}, {"description": "other"}], ids="".join)
+def test_a_restore_keeps_the_tokens_of_a_host_whose_entry_has_changed(change):
+    backup = applied(at_level_3(), with_token(joining("a"), "of a"))
+    host = backup.acl.host("a")
+    state = applied(backup, SetHost("change", NOW, replace(host, **change), b"key", host.modify_index))
+
+    restored = restored_state(state, backup, NOW)
+
+    assert (restored.acl.host("a"), "of a" in restored.acl.tokens) == (state.acl.host("a"), True)
+
+
 def test_a_join_cannot_replace_a_token():
     state = applied(at_level_3(), SetToken("create", NOW, token("a1"), 0))
 

@@ -11,6 +11,7 @@ from typing import Any, cast
 import pytest
 import pytest_asyncio
 from cryptography.hazmat.primitives.asymmetric import ec
+from structlog.testing import capture_logs
 
 from caserver.client import Client, ClientSettings
 from caserver.client.login import HostLogin, Login
@@ -192,6 +193,28 @@ async def test_a_known_key_neither_gains_nor_loses_a_service(world: World, servi
     assert (told.status, "upgrade the workload agent" in told.text) == (403, True)
     assert json.loads(as_before.text)["ServiceIdentities"] == [{"ServiceName": "web"}, {"ServiceName": "api"}]
     assert (await join(world, proof(world, OTHER_KEY), second["JoinToken"])).status == 200
+
+
+async def test_a_key_conflict_is_told_once_for_each_join_token(world: World) -> None:
+    await join(world, proof(world), (await made(world, "web"))["JoinToken"])
+    first, second = [(await made(world, "db"))["JoinToken"] for _ in range(2)]
+
+    sent = enumerate((first, second, first, second), start=1)
+    answers = [await join(world, proof(world, later=later), each) for later, each in sent]
+
+    assert [each.status for each in answers] == [403, 403, 200, 200]
+
+
+async def test_a_key_conflict_is_logged_with_its_reason(world: World) -> None:
+    known, other = await made(world, "web"), await made(world, "db")
+    await join(world, proof(world), known["JoinToken"])
+
+    with capture_logs() as logs:
+        await join(world, proof(world, later=1), other["JoinToken"])
+
+    (denied,) = [each for each in logs if each["event"] == "access denied"]
+    assert denied["needs"] == "login on a host"
+    assert denied["reason"].startswith(f"the key belongs to host {known['ID']}, which has other services; upgrade")
 
 
 async def test_the_key_of_a_deleted_host_never_joins_again(world: World) -> None:
