@@ -32,7 +32,7 @@ from caserver.cli.completion import candidates
         ("snapshot save -token -", []),
         ("snapshot save -stale -http-a", ["-http-addr="]),
         ("completion ", ["bash", "fish", "zsh"]),
-        ("help com", ["commands"]),
+        ("help comm", ["commands"]),
         ("help wo", ["workload"]),
         ("nope ", []),
         ("version x -", ["-h"]),
