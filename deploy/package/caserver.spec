@@ -10,7 +10,7 @@ License: LicenseRef-None
 AutoReqProv: no
 Requires: libc.so.6(GLIBC_@GLIBC@)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()(64bit)
 Requires: coreutils, findutils, grep
-Recommends: ca-certificates
+Recommends: ca-certificates, logrotate
 
 %description
 The server, the workload agent and the command line, with their own Python.

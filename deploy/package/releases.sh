@@ -34,7 +34,9 @@ activate() {
     mv -T current.new current
     for unit in $(units); do
         if systemctl -q is-active "$unit"; then
-            echo "$unit still runs the former release. Run \`systemctl restart $unit\`, on one server at a time."
+            echo "$unit still runs the former release. Run \`systemctl restart $unit\`, on one machine at a time."
+        else
+            echo "$unit does not run. To start it: systemctl enable --now $unit"
         fi
     done
 }

@@ -193,6 +193,8 @@ def test_a_package_is_installed_upgraded_under_running_processes_and_removed(way
     assert host.run(PIDS) == pids
     host.run("systemctl restart caserver caserver-workload")
     assert host.run(page) == NEWER
+    host.run("rm -f /usr/bin/kill; systemctl reload caserver caserver-workload")  # a minimal system has none
+    wait_for("the reload", lambda: "settings reloaded" in host.run("journalctl -u caserver") or None)
 
     if remove:
         host.run(remove)
