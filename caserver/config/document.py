@@ -67,6 +67,8 @@ class Document(Struct, frozen=True):
 def read(path: Path, *, file_format: str | None = None) -> Document:
     """Read one file. Its suffix tells the format unless ``file_format`` (hcl or json) is given."""
     name, suffix = str(path), f".{file_format}" if file_format else path.suffix.lower()
+    if suffix not in SUFFIXES and _is_missing(path):  # such as a directory of settings
+        return _failed(name, "does not exist", "check the path")
     if suffix not in SUFFIXES:
         return _failed(name, "the file name does not tell the format", "name the file *.hcl or *.json")
     try:
@@ -74,6 +76,14 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
     except Unreadable as exc:
         return _failed(name, f"cannot be read ({exc.strerror})", exc.remedy)
     return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text, is_file=True)
+
+
+def _is_missing(path: Path) -> bool:
+    try:
+        path.stat()
+    except OSError as exc:
+        return isinstance(exc, FileNotFoundError)
+    return False
 
 
 def begins_with_directory(text: str) -> bool:

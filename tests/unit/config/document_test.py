@@ -313,3 +313,9 @@ def test_comments_may_stand_before_list_items(comment: str) -> None:
 
     assert not read.faults
     assert read.values == {"a": {"b": [{"c": 1, "d": 2}, {"c": 3}]}}
+
+
+def test_a_missing_directory_is_not_taken_for_a_file_with_a_wrong_name(tmp_path):
+    (fault,) = document.read(tmp_path / "conf.d").faults
+
+    assert str(fault).endswith("conf.d: does not exist; check the path")
