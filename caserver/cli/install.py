@@ -156,7 +156,8 @@ def _install_again(machine: Machine, *, start: bool) -> None:
 
 def install_server(machine: Machine, folder: Path, *, start: bool = True) -> None:
     """Install and start the server whose folder ``init`` wrote, or whose settings are in /etc/caserver."""
-    if folder.resolve() == machine.at(SETTINGS).resolve():
+    machine.require_root()  # before the folder, which is closed to others
+    if folder.resolve() in (machine.at(SETTINGS).resolve(), machine.at(AGENT).parent.resolve()):
         _install_again(machine, start=start)
         return
     if not (folder / "agent.hcl").exists():

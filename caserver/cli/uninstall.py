@@ -164,7 +164,7 @@ def _plan(machine: Machine, part: Part, *, erase: bool) -> list[str]:
     for path in dict.fromkeys(_values(machine, part.settings, *part.place_keys)):
         is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in (*owned, places.SETTINGS))
         if path.startswith("/") and not is_ours and os.path.lexists(machine.at(path)):
-            kept.append(f"{path} (a place of your own)")
+            kept.append(f"{path} (your own)")
     return kept
 
 
@@ -176,11 +176,12 @@ def _tidy(machine: Machine, parts: Sequence[Part]) -> None:
             each.rmdir()
 
 
-def _foreign_settings(machine: Machine) -> list[str]:
-    """Return the operator's own files beside the settings, such as keys for HTTPS."""
+def _own_files(machine: Machine) -> list[str]:
+    """Return the operator's files beside ours: keys for HTTPS, or data that a recovery has moved aside."""
     ours = {each for part in PARTS.values() for each in part.stored}
-    found = (f"{places.SETTINGS}/{each.name}" for each in sorted(machine.at(places.SETTINGS).glob("*")))
-    return [f"{each} (a file of your own)" for each in found if each not in ours]
+    patterns = (f"{places.SETTINGS}/*", f"{places.DATA}*", f"{places.LOGS}*")
+    found = (f"/{each.relative_to(machine.root)}" for one in patterns for each in sorted(machine.root.glob(one[1:])))
+    return [f"{each} (your own)" for each in found if each not in ours]
 
 
 def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = False) -> None:
@@ -190,15 +191,17 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
         say(f"This machine has no {' and no '.join(dict.fromkeys(names or PARTS))} from `caserver install`.")
         return
     machine.require_root()
-    kept = [each for part in parts for each in _plan(machine, part, erase=erase)] + _foreign_settings(machine)
+    kept = [each for part in parts for each in _plan(machine, part, erase=erase)] + _own_files(machine)
     say("\n".join(f"Note: {part.farewell(machine)}" for part in parts))
+    if erase and PARTS["server"] in parts:
+        say("Note: On the last server, -erase ends the CA, unless you have a backup and the cluster secret elsewhere.")
     if machine.has_systemd():
         machine.command("systemctl", "daemon-reload")
     machine.take_steps()
     if not machine.dry_run:
         _tidy(machine, parts)
     if kept:
-        say("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *kept]))
+        say("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *dict.fromkeys(kept)]))
     if kept and PARTS["server"] in parts:
         hint = "Data and backups that stay need the cluster secret, which is also in the folder of `caserver init`."
         say(hint if erase else f"To bring the server back: caserver install {places.SETTINGS}")
@@ -219,8 +222,8 @@ COMMANDS = (
         words="uninstall",
         usage="[-dry-run] [-erase] [server] [workload]",
         description="Stop and remove the unit that `caserver install` has set up. Run it as root. On a machine with a "
-        "server and a workload agent, name one or both. Keys, settings and data stay, so that `caserver install` brings "
-        "the same server or host back.\n\n"
+        "server and a workload agent, name one or both. Keys, settings and data stay. `caserver install /etc/caserver` "
+        "brings the server back, and the former `caserver install` command a host.\n\n"
         "With -erase, it deletes those, too. On the last server, that ends the CA, unless you have a backup and the cluster "
         "secret elsewhere. It only names places that you have chosen: other directories, links and mounted file systems.\n\n"
         "The program and the user caserver stay. Remove the program in the way that you installed it.",

@@ -54,15 +54,17 @@ def test_the_server_stops_and_all_its_data_stays_for_the_next_install(server, fo
     assert (server.running, server.is_enabled) == (server.text(UNIT), True)
 
 
-def test_a_server_returns_from_its_edited_settings_without_the_folder(server, folder):
+@pytest.mark.parametrize("given", ["etc/caserver", "etc/caserver/conf.d"])
+def test_a_server_returns_from_its_edited_settings_without_the_folder(given, server, folder, capsys):
     edit(server.root / AGENT, "connect {", 'log_level = "debug"\nconnect {')
     before = {name: server.text(name) for name in left(server)}
     shutil.rmtree(folder)
     server.uninstall()
 
-    server.server(server.root / "etc/caserver")
+    server.server(server.root / given)
 
     assert (server.running, server.is_enabled) == (server.text(UNIT), True)
+    assert "rm -r" not in capsys.readouterr().out
     assert {name: server.text(name) for name in left(server)} == before
 
 
@@ -122,7 +124,7 @@ def test_each_place_of_secrets_elsewhere_is_named(setting, server, capsys):
 
     server.uninstall(erase=True)
 
-    assert "    /srv/own (a place of your own)\n" in capsys.readouterr().out
+    assert "    /srv/own (your own)\n" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("before", [[], [False]], ids=["at once", "after a removal"])
@@ -140,13 +142,17 @@ def test_a_dry_run_names_the_steps_of_the_real_run_and_takes_none(erase, server,
     (server.root / "run/caserver").mkdir()
     before = server.files()
     server.uninstall(dry_run=True, erase=erase)
-    note, *lines = capsys.readouterr().out.lower().splitlines()
-    planned = [each[6:] for each in lines if each.startswith("would ")]
+    shown = capsys.readouterr().out.lower().partition("nothing was changed")[0]
+    planned = [each.removeprefix("would ") for each in shown.splitlines()]
 
     assert (server.files(), server.is_enabled, server.running is not None) == (before, True, True)
-    assert ("delete /var/lib/caserver" in planned) == erase
+    assert ("delete /var/lib/caserver" in planned, "ends the ca" in shown, "remove-peer" in shown) == (
+        erase,
+        erase,
+        True,
+    )
     server.uninstall(erase=erase)
-    assert capsys.readouterr().out.lower().splitlines()[: len(planned) + 1] == [note, *planned]
+    assert capsys.readouterr().out.lower().splitlines()[: len(planned)] == planned
 
 
 def test_a_server_that_does_not_stop_keeps_all_its_files(server):
@@ -187,7 +193,13 @@ def test_erase_only_names_the_places_that_the_operator_has_chosen(server, capsys
     server.write("proc/self/mounts", "/dev/vdb /var/lib/caserver/my\\040disk ext4 rw 0 0\n")
     shutil.move(server.root / "var/lib/caserver-backups", server.root / "nfs")
     (server.root / "var/lib/caserver-backups").symlink_to("../../nfs")
-    own = {"var/log/audit.log", "srv/backups/2.snap", "etc/caserver/https.key", "var/lib/caserver/my disk/a"}
+    own = {
+        "var/log/audit.log",
+        "srv/backups/2.snap",
+        "etc/caserver/https.key",
+        "var/lib/caserver/my disk/a",
+        "var/lib/caserver.wrong/raft.log",
+    }
     for name in own:
         server.write(name, "mine")
 
@@ -197,9 +209,10 @@ def test_erase_only_names_the_places_that_the_operator_has_chosen(server, capsys
     assert capsys.readouterr().out.partition("These stay:\n")[2].splitlines()[:-1] == [
         "    /var/lib/caserver (a file system is mounted at /var/lib/caserver/my disk)",
         "    /var/lib/caserver-backups (a link to ../../nfs)",
-        "    /var/log/caserver/../audit.log (a place of your own)",
-        "    /srv/backups (a place of your own)",
-        "    /etc/caserver/https.key (a file of your own)",
+        "    /var/log/caserver/../audit.log (your own)",
+        "    /srv/backups (your own)",
+        "    /etc/caserver/https.key (your own)",
+        "    /var/lib/caserver.wrong (your own)",
     ]
 
 
@@ -225,7 +238,7 @@ def test_a_host_returns_without_a_join_until_its_key_is_erased(system, join_flag
     system.write("etc/caserver/servers-ca.pem", "of -ca-file")
     system.uninstall(erase=True)
     assert left(system) == {"srv/db/cert.pem"}
-    assert "/srv/db (a place of your own)" in capsys.readouterr().out
+    assert "/srv/db (your own)" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("name", ["server", "workload"])
