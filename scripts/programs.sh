@@ -20,7 +20,6 @@ test_packages=(
     nginx:nginx
     nodejs:node
     'postgresql:/usr/lib/postgresql/*/bin/initdb'
-    procps:/bin/kill
     prometheus:promtool
     'python3-venv:/usr/lib*/python3*/ensurepip'
     rpm:rpm

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.installed import Installed
 from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
 from caserver.cli.places import (
@@ -19,6 +20,7 @@ from caserver.cli.places import (
     ARGS,
     BACKUPS,
     CA_FILE,
+    CONFIGS,
     DATA,
     LOGROTATE,
     LOGS,
@@ -31,6 +33,7 @@ from caserver.cli.places import (
 )
 from caserver.cli.workload import EXEC_FLAGS
 from caserver.client import ClientSettings
+from caserver.config.document import parse_hcl
 from caserver.config.interfaces import local_interfaces
 from caserver.errors import Corrupt
 from caserver.internode.addresses import ServerAddress, add_peer_command
@@ -116,14 +119,16 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
             raise CommandFailed(f"{DATA} has the data of server {node}, not of {config.node_name}; {remedy}")
 
 
-def _refuse_second_ca(machine: Machine) -> None:
-    """Refuse to start an empty server beside the backups of a CA, unless it restores or rejoins."""
+def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
+    """Refuse to start an empty server beside the backups of a CA, unless it joins, restores or rejoins."""
     from caserver.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
 
-    has_backups, has_data = any(machine.at(BACKUPS).glob("*.snap")), any(machine.at(DATA).glob(MARKER_FILE))
-    if has_backups and not has_data and not re.search("-restore|-rejoin", machine.read(ARGS) or ""):
+    data, backups = settings.data_dir, settings.backups
+    is_lost = any(machine.at(backups).glob("*.snap")) and not any(machine.at(data).glob(MARKER_FILE))
+    joins = settings.last("join_existing").lower() in ("true", "1")
+    if is_lost and not joins and not re.search("-restore|-rejoin", machine.read(ARGS) or ""):
         remedy = "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
-        raise CommandFailed(f"{DATA} is empty, but {BACKUPS} has backups of a CA; {remedy}")
+        raise CommandFailed(f"{data} is empty, but {backups} has backups of a CA; {remedy}")
 
 
 def _plan_unit(machine: Machine) -> None:
@@ -142,14 +147,14 @@ def _plan_unit(machine: Machine) -> None:
 
 def _install_again(machine: Machine, *, start: bool) -> None:
     """Install the unit for the settings that are on the machine already."""
-    from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
-
-    text = machine.read(AGENT)
-    if text is None or machine.read(SECRET) is None:
-        raise CommandFailed(f"{SETTINGS} lacks {SECRET if text else AGENT}; give the folder that `caserver init` wrote")
+    # The files are closed to a dry run without root, so this does not read them.
+    has_settings = any(each.suffix in (".hcl", ".json") for each in machine.at(CONFIGS).glob("*"))
+    if not (has_settings and machine.at(SECRET).exists()):
+        missing = SECRET if has_settings else f"a file in {CONFIGS}"
+        raise CommandFailed(f"this machine lacks {missing}; give the folder that `caserver init` wrote")
     machine.require(*_HIDDEN, systemd=_CREDENTIALS_SINCE)
-    if start and not parse_hcl(AGENT, text).values.get("join_existing"):
-        _refuse_second_ca(machine)
+    if start:
+        _refuse_second_ca(machine, Installed.read(machine))
     _plan_unit(machine)
     machine.apply(restart=False, start=start)
 
@@ -157,7 +162,7 @@ def _install_again(machine: Machine, *, start: bool) -> None:
 def install_server(machine: Machine, folder: Path, *, start: bool = True) -> None:
     """Install and start the server whose folder ``init`` wrote, or whose settings are in /etc/caserver."""
     machine.require_root()  # before the folder, which is closed to others
-    if folder.resolve() in (machine.at(SETTINGS).resolve(), machine.at(AGENT).parent.resolve()):
+    if folder.resolve() in (machine.at(SETTINGS).resolve(), machine.at(CONFIGS).resolve()):
         _install_again(machine, start=start)
         return
     if not (folder / "agent.hcl").exists():
@@ -167,7 +172,7 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     machine.require(*_HIDDEN, systemd=_CREDENTIALS_SINCE)
     _refuse_another_server(machine, config, text, secret)
     if start and not config.join_existing:
-        _refuse_second_ca(machine)
+        _refuse_second_ca(machine, Installed([parse_hcl(AGENT, text).values]))
     _plan_unit(machine)
     machine.file(SECRET, secret, 0o600, shown="(secret)")
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
@@ -188,7 +193,6 @@ def _quoted(text: str) -> str:
 
 def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_file: str) -> tuple[str, Settings]:
     """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
-    from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
     from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
     found = machine.read(WORKLOAD)

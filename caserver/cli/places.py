@@ -4,7 +4,8 @@ UNITS = "/etc/systemd/system"
 SETTINGS = "/etc/caserver"
 
 # A server
-AGENT = f"{SETTINGS}/conf.d/agent.hcl"
+CONFIGS = f"{SETTINGS}/conf.d"
+AGENT = f"{CONFIGS}/agent.hcl"
 SECRET = f"{SETTINGS}/cluster_secret"
 ARGS = "/etc/default/caserver"
 LOGROTATE = "/etc/logrotate.d/caserver"

@@ -7,20 +7,19 @@ import os
 import re
 import shlex
 import shutil
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path, PurePath
 
 from caserver.cli import places
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.installed import Installed
 from caserver.cli.machine import PROGRAM, Machine
 from caserver.cli.output import say
 from caserver.client import ClientError
-from caserver.config import document
 
 _ERASE = Flag("erase", "Also delete keys, settings, data, backups and the audit trail.", takes=Takes.NOTHING)
-_CONFIGS = str(PurePath(places.AGENT).parent)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,23 +35,9 @@ class Part:
     has_runtime: bool = False  # it owns /run/caserver, but for the sockets of a server
 
 
-def _values(machine: Machine, settings: str, *keys: str) -> Iterator[str]:
-    """Yield the texts at these keys. Faulty files give their readable part, so that they never block a removal."""
-    top = machine.at(settings)
-    for file in sorted(top.glob("*")) if os.path.isdir(top) else [top]:  # noqa: PTH112 - Path raises if it is closed
-        values = document.read(file).values
-        for key in keys:
-            found: list[object] = [values]
-            for name in key.split("."):
-                tables = [each for each in found if isinstance(each, dict)]
-                found = [value for each in tables for known, value in each.items() if name in ("*", known)]
-            yield from (each for each in found if isinstance(each, str))
-
-
 def _server_farewell(machine: Machine) -> str:
-    *_, name = "NAME", *_values(machine, _CONFIGS, "node_name")
-    command = f"caserver operator raft remove-peer -id={shlex.quote(name)}"
-    return f"If other servers go on without this one, take it off their list first, with admin.env: {command}"
+    command = f"caserver operator raft remove-peer -id={shlex.quote(Installed.read(machine).last('node_name', 'NAME'))}"
+    return f"If this server leaves a cluster for good, remove it while a majority runs, with admin.env: {command}"
 
 
 def _host_farewell(machine: Machine) -> str:
@@ -70,9 +55,17 @@ PARTS = {
     "server": Part(
         unit="caserver",
         shipped={f"{places.UNITS}/caserver.service": "caserver.service", places.LOGROTATE: "caserver.logrotate"},
-        stored=(places.DATA, places.BACKUPS, places.LOGS, places.SECRET, places.ARGS, _CONFIGS),
-        settings=_CONFIGS,
-        place_keys=("data_dir", "snapshot.dir", "audit.file", "cluster_secret_file", "key_file", "connect.file_dir"),
+        stored=(places.DATA, places.BACKUPS, places.LOGS, places.SECRET, places.ARGS, places.CONFIGS),
+        settings=places.CONFIGS,
+        place_keys=(
+            "data_dir",
+            "snapshot.dir",
+            "audit.file",
+            "cluster_secret_file",
+            "key_file",
+            "tls.*.key_file",
+            "connect.file_dir",
+        ),
         farewell=_server_farewell,
     ),
     "workload": Part(
@@ -85,6 +78,7 @@ PARTS = {
         has_runtime=True,
     ),
 }
+SERVER = PARTS["server"]
 
 
 def _owned(machine: Machine, part: Part) -> list[str]:
@@ -130,41 +124,55 @@ def _delete(place: Path) -> None:
         place.unlink(missing_ok=True)
 
 
-def _refuse_running_server(machine: Machine) -> None:
+def _refuse_running_server(machine: Machine, data_dir: str) -> None:
     """CommandFailed if a server that no unit of ours has started uses the data."""
     from caserver.raft.storage.disk import LOCK_FILE  # noqa: PLC0415 - few commands need the storage
 
     try:
-        with (machine.at(places.DATA) / LOCK_FILE).open("rb") as file:
+        with (machine.at(data_dir) / LOCK_FILE).open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         pass
     except BlockingIOError as exc:
-        raise CommandFailed(f"a server still uses {places.DATA}; stop it, and run uninstall again") from exc
+        raise CommandFailed(f"a server still uses {data_dir}; stop it, and run uninstall again") from exc
 
 
-def _plan(machine: Machine, part: Part, *, erase: bool) -> list[str]:
-    """Plan the removal of a part; return the paths that stay, each with its reason if it has one."""
-    owned, kept = _owned(machine, part), []
-    if machine.has_systemd():
-        if not machine.execute(["systemctl", "is-enabled", part.unit])[0]:
-            machine.command("systemctl", "disable", part.unit)
-        # Not only an "active" unit: it may be starting, or wait for its next attempt.
-        if machine.execute(["systemctl", "is-active", part.unit])[1] not in ("inactive", "failed"):
-            machine.command("systemctl", "stop", part.unit)
-    if erase and places.DATA in owned:
-        machine.steps.append((f"check that no server uses {places.DATA}", partial(_refuse_running_server, machine)))
+def _plan_stop(machine: Machine, unit: str) -> None:
+    if not machine.execute(["systemctl", "is-enabled", unit])[0]:
+        machine.command("systemctl", "disable", unit)
+    # Not only an "active" unit: it may be starting, or wait for its next attempt.
+    if machine.execute(["systemctl", "is-active", unit])[1] not in ("inactive", "failed"):
+        machine.command("systemctl", "stop", unit)
+
+
+def _kept(machine: Machine, part: Part, settings: Installed, *, erase: bool) -> dict[str, str]:
+    """Return the paths of a part that stay, each with its reason if it needs one."""
+    owned, kept = _owned(machine, part), {}
     for path in owned:
         if not (erase or (path in part.shipped and machine.is_shipped(part.shipped[path], path))):
-            kept.append(f"{path} (edited)" if path in part.shipped else path)
+            kept[path] = "edited" if path in part.shipped else ""
         elif reason := _reason_to_keep(machine, path):
-            kept.append(f"{path} ({reason})")
-        else:
-            machine.steps.append((f"delete {path}", partial(_delete, machine.at(path))))
-    for path in dict.fromkeys(_values(machine, part.settings, *part.place_keys)):
+            kept[path] = reason
+    for path in (str(each) for key in part.place_keys for each in settings.values(key)):
         is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in (*owned, places.SETTINGS))
         if path.startswith("/") and not is_ours and os.path.lexists(machine.at(path)):
-            kept.append(f"{path} (your own)")
+            kept[path] = "your own"
+    if places.SECRET in owned and kept.keys() & {places.DATA, places.BACKUPS, settings.data_dir, settings.backups}:
+        kept.setdefault(places.SECRET, "it opens the data or backups that stay")
+    return kept
+
+
+def _plan(machine: Machine, part: Part, *, erase: bool) -> dict[str, str]:
+    """Plan the removal of a part; return the paths that stay, as ``_kept`` does."""
+    settings = Installed.read(machine, part.settings)
+    kept = _kept(machine, part, settings, erase=erase)
+    if machine.has_systemd():
+        _plan_stop(machine, part.unit)
+    if erase and part is SERVER:
+        check = partial(_refuse_running_server, machine, settings.data_dir)
+        machine.steps.append((f"check that no server uses {settings.data_dir}", check))
+    doomed = [each for each in _owned(machine, part) if each not in kept]
+    machine.steps += [(f"delete {each}", partial(_delete, machine.at(each))) for each in doomed]
     return kept
 
 
@@ -176,12 +184,12 @@ def _tidy(machine: Machine, parts: Sequence[Part]) -> None:
             each.rmdir()
 
 
-def _own_files(machine: Machine) -> list[str]:
+def _own_files(machine: Machine) -> dict[str, str]:
     """Return the operator's files beside ours: keys for HTTPS, or data that a recovery has moved aside."""
     ours = {each for part in PARTS.values() for each in part.stored}
     patterns = (f"{places.SETTINGS}/*", f"{places.DATA}*", f"{places.LOGS}*")
     found = (f"/{each.relative_to(machine.root)}" for one in patterns for each in sorted(machine.root.glob(one[1:])))
-    return [f"{each} (your own)" for each in found if each not in ours]
+    return {each: "your own" for each in found if each not in ours}
 
 
 def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = False) -> None:
@@ -191,9 +199,11 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
         say(f"This machine has no {' and no '.join(dict.fromkeys(names or PARTS))} from `caserver install`.")
         return
     machine.require_root()
-    kept = [each for part in parts for each in _plan(machine, part, erase=erase)] + _own_files(machine)
+    kept = {path: why for part in parts for path, why in _plan(machine, part, erase=erase).items()} | _own_files(
+        machine
+    )
     say("\n".join(f"Note: {part.farewell(machine)}" for part in parts))
-    if erase and PARTS["server"] in parts:
+    if erase and SERVER in parts:
         say("Note: On the last server, -erase ends the CA, unless you have a backup and the cluster secret elsewhere.")
     if machine.has_systemd():
         machine.command("systemctl", "daemon-reload")
@@ -201,10 +211,10 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
     if not machine.dry_run:
         _tidy(machine, parts)
     if kept:
-        say("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *dict.fromkeys(kept)]))
-    if kept and PARTS["server"] in parts:
-        hint = "Data and backups that stay need the cluster secret, which is also in the folder of `caserver init`."
-        say(hint if erase else f"To bring the server back: caserver install {places.SETTINGS}")
+        lines = (f"{path} ({why})" if why else path for path, why in kept.items())
+        say("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *lines]))
+    if not erase and SERVER in parts:
+        say(f"To bring the server back instead: caserver install {places.SETTINGS}")
     if not erase:
         say(f"To delete keys, settings and data, too: {' '.join(['caserver uninstall -erase', *names])}")
 
@@ -223,7 +233,7 @@ COMMANDS = (
         usage="[-dry-run] [-erase] [server] [workload]",
         description="Stop and remove the unit that `caserver install` has set up. Run it as root. On a machine with a "
         "server and a workload agent, name one or both. Keys, settings and data stay. `caserver install /etc/caserver` "
-        "brings the server back, and the former `caserver install` command a host.\n\n"
+        "brings the server back, and its former command without -join-file a host.\n\n"
         "With -erase, it deletes those, too. On the last server, that ends the CA, unless you have a backup and the cluster "
         "secret elsewhere. It only names places that you have chosen: other directories, links and mounted file systems.\n\n"
         "The program and the user caserver stay. Remove the program in the way that you installed it.",

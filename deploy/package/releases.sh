@@ -14,6 +14,10 @@ units() { # those that run the program of this package
     done
 }
 
+start_command() { # UNIT; install refuses a server that has lost its data
+    if [ "$1" = caserver ]; then echo "caserver install /etc/caserver"; else echo "systemctl enable --now $1"; fi
+}
+
 is_in_use() { # RELEASE; in a container, even root may be unable to read /proc/PID/exe
     grep -qsF "/$1/bin/caserver-python" /proc/[0-9]*/cmdline
 }
@@ -33,10 +37,10 @@ activate() {
     ln -sfn "$new" current.new
     mv -T current.new current
     for unit in $(units); do
-        if systemctl -q is-active "$unit"; then
+        if [ "$(systemctl show -p MainPID "$unit")" != MainPID=0 ]; then
             echo "$unit still runs the former release. Run \`systemctl restart $unit\`, on one machine at a time."
         else
-            echo "$unit does not run. To start it: systemctl enable --now $unit"
+            echo "$unit does not run. If it should: $(start_command "$unit")"
         fi
     done
 }
@@ -46,7 +50,7 @@ remove() {
     for unit in $(units); do
         systemctl -q disable --now "$unit"
         echo "$unit is stopped. Its keys, settings and data stay in /etc/caserver and /var/lib/caserver*."
-        echo "After a new installation, start it with \`systemctl enable --now $unit\`, or erase it with \`caserver uninstall -erase\`."
+        echo "After a new installation, start it with \`$(start_command "$unit")\`, or erase it with \`caserver uninstall -erase\`."
     done
     rm -rf "$home"/release.* "$home/current.new" "$home/current"
     rmdir "$home" 2>/dev/null || true

@@ -70,7 +70,11 @@ def test_a_server_returns_from_its_edited_settings_without_the_folder(given, ser
 
 @pytest.mark.parametrize(
     ("lost", "message"),
-    [(SECRET, f"lacks /{SECRET}"), (AGENT, f"lacks /{AGENT}"), ("var/lib/caserver/node.json", "has backups of a CA")],
+    [
+        (SECRET, f"lacks /{SECRET}"),
+        (AGENT, "lacks a file in /etc/caserver/conf.d"),
+        ("var/lib/caserver/node.json", "has backups of a CA"),
+    ],
 )
 def test_a_server_does_not_return_from_a_part_of_its_files(lost, message, server):
     server.uninstall()
@@ -82,8 +86,35 @@ def test_a_server_does_not_return_from_a_part_of_its_files(lost, message, server
     assert (server.running, UNIT in left(server)) == (None, False)
 
 
-def test_nothing_is_erased_under_a_server_that_was_started_by_hand(server):
-    with (server.root / "var/lib/caserver/lock").open("w") as lock:
+def test_settings_in_other_files_and_places_decide_whether_a_server_may_start(server):
+    server.uninstall()
+    (server.root / AGENT).rename(server.root / "etc/caserver/conf.d/node1.hcl")
+    server.write("etc/caserver/conf.d/own.hcl", 'data_dir = "/srv/ca"\nsnapshot { dir = "/srv/b" }')
+    server.write("srv/b/1.snap", "")
+
+    with pytest.raises(CommandFailed, match="/srv/ca is empty, but /srv/b has backups"):
+        server.server(server.root / "etc/caserver")
+
+    (server.root / "var/lib/caserver").rename(server.root / "srv/ca")
+    server.server(server.root / "etc/caserver")
+    assert server.running
+
+
+def test_a_server_that_joins_may_start_empty_beside_backups(server):
+    server.uninstall()
+    (server.root / "var/lib/caserver/node.json").unlink()
+    server.write("etc/caserver/conf.d/own.hcl", "join_existing = true")
+
+    server.server(server.root / "etc/caserver")
+
+    assert server.running
+
+
+@pytest.mark.parametrize(("data", "kept"), [("var/lib/caserver", set()), ("srv/ca", {"srv/ca/lock", SECRET})])
+def test_nothing_is_erased_under_a_server_that_was_started_by_hand(data, kept, server):
+    server.write("etc/caserver/conf.d/own.hcl", f'data_dir = "/{data}"')
+    server.write(f"{data}/lock", "locked")
+    with (server.root / data / "lock").open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         before = server.files()
 
@@ -92,7 +123,7 @@ def test_nothing_is_erased_under_a_server_that_was_started_by_hand(server):
 
     assert server.files() == before
     server.uninstall(erase=True)
-    assert left(server) == set()
+    assert left(server) == kept
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give the machine to another user")
@@ -111,12 +142,19 @@ def test_erase_leaves_a_disk_of_the_data_alone(server, capsys):
 
     server.uninstall(erase=True)
 
-    assert left(server) == {"var/lib/caserver/node.json"}
-    assert "need the cluster secret" in capsys.readouterr().out
+    assert left(server) == {"var/lib/caserver/node.json", SECRET}
+    assert f"/{SECRET} (it opens the data" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    "setting", ["data_dir = {}", "key_file = {}", "cluster_secret_file = {}", "connect {{ file_dir = {} }}"]
+    "setting",
+    [
+        "data_dir = {}",
+        "key_file = {}",
+        "tls {{ defaults {{ key_file = {} }} }}",
+        "cluster_secret_file = {}",
+        "connect {{ file_dir = {} }}",
+    ],
 )
 def test_each_place_of_secrets_elsewhere_is_named(setting, server, capsys):
     server.write("etc/caserver/conf.d/own.hcl", setting.format('"/srv/own"'))
@@ -205,12 +243,13 @@ def test_erase_only_names_the_places_that_the_operator_has_chosen(server, capsys
 
     server.uninstall(erase=True)
 
-    assert left(server) == {*own, "nfs/1.snap", "var/lib/caserver/node.json"}
-    assert capsys.readouterr().out.partition("These stay:\n")[2].splitlines()[:-1] == [
+    assert left(server) == {*own, "nfs/1.snap", "var/lib/caserver/node.json", SECRET}
+    assert capsys.readouterr().out.partition("These stay:\n")[2].splitlines() == [
         "    /var/lib/caserver (a file system is mounted at /var/lib/caserver/my disk)",
         "    /var/lib/caserver-backups (a link to ../../nfs)",
-        "    /var/log/caserver/../audit.log (your own)",
         "    /srv/backups (your own)",
+        "    /var/log/caserver/../audit.log (your own)",
+        "    /etc/caserver/cluster_secret (it opens the data or backups that stay)",
         "    /etc/caserver/https.key (your own)",
         "    /var/lib/caserver.wrong (your own)",
     ]
