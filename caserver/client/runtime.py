@@ -2,12 +2,60 @@
 
 from __future__ import annotations
 
+import os
+import select
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from caserver.client.client import Client, ClientSettings
 from caserver.environment import Clock, Entropy, SystemClock, SystemEntropy
+
+_WAIT_MAX = 86400.0  # seconds; poll takes 24 days at most, and ``wait_for`` repeats a wait
+
+
+class SteadyCondition(threading.Condition):
+    """A condition whose timeouts ignore the wall clock.
+
+    A Python that was built for a glibc before 2.30, like that of the packages, times its locks by the wall clock. After
+    that clock is set back by a day, a wait of a second would last a day. ``poll`` uses the monotonic clock.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._pipes: set[int] = set()  # the writing end for each waiting thread
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Wait for a notification; False after the timeout."""
+        if timeout is None:
+            return super().wait()
+        try:
+            reading, writing = os.pipe()
+        except OSError:  # no file descriptor is free
+            return super().wait(timeout)
+        self._pipes.add(writing)
+        depth = 0
+        try:
+            with suppress(RuntimeError):  # this thread no longer holds the lock
+                while True:
+                    self.release()
+                    depth += 1
+            poller = select.poll()
+            poller.register(reading, select.POLLIN)
+            return bool(poller.poll(min(max(timeout, 0.0), _WAIT_MAX) * 1000))
+        finally:
+            for _ in range(depth):
+                self.acquire()
+            self._pipes.discard(writing)
+            os.close(reading)
+            os.close(writing)
+
+    def notify(self, n: int = 1) -> None:
+        """Wake ``n`` threads without a timeout, and all with one. ``notify_all`` calls this, too."""
+        super().notify(n)
+        while self._pipes:
+            os.write(self._pipes.pop(), b".")
 
 
 def _start_thread(work: Callable[[], object], name: str) -> None:
@@ -21,7 +69,7 @@ class Runtime:
     clock: Clock = field(default_factory=SystemClock)
     entropy: Entropy = field(default_factory=SystemEntropy)
     start_thread: Callable[[Callable[[], object], str], None] = _start_thread  # with a name; it ends with the process
-    condition: Callable[[], threading.Condition] = threading.Condition
+    condition: Callable[[], threading.Condition] = SteadyCondition
     lock: Callable[[], threading.Lock] = threading.Lock
     client: Callable[[ClientSettings], Client] = Client
 

@@ -15,6 +15,7 @@ from grpclib.exceptions import GRPCError
 from caserver.backoff import Backoff
 from caserver.client.client import ClientError
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
+from caserver.client.runtime import SteadyCondition
 from caserver.client.spiffe_messages import (
     BUNDLES_PATH,
     SECURITY_HEADER,
@@ -49,7 +50,7 @@ class WorkloadAPI:
             raise ClientError(f'the socket of the workload agent is "{address}"; write it as unix:///absolute/path')
         self.identities = Identities()  # the newest snapshot
         self._problem = ""
-        self._changed = threading.Condition()  # guards everything above
+        self._changed = SteadyCondition()  # guards everything above
         self._closed = False
         self._loop = asyncio.new_event_loop()
         self._work = self._loop.create_task(self._follow())
