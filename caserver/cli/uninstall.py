@@ -157,8 +157,10 @@ def _kept(machine: Machine, part: Part, settings: Installed, *, erase: bool) -> 
         is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in (*owned, places.SETTINGS))
         if path.startswith("/") and not is_ours and os.path.lexists(machine.at(path)):
             kept[path] = "your own"
-    if places.SECRET in owned and kept.keys() & {places.DATA, places.BACKUPS, settings.data_dir, settings.backups}:
-        kept.setdefault(places.SECRET, "it opens the data or backups that stay")
+    if kept.keys() & {places.DATA, places.BACKUPS, settings.data_dir, settings.backups}:
+        # The settings, too, so that a repeated run comes to the same result.
+        for path in (each for each in (places.SECRET, places.CONFIGS) if each in owned):
+            kept.setdefault(path, "for the data or backups that stay")
     return kept
 
 
@@ -199,9 +201,8 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
         say(f"This machine has no {' and no '.join(dict.fromkeys(names or PARTS))} from `caserver install`.")
         return
     machine.require_root()
-    kept = {path: why for part in parts for path, why in _plan(machine, part, erase=erase).items()} | _own_files(
-        machine
-    )
+    kept = {path: why for part in parts for path, why in _plan(machine, part, erase=erase).items()}
+    kept |= _own_files(machine)
     say("\n".join(f"Note: {part.farewell(machine)}" for part in parts))
     if erase and SERVER in parts:
         say("Note: On the last server, -erase ends the CA, unless you have a backup and the cluster secret elsewhere.")

@@ -110,7 +110,10 @@ def test_a_server_that_joins_may_start_empty_beside_backups(server):
     assert server.running
 
 
-@pytest.mark.parametrize(("data", "kept"), [("var/lib/caserver", set()), ("srv/ca", {"srv/ca/lock", SECRET})])
+@pytest.mark.parametrize(
+    ("data", "kept"),
+    [("var/lib/caserver", set()), ("srv/ca", {"srv/ca/lock", SECRET, AGENT, "etc/caserver/conf.d/own.hcl"})],
+)
 def test_nothing_is_erased_under_a_server_that_was_started_by_hand(data, kept, server):
     server.write("etc/caserver/conf.d/own.hcl", f'data_dir = "/{data}"')
     server.write(f"{data}/lock", "locked")
@@ -122,8 +125,9 @@ def test_nothing_is_erased_under_a_server_that_was_started_by_hand(data, kept, s
             server.uninstall(erase=True)
 
     assert server.files() == before
-    server.uninstall(erase=True)
-    assert left(server) == kept
+    for _ in range(2):
+        server.uninstall(erase=True)
+        assert left(server) == kept
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give the machine to another user")
@@ -142,8 +146,8 @@ def test_erase_leaves_a_disk_of_the_data_alone(server, capsys):
 
     server.uninstall(erase=True)
 
-    assert left(server) == {"var/lib/caserver/node.json", SECRET}
-    assert f"/{SECRET} (it opens the data" in capsys.readouterr().out
+    assert left(server) == {"var/lib/caserver/node.json", SECRET, AGENT}
+    assert f"/{SECRET} (for the data" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -243,13 +247,15 @@ def test_erase_only_names_the_places_that_the_operator_has_chosen(server, capsys
 
     server.uninstall(erase=True)
 
-    assert left(server) == {*own, "nfs/1.snap", "var/lib/caserver/node.json", SECRET}
+    settings = {AGENT, "etc/caserver/conf.d/broken.hcl", "etc/caserver/conf.d/more.json"}
+    assert left(server) == {*own, *settings, "nfs/1.snap", "var/lib/caserver/node.json", SECRET}
     assert capsys.readouterr().out.partition("These stay:\n")[2].splitlines() == [
         "    /var/lib/caserver (a file system is mounted at /var/lib/caserver/my disk)",
         "    /var/lib/caserver-backups (a link to ../../nfs)",
         "    /srv/backups (your own)",
         "    /var/log/caserver/../audit.log (your own)",
-        "    /etc/caserver/cluster_secret (it opens the data or backups that stay)",
+        "    /etc/caserver/cluster_secret (for the data or backups that stay)",
+        "    /etc/caserver/conf.d (for the data or backups that stay)",
         "    /etc/caserver/https.key (your own)",
         "    /var/lib/caserver.wrong (your own)",
     ]
