@@ -6,7 +6,6 @@ import os
 import select
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 
 from caserver.client.client import Client, ClientSettings
@@ -24,7 +23,7 @@ class SteadyCondition(threading.Condition):
 
     def __init__(self) -> None:
         super().__init__()
-        self._pipes: set[int] = set()  # the writing end for each waiting thread
+        self._pipes: dict[int, int] = {}  # for each waiting thread, the writing end and its process
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait for a notification; False after the timeout."""
@@ -34,20 +33,16 @@ class SteadyCondition(threading.Condition):
             reading, writing = os.pipe()
         except OSError:  # no file descriptor is free
             return super().wait(timeout)
-        self._pipes.add(writing)
-        depth = 0
+        self._pipes[writing] = os.getpid()
+        # As in the base class: these two handle a lock that is held several times, and no signal interrupts them.
+        held = self._release_save()  # type: ignore[attr-defined]
         try:
-            with suppress(RuntimeError):  # this thread no longer holds the lock
-                while True:
-                    self.release()
-                    depth += 1
             poller = select.poll()
             poller.register(reading, select.POLLIN)
             return bool(poller.poll(min(max(timeout, 0.0), _WAIT_MAX) * 1000))
         finally:
-            for _ in range(depth):
-                self.acquire()
-            self._pipes.discard(writing)
+            self._acquire_restore(held)  # type: ignore[attr-defined]
+            self._pipes.pop(writing, None)
             os.close(reading)
             os.close(writing)
 
@@ -55,7 +50,9 @@ class SteadyCondition(threading.Condition):
         """Wake ``n`` threads without a timeout, and all with one. ``notify_all`` calls this, too."""
         super().notify(n)
         while self._pipes:
-            os.write(self._pipes.pop(), b".")
+            writing, process = self._pipes.popitem()
+            if process == os.getpid():  # after a fork, the number may belong to another file
+                os.write(writing, b".")
 
 
 def _start_thread(work: Callable[[], object], name: str) -> None:

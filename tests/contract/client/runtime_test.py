@@ -61,3 +61,26 @@ def test_a_wait_that_timed_out_gets_no_later_notification(timeout):
     with condition:
         assert not condition.wait(timeout)
         condition.notify_all()  # would write to a closed pipe
+
+
+FORKED = """
+import os, sys, threading
+from caserver.client.runtime import SYSTEM
+condition, waiting = SYSTEM.condition(), threading.Event()
+def wait():
+    with condition:
+        waiting.set()
+        condition.wait(100)
+threading.Thread(target=wait, daemon=True).start()
+waiting.wait()
+with condition:
+    if os.fork() == 0:
+        os.closerange(3, 100)
+        condition.notify_all()
+        os._exit(0)
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+
+
+def test_a_forked_process_does_not_write_to_the_descriptors_of_its_parent():
+    subprocess.run([sys.executable, "-W", "ignore", "-c", FORKED], check=True)
