@@ -33,7 +33,6 @@ from caserver.cli.places import (
 )
 from caserver.cli.workload import EXEC_FLAGS
 from caserver.client import ClientSettings
-from caserver.config.document import parse_hcl
 from caserver.config.interfaces import local_interfaces
 from caserver.errors import Corrupt
 from caserver.internode.addresses import ServerAddress, add_peer_command
@@ -123,12 +122,12 @@ def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
     """Refuse to start an empty server beside the backups of a CA, unless it joins, restores or rejoins."""
     from caserver.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
 
-    data, backups = settings.data_dir, settings.backups
-    is_lost = any(machine.at(backups).glob("*.snap")) and not any(machine.at(data).glob(MARKER_FILE))
-    joins = settings.last("join_existing").lower() in ("true", "1")
+    data, joins = settings.data_dir, settings.text("join_existing").lower() in ("true", "1")
+    backups = [each for each in (*settings.texts("snapshot.dir"), BACKUPS) if any(machine.at(each).glob("*.snap"))]
+    is_lost = backups and not any(machine.at(data).glob(MARKER_FILE))
     if is_lost and not joins and not re.search("-restore|-rejoin", machine.read(ARGS) or ""):
         remedy = "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
-        raise CommandFailed(f"{data} is empty, but {backups} has backups of a CA; {remedy}")
+        raise CommandFailed(f"{data} is empty, but {backups[0]} has backups of a CA; {remedy}")
 
 
 def _plan_unit(machine: Machine) -> None:
@@ -172,7 +171,7 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     machine.require(*_HIDDEN, systemd=_CREDENTIALS_SINCE)
     _refuse_another_server(machine, config, text, secret)
     if start and not config.join_existing:
-        _refuse_second_ca(machine, Installed([parse_hcl(AGENT, text).values]))
+        _refuse_second_ca(machine, Installed.read(machine, planned=[] if machine.read(AGENT) else [text]))
     _plan_unit(machine)
     machine.file(SECRET, secret, 0o600, shown="(secret)")
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
@@ -193,6 +192,7 @@ def _quoted(text: str) -> str:
 
 def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_file: str) -> tuple[str, Settings]:
     """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
+    from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
     from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
     found = machine.read(WORKLOAD)

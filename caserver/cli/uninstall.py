@@ -36,7 +36,7 @@ class Part:
 
 
 def _server_farewell(machine: Machine) -> str:
-    command = f"caserver operator raft remove-peer -id={shlex.quote(Installed.read(machine).last('node_name', 'NAME'))}"
+    command = f"caserver operator raft remove-peer -id={shlex.quote(Installed.read(machine).text('node_name', 'NAME'))}"
     return f"If this server leaves a cluster for good, remove it while a majority runs, with admin.env: {command}"
 
 
@@ -153,14 +153,18 @@ def _kept(machine: Machine, part: Part, settings: Installed, *, erase: bool) -> 
             kept[path] = "edited" if path in part.shipped else ""
         elif reason := _reason_to_keep(machine, path):
             kept[path] = reason
-    for path in (str(each) for key in part.place_keys for each in settings.values(key)):
-        is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in (*owned, places.SETTINGS))
+    for path in (each for key in part.place_keys for each in settings.texts(key)):
+        is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in owned)
         if path.startswith("/") and not is_ours and os.path.lexists(machine.at(path)):
             kept[path] = "your own"
-    if kept.keys() & {places.DATA, places.BACKUPS, settings.data_dir, settings.backups}:
-        # The settings, too, so that a repeated run comes to the same result.
+    kept |= _own_files(machine)
+    # Any directory that stays may hold sealed data. The settings stay with the secret, so that a second run agrees.
+    if not settings.is_complete or any(os.path.isdir(machine.at(each)) for each in kept):  # noqa: PTH112 - may be closed
+        why = (
+            "for data or backups in the directories that stay" if settings.is_complete else "the settings have a fault"
+        )
         for path in (each for each in (places.SECRET, places.CONFIGS) if each in owned):
-            kept.setdefault(path, "for the data or backups that stay")
+            kept.setdefault(path, why)
     return kept
 
 
@@ -202,7 +206,6 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
         return
     machine.require_root()
     kept = {path: why for part in parts for path, why in _plan(machine, part, erase=erase).items()}
-    kept |= _own_files(machine)
     say("\n".join(f"Note: {part.farewell(machine)}" for part in parts))
     if erase and SERVER in parts:
         say("Note: On the last server, -erase ends the CA, unless you have a backup and the cluster secret elsewhere.")

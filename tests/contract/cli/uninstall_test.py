@@ -141,13 +141,38 @@ def test_only_the_owner_of_the_machine_changes_it(server):
     assert (server.files(), server.is_enabled) == (before, True)
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("var/lib/caserver.wrong/raft.log", "moved aside"),
+        ("etc/caserver/conf.d/own.hcl", 'data_dir = "/srv/ca" {'),
+        ("etc/caserver/conf.d/own.json", '{"snapshot": [{"dir": "/srv"}]}'),
+    ],
+)
+def test_the_secret_stays_while_sealed_data_may_stay(name, text, server):
+    server.write("srv/1.snap", "")
+    server.write(name, text)
+
+    server.uninstall(erase=True)
+
+    assert left(server) == {name, "srv/1.snap", SECRET, AGENT}
+
+
+def test_backups_in_the_usual_place_count_after_the_setting_has_changed(server, folder):
+    server.uninstall()
+    server.write("etc/caserver/conf.d/own.hcl", 'data_dir = "/srv/ca"\nsnapshot { dir = "/srv/b" }')
+
+    with pytest.raises(CommandFailed, match="/srv/ca is empty, but /var/lib/caserver-backups has"):
+        server.server(folder)
+
+
 def test_erase_leaves_a_disk_of_the_data_alone(server, capsys):
     server.write("proc/self/mounts", "/dev/vdb /var/lib/caserver ext4 rw 0 0\n")
 
     server.uninstall(erase=True)
 
     assert left(server) == {"var/lib/caserver/node.json", SECRET, AGENT}
-    assert f"/{SECRET} (for the data" in capsys.readouterr().out
+    assert f"/{SECRET} (for data" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -230,7 +255,6 @@ def test_an_edited_unit_is_disabled_but_only_erase_deletes_it(server, capsys):
 
 def test_erase_only_names_the_places_that_the_operator_has_chosen(server, capsys):
     edit(server.root / AGENT, '"/var/log/caserver/audit.log"', '"/var/log/caserver/../audit.log"')
-    server.write("etc/caserver/conf.d/broken.hcl", "data_dir = = {")
     server.write("etc/caserver/conf.d/more.json", '{"snapshot": {"dir": "/srv/backups"}}')
     server.write("proc/self/mounts", "/dev/vdb /var/lib/caserver/my\\040disk ext4 rw 0 0\n")
     shutil.move(server.root / "var/lib/caserver-backups", server.root / "nfs")
@@ -247,17 +271,17 @@ def test_erase_only_names_the_places_that_the_operator_has_chosen(server, capsys
 
     server.uninstall(erase=True)
 
-    settings = {AGENT, "etc/caserver/conf.d/broken.hcl", "etc/caserver/conf.d/more.json"}
+    settings = {AGENT, "etc/caserver/conf.d/more.json"}
     assert left(server) == {*own, *settings, "nfs/1.snap", "var/lib/caserver/node.json", SECRET}
     assert capsys.readouterr().out.partition("These stay:\n")[2].splitlines() == [
         "    /var/lib/caserver (a file system is mounted at /var/lib/caserver/my disk)",
         "    /var/lib/caserver-backups (a link to ../../nfs)",
         "    /srv/backups (your own)",
         "    /var/log/caserver/../audit.log (your own)",
-        "    /etc/caserver/cluster_secret (for the data or backups that stay)",
-        "    /etc/caserver/conf.d (for the data or backups that stay)",
         "    /etc/caserver/https.key (your own)",
         "    /var/lib/caserver.wrong (your own)",
+        "    /etc/caserver/cluster_secret (for data or backups in the directories that stay)",
+        "    /etc/caserver/conf.d (for data or backups in the directories that stay)",
     ]
 
 
