@@ -88,6 +88,11 @@ def _installed_text(folder: Path, config: AgentConfig) -> str:
     return text
 
 
+def _settings_files(machine: Machine) -> set[str]:
+    """Return the names of the files that a server would read."""
+    return {each.name for each in machine.at(CONFIGS).glob("*") if each.suffix in (".hcl", ".json")}
+
+
 def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, secret: str) -> None:
     from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
     from caserver.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
@@ -103,8 +108,7 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
     if found not in (None, text):
         remedy = f"to keep that file, run `caserver install {SETTINGS}`; make changes in it, and restart caserver"
         raise CommandFailed(f"{AGENT} differs from the file in the folder; {remedy}")
-    others = [each.name for each in machine.at(AGENT).parent.glob("*") if each.suffix in (".hcl", ".json")]
-    if found is None and (others := sorted(set(others) - {"agent.hcl"})):
+    if found is None and (others := sorted(_settings_files(machine) - {"agent.hcl"})):
         remedy = "move them away, and put the settings that you need into agent.hcl of the folder"
         raise CommandFailed(f"/etc/caserver/conf.d has files of another configuration: {', '.join(others)}; {remedy}")
     if marker := machine.read(f"{DATA}/{MARKER_FILE}"):
@@ -147,7 +151,7 @@ def _plan_unit(machine: Machine) -> None:
 def _install_again(machine: Machine, *, start: bool) -> None:
     """Install the unit for the settings that are on the machine already."""
     # The files are closed to a dry run without root, so this does not read them.
-    has_settings = any(each.suffix in (".hcl", ".json") for each in machine.at(CONFIGS).glob("*"))
+    has_settings = bool(_settings_files(machine))
     if not (has_settings and machine.at(SECRET).exists()):
         missing = SECRET if has_settings else f"a file in {CONFIGS}"
         raise CommandFailed(f"this machine lacks {missing}; give the folder that `caserver init` wrote")
@@ -290,7 +294,7 @@ COMMANDS = (
         f"With -service, it joins the cluster, adds the service to {WORKLOAD}, and starts the unit caserver-workload. Run "
         "it once for each service of the host. A new join token replaces the former one, so it must name all of them.\n\n"
         "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "
-        f"It never restarts a running server. For that, and after `caserver uninstall`, FOLDER may be {SETTINGS}.",
+        f"It never restarts a running server. After an upgrade or `caserver uninstall`, FOLDER may be {SETTINGS}.",
         example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "
         "-exec='systemctl try-reload-or-restart nginx'",
         flags=(*options(DRY_RUN, _NO_START), ("For the workload agent", _HOST)),

@@ -25,7 +25,7 @@ _UNUSED = (
 _BUILD = "import os, sys; from setuptools import build_meta; os.chdir(sys.argv[1]); build_meta.build_wheel('dist')"
 _HEAD = """\
 This release of caserver contains the following software. The updates of your system do not reach it: a security update
-of any of them needs a new package of caserver. Their licences are in {licences} and in each *.dist-info of the release.
+of any of them needs a new package of caserver. Their licences are in licences/ and in each *.dist-info of the release.
 
 """
 
@@ -43,7 +43,7 @@ def build(release: Path, runtime: Runtime, scratch: Path) -> str:
         components.add(component)
         shutil.copytree(licences, release / "licences" / component.name)
     rows = [f"{each.name:22} {each.version:14} {each.source:28} {each.licence}\n" for each in components]
-    (release / BUNDLED).write_text(_HEAD.format(licences="licences/") + "".join(sorted(rows, key=str.lower)))
+    (release / BUNDLED).write_text(_HEAD + "".join(sorted(rows, key=str.lower)))
     for each in (release, *release.rglob("*")):
         each.chmod(0o755 if each.is_dir() or each == release / _PROGRAM else 0o644)
     (own,) = metadata.distributions(name="caserver", path=[str(release / _PACKAGES)])

@@ -180,7 +180,7 @@ def test_a_peer_of_the_first_release_needs_a_migration() -> None:
 
 @dataclass
 class KnownRemovals:
-    """What the log of a server says about its own vote and the removal of n2."""
+    """A server's own vote and the removal of n2, as its log shows them."""
 
     since: int | None
     n2_removed_at: int = 0
