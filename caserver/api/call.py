@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
+from hashlib import sha256
 from typing import TypeVar
 
 from msgspec import Struct, field
@@ -211,6 +212,19 @@ class Call(Struct, frozen=True):
     def caller(self, node: NodeView) -> Caller:
         """Return the identity that requests to the leader carry."""
         return Caller(token=self.options.token, source=f"{node.node_name} {self.remote}")
+
+    def writer(self, node: NodeView, request: object, *subject: object) -> Caller:
+        """Return the caller of a write that acts once for each ``Idempotency-Key``.
+
+        Only the same request of the same token gets the first result. ``subject`` is what only the path says about it.
+        Not for a write that answers with a secret, which each attempt draws anew.
+        """
+        caller, options = self.caller(node), self.options
+        if not options.idempotency_key:
+            return caller
+        token = options.token and options.token.reveal()
+        same = ascii((options.idempotency_key, token, type(request).__name__, options.flags, self.body, *subject))
+        return replace(caller, request_id=sha256(same.encode()).hexdigest()[:32])
 
     def holder(self, node: NodeView) -> str:
         """Name the caller as the holder of a leaf."""

@@ -263,7 +263,7 @@ def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
 
 
 def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    answer = API(parsed, environ).call("Error reloading", "PUT", "/v1/agent/reload")
+    answer = API(parsed, environ, one_server=True).call("Error reloading", "PUT", "/v1/agent/reload")
     found = answer.json() if answer.body else {"Changed": [], "Kept": []}  # a Consul agent sends no body
     say("Configuration reload triggered")
     if found["Changed"]:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from caserver.cli.failover import NO_LEADER, Failover
 from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain
 from caserver.client import Answer, Client, ClientError, ClientSettings
@@ -24,7 +25,8 @@ API_FLAGS: tuple[Flag, ...] = (
         "http-addr",
         f"Address of the agent: host:port, a URL or unix:///path. The default is http://{DEFAULT_ADDRESS}. Also "
         "CONSUL_HTTP_ADDR; with CONSUL_HTTP_SSL=true an address without a scheme means HTTPS. A URL may have the "
-        "path of a proxy; its user:password is in CONSUL_HTTP_AUTH.",
+        "path of a proxy; its user:password is in CONSUL_HTTP_AUTH. Without this flag, a command goes on at the other "
+        "servers in CASERVER_HTTP_SERVERS when one of them fails.",
         placeholder="address",
     ),
     Flag(
@@ -36,9 +38,6 @@ API_FLAGS: tuple[Flag, ...] = (
     Flag("token", "ACL token. Prefer CONSUL_HTTP_TOKEN: other users can see flags in the process list."),
     Flag("token-file", "File that contains the ACL token. Also CONSUL_HTTP_TOKEN_FILE."),
 )
-
-
-_NO_LEADER = "(No cluster leader)"
 
 
 def api_flags(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
@@ -55,18 +54,27 @@ class API:
         environ: Mapping[str, str],
         *,
         with_token: bool = True,
-        ca_pems: tuple[str, ...] = (),
+        cas_of: Callable[[ClientSettings], tuple[str, ...]] = lambda _: (),
         read_timeout: float = 0,
+        one_server: bool = False,
     ) -> None:
-        """UsageError if the token file cannot be read, ClientError for an invalid address or token."""
-        settings = replace(client_settings(parsed, environ), ca_pems=ca_pems)
+        """UsageError if the token file cannot be read, ClientError for an invalid address or token.
+
+        ``cas_of`` returns more CAs for a server. ``one_server`` is for commands about the addressed server itself.
+        """
+
+        def complete(server: ClientSettings) -> ClientSettings:
+            return replace(server, ca_pems=cas_of(server))
+
+        settings = client_settings(parsed, environ)
         settings = replace(settings, read_timeout=read_timeout or settings.read_timeout)
         # As in Consul, a file beats the token itself, wherever each comes from.
         if not with_token:
             settings = replace(settings, token=None)
         elif file := parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE"):
             settings = replace(settings, token=_read_token(file))
-        self.client = Client(settings)
+        others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
+        self.client = Failover(settings, others, complete) if others else Client(complete(settings))
         self.query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}
         self._stale = {"stale": ""} if parsed.switch("stale") else {}
 
@@ -95,7 +103,7 @@ class API:
 def described(exc: ClientError, failure: str = "") -> str:
     """Return the message of a failed call, with its remedy on a second line."""
     text = f"{failure}: {exc}" if failure else str(exc)
-    remedy = exc.remedy or ("find out why: caserver connect ca doctor" if _NO_LEADER in text else "")
+    remedy = exc.remedy or ("find out why: caserver connect ca doctor" if f"({NO_LEADER})" in text else "")
     return text + (f"\n{remedy[0].upper()}{remedy[1:]}" if remedy else "")
 
 
@@ -118,6 +126,12 @@ def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSetting
         client_key=path("client-key", defaults.client_key),
         tls_server_name=parsed.text("tls-server-name") or defaults.tls_server_name,
     )
+
+
+def _other_servers(address: str, environ: Mapping[str, str]) -> Sequence[str]:
+    """Return the listed servers other than ``address``. If it is not listed, it may be of another cluster, and has none."""
+    listed = dict.fromkeys(environ.get("CASERVER_HTTP_SERVERS", "").replace(",", " ").split())
+    return [each for each in listed if each != address] if address in listed else ()
 
 
 def _read_token(file: str) -> Secret | None:

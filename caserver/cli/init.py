@@ -168,7 +168,7 @@ def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     urls = [f"https://{each}" for each in config.https_servers()]
     variables = {"HTTP_ADDR": urls[0], "CACERT": out / _CA, "HTTP_TOKEN_FILE": out / _TOKEN}
     lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
-    lines += [f"# Another server: {each}" for each in urls[1:]]
+    lines += [f"export CASERVER_HTTP_SERVERS={shlex.quote(','.join(urls))}"]
     lines += [f"export CONSUL_{name}={shlex.quote(str(value))}" for name, value in variables.items()]
     authority = "".join(HttpsCA(Keyring([decode_secret(secret)])).pems)
     return files | {_CA: authority, _TOKEN: f"{token}\n", _ENV: "\n".join(lines) + "\n"}

@@ -73,7 +73,7 @@ def _heading(member: Any) -> list[str]:
 
 
 def _info(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    stats = API(parsed, environ).get("Error querying agent", "/v1/agent/self").get("Stats")
+    stats = API(parsed, environ, one_server=True).get("Error querying agent", "/v1/agent/self").get("Stats")
     if not isinstance(stats, dict):
         raise CommandFailed("Agent response did not contain stats; is this the address of a caserver or Consul agent?")
     show(parsed, {section: dict(sorted(facts.items())) for section, facts in sorted(stats.items())}, _sections)

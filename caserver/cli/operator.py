@@ -8,7 +8,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from caserver.cli.api import API, api_flags, client_settings, described
+from caserver.cli.api import API, api_flags, described
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
 from caserver.client import ClientError, UnexpectedResponse
@@ -138,7 +138,7 @@ def _following(parsed: Parsed, environ: Mapping[str, str]) -> API:
     """Return the API, also if the CA file has only the CA of a former secret that the server still lists."""
     from caserver.client.authorities import Authorities  # noqa: PLC0415 - loads the certificate library
 
-    return API(parsed, environ, ca_pems=Authorities().of_server(client_settings(parsed, environ)))
+    return API(parsed, environ, cas_of=Authorities().of_server)
 
 
 def _keyring(document: Any) -> str:

@@ -78,6 +78,10 @@ class ConnectionFailed(ClientError):
     """There was no answer."""
 
 
+class NotConnected(ConnectionFailed):
+    """There was no connection, so the request was not sent."""
+
+
 @dataclass(frozen=True, slots=True)
 class ClientSettings:
     """Address, token and TLS settings."""
@@ -301,11 +305,12 @@ class Client:
         query: Mapping[str, str] | None = None,
         body: bytes | BinaryIO | None = None,
         into: BinaryIO | None = None,
+        idempotency_key: str = "",
     ) -> Answer:
         """Send one request; UnexpectedResponse for any status except 200, ConnectionFailed without an answer.
 
         A file as ``body`` is sent in chunks. The body of a successful answer is written to ``into`` if that is given. An
-        OSError of these two files is raised unchanged.
+        OSError of these two files is raised unchanged. A write without ``idempotency_key`` gets a random one.
         """
         # Imported here because they load slowly, and `agent` never calls the API.
         from http.client import HTTPException  # noqa: PLC0415
@@ -314,6 +319,7 @@ class Client:
 
         target = self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
         files = _tls_files(self._settings) if self._https else None
+        once = "" if method == "GET" else idempotency_key or new_idempotency_key()
         key = replace(self._settings, token=None, read_timeout=0), files  # changed files need a new handshake
         name, response, is_reusable = self._settings.tls_server_name or self._host, None, False
         connection = (self._kept and self._kept.take(key)) or Connection(
@@ -327,7 +333,7 @@ class Client:
         self._open.add(connection)
         try:
             self._connect(connection, method, target)
-            response = connection.exchange(method, target, body, _headers(self._settings, method))
+            response = connection.exchange(method, target, body, _headers(self._settings, once))
             answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
             if into is not None and response.status == _HTTP_OK:
                 copy(response, into)
@@ -337,7 +343,8 @@ class Client:
         except (OSError, HTTPException) as exc:
             if response or connection.calls <= 1 or self._interrupted or isinstance(exc, TimeoutError):
                 raise self._failed(method, target, exc) from exc
-            return self.call(method, path, query=query, body=body, into=into)  # the server has closed the kept one
+            # The server has closed the kept connection.
+            return self.call(method, path, query=query, body=body, into=into, idempotency_key=once)
         except ValueError:  # an impossible host name; from None, because http.client quotes headers in its messages
             raise _invalid(self._settings) from None
         finally:
@@ -369,11 +376,11 @@ class Client:
                 remedy = "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
             if getattr(exc, "verify_code", 0) in _OUT_OF_DATE:
                 remedy = "set the wrong clock right, here or on the server; if both are right, replace its certificate"
-            raise ConnectionFailed(f"{self._shown(method, target)}: {_tls_reason(exc)}", remedy) from exc
+            raise NotConnected(f"{self._shown(method, target)}: {_tls_reason(exc)}", remedy) from exc
         except OSError as exc:
             network = "tcp" if self._socket is None else "unix"
             dial = f"dial {network} {self._authority}: {_dial_reason(exc)}{self._port_hint}"
-            raise ConnectionFailed(f"{self._shown(method, target)}: {dial}", _dial_remedy(exc)) from exc
+            raise NotConnected(f"{self._shown(method, target)}: {dial}", _dial_remedy(exc)) from exc
         if self._interrupted:
             raise ConnectionFailed(f"{self._shown(method, target)}: interrupted")
         connection.sock.settimeout(self._settings.read_timeout)
@@ -403,10 +410,15 @@ def _whole(answer: bytes) -> bytes:
     return answer
 
 
-def _headers(settings: ClientSettings, method: str) -> dict[str, str]:
+def new_idempotency_key() -> str:
+    """Return a key for all attempts of one write."""
+    return os.urandom(16).hex()
+
+
+def _headers(settings: ClientSettings, idempotency_key: str) -> dict[str, str]:
     headers = {"User-Agent": _AGENT, "Accept": "*/*"}
-    if method != "GET":  # nginx repeats a PUT if a server ends before it answers
-        headers["Idempotency-Key"] = os.urandom(16).hex()
+    if idempotency_key:  # nginx repeats a PUT if a server ends before it answers
+        headers["Idempotency-Key"] = idempotency_key
     if settings.token is not None:
         headers["X-Consul-Token"] = settings.token.reveal()
     if settings.http_auth is not None:

@@ -24,7 +24,7 @@ from caserver.text.quoting import last_argument
 
 PREFIX = "CASERVER_"
 # Read by the client commands, not by the agent.
-_CLIENT_NAMES = ("ADDR", "TOKEN", "TOKEN_FILE", "SSL", "SSL_VERIFY")
+_CLIENT_NAMES = ("ADDR", "SERVERS", "TOKEN", "TOKEN_FILE", "SSL", "SSL_VERIFY")
 _CLIENT_TLS_NAMES = ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "TLS_SERVER_NAME")
 CLIENT_VARIABLES = frozenset(
     [PREFIX + "HTTP_" + each for each in _CLIENT_NAMES] + [PREFIX + each for each in _CLIENT_TLS_NAMES]

@@ -107,7 +107,8 @@ async def put_mode(node: NodeView, call: Call) -> Reply:
     """Turn ACLs on or off on all servers; also works while they are off."""
     _check_place(node, call)
     change = decode(call.text, ModeChange, "Bad request: Mode decoding failed: ")
-    answer = await node.leader.execute(call.caller(node), ChangeACLMode(change.enabled, change.default_policy))
+    request = ChangeACLMode(change.enabled, change.default_policy)
+    answer = await node.leader.execute(call.writer(node, request), request)
     await reached(node, answer.index)
     return json_reply(node, call, Mode.of(answer.mode))
 
@@ -253,7 +254,8 @@ def id_of(tail: str, what: str, *, fold: bool = True) -> str:
 
 async def written_token(node: NodeView, call: Call, request: Request[TokenWritten], secret: Secret | None) -> Reply:
     """Let the leader write a token; answer once this server accepts it. The answer shows ``secret``, if there is one."""
-    answer = await node.leader.execute(call.caller(node), request)
+    caller = call.writer(node, request, call.tail) if secret is None else call.caller(node)
+    answer = await node.leader.execute(caller, request)
     await reached(node, answer.token.modify_index)
     shown = HIDDEN if secret is None else secret.reveal()
     document = TokenAnswer.of(
@@ -264,13 +266,13 @@ async def written_token(node: NodeView, call: Call, request: Request[TokenWritte
 
 
 async def _written_policy(node: NodeView, call: Call, request: Request[PolicyWritten]) -> Reply:
-    answer = await node.leader.execute(call.caller(node), request)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.policy.modify_index)
     return json_reply(node, call, PolicyAnswer.from_attributes(answer.policy))
 
 
 async def removed(node: NodeView, call: Call, request: Request[Removed]) -> Reply:
     """Let the leader remove something; answer once this server no longer accepts it."""
-    answer = await node.leader.execute(call.caller(node), request)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.index)
     return json_reply(node, call, document=True)

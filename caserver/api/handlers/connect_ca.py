@@ -7,7 +7,6 @@ import math
 import re
 from collections.abc import Sequence
 from functools import lru_cache
-from hashlib import sha256
 from typing import Any
 
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -154,6 +153,7 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Datacenter": node.settings().datacenter,
         "X-Caserver-Reissue-Window": str(math.ceil(window)),
         "X-Caserver-Leaf-Domains": ",".join(domains),
+        "X-Caserver-Level": str(state.level),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
         **({"X-Caserver-Https-Ca": ",".join(node.https_ca.fingerprints)} if node.settings().tls else {}),
         **(past if state.level >= REMOVALS_LEVEL else {}),
@@ -207,7 +207,8 @@ async def make_csr(node: NodeView, call: Call) -> Reply:
     """Return the CSR for an intermediate below an external root; it stays the same until it is used or discarded."""
     check_ca(node, call)
     call.options.only("discard")
-    answer = await node.leader.execute(call.caller(node), MakeCSR(discard=call.options.flag("discard")))
+    request = MakeCSR(discard=call.options.flag("discard"))
+    answer = await node.leader.execute(call.writer(node, request), request)
     return json_reply(node, call, CSR.from_attributes(answer))
 
 
@@ -265,11 +266,7 @@ def _common_options(call: Call) -> dict[str, Any]:
 async def _planned(node: NodeView, call: Call, request: PlannedRequest | ShortenChains | WithdrawRoot) -> Reply:
     """Execute a planned change and answer with its plan."""
     check_ca(node, call)
-    caller, options = call.caller(node), call.options
-    if options.idempotency_key:  # only the same request of the same caller gets the first result
-        token = options.token and options.token.reveal()
-        same = ascii((options.idempotency_key, token, type(request).__name__, options.flags, call.body))
-        caller = replace(caller, request_id=sha256(same.encode()).hexdigest()[:32])
+    caller = call.writer(node, request)
     return json_reply(node, call, Plan.from_attributes(await node.leader.execute(caller, request)))
 
 
@@ -388,5 +385,6 @@ async def forget_cleanup(node: NodeView, call: Call) -> Reply:
     cleanup_id = call.options.flags.get("id", "")
     if not cleanup_id:
         raise InvalidRequest("Must specify the cleanup with ?id=; GET /v1/connect/ca/cleanup lists them")
-    await node.leader.execute(call.caller(node), AbandonCleanup(cleanup_id=cleanup_id))
+    request = AbandonCleanup(cleanup_id=cleanup_id)
+    await node.leader.execute(call.writer(node, request), request)
     return json_reply(node, call, Success())

@@ -38,7 +38,7 @@ async def _change(node: NodeView, call: Call, *, denied: bool) -> Reply:
     if not service:
         raise InvalidRequest("Must specify the service with ?service=")
     request = ChangeDenial(service, denied, dry_run=call.options.flag("plan"))
-    answer = await node.leader.execute(call.caller(node), request)
+    answer = await node.leader.execute(call.writer(node, request, denied), request)
     await reached(node, answer.index)
     expires = None if answer.last_expires_at is None else instant(answer.last_expires_at)
     return json_reply(node, call, Denial(service, denied, answer.leaves, expires))

@@ -92,7 +92,7 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
     if call.tail and method.name not in {"", call.tail}:
         raise InvalidRequest("Bad request: AuthMethod Name in URL and payload do not match")
     request = PutAuthMethod(replace(method, name=method.name or call.tail), kind)
-    answer = await node.leader.execute(call.caller(node), request)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.method.modify_index)
     return json_reply(node, call, AuthMethodAnswer.of(answer.method))
 
@@ -152,7 +152,7 @@ def _rule_id(call: Call) -> str:
 
 
 async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule | UpdateBindingRule) -> Reply:
-    answer = await node.leader.execute(call.caller(node), request)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.rule.modify_index)
     return json_reply(node, call, BindingRuleAnswer.of(answer.rule))
 

@@ -263,7 +263,11 @@ class Rotation:
             kind, _, reason = record.result.removeprefix(_ABORTED).partition(": ")
             raise from_kind(kind.strip() or ProviderRefused.__name__, reason)
         effect = {"activated": Effect.ROTATE, "renewed": Effect.RENEW}.get(record.result, Effect.STORE)
-        return self._done(Plan(effect, 0, "an earlier attempt of this request made the change"), record.index)
+        plan = self._done(Plan(effect, 0, "an earlier attempt of this request made the change"), record.index)
+        if effect is Effect.ROTATE and _is_superseded(state, record):
+            plan = replace(plan, reason=f"{plan.reason}; the roots have changed again since then", rotation=None)
+        # The index of a later change would let the caller overwrite that change without having read it.
+        return replace(plan, modify_index=min(plan.modify_index, record.index))
 
     async def _complete(self, change: Change) -> tuple[Index, tuple[str, ...]]:
         """Prepare an announced change and put it in force, or abort it; return the index and warnings."""
@@ -343,6 +347,12 @@ class Rotation:
 def _completed(state: CAState, request_id: str) -> RequestRecord | None:
     record = state.requests.get(request_id)
     return None if record is None or record.result.startswith(_ABORTED) else record
+
+
+def _is_superseded(state: CAState, record: RequestRecord) -> bool:
+    """Whether a rotation or a restore came after this request. Its record lasts at least as long."""
+    rotations = (each.index for each in state.requests.values() if each.result == "activated")
+    return max(state.restored_index, *rotations) > record.index
 
 
 def _log_result(state: CAState, prepared: PreparedChange, index: Index) -> None:

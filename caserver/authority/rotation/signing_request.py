@@ -50,6 +50,8 @@ class SigningRequest:
         if request.discard and caller.request_id in state.requests:
             return CSRMade("")
         admit()
+        if caller.request_id in state.requests and not state.pending_key:
+            raise NotFound("the CSR of an earlier attempt of this request was used or discarded; ask for a new one")
         if request.discard and not state.pending_key:
             raise NotFound("there is no CSR: it was used, discarded or never made")
         if state.pending_key and not request.discard:

@@ -199,6 +199,8 @@ def _change_row(change: Mapping[str, Any]) -> Sequence[str]:
 
 def _root_lines(plan: Mapping[str, Any], *, dry_run: bool) -> list[str]:
     rotation = plan.get("Rotation")
+    if rotation is None and plan["Effect"] == "rotate":
+        return [f"The root was replaced: {plan['Reason']}."]
     if rotation is None:
         renewed = f"The root stays; its intermediate is renewed: {plan['Reason']}."
         return [renewed if plan["Effect"] == "renew" else "The root stays."]

@@ -56,6 +56,10 @@ def test_each_server_listens_on_the_family_of_its_address(tmp_path, capsys):
     assert {each.datacenter for each in configs} == {"east"}
     assert 'names = ["lb.example.com"]' in (tmp_path / "a/agent.hcl").read_text()
     assert sourced(tmp_path)["CONSUL_HTTP_ADDR"] == "https://[2001:db8::1]:8501"
+    assert sourced(tmp_path)["CASERVER_HTTP_SERVERS"].split(",")[:2] == [
+        "https://[2001:db8::1]:8501",
+        "https://192.0.2.2:8501",
+    ]
     assert "Warning: 4 servers" in capsys.readouterr().err
 
 

@@ -1,0 +1,136 @@
+"""Commands go on at the next server, and no write acts twice."""
+
+import asyncio
+import socket
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from caserver.cli import main
+from tests.contract.acl_world import MASTER, guarded, made_token
+from tests.testkit.doubles.scripted import scripted_server
+
+
+@pytest.fixture
+def lost():
+    """An address that refuses connections."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield "{}:{}".format(*held.getsockname())
+
+
+@asynccontextmanager
+async def dying(world, *, passed=0):
+    """Yield the address of a server that executes each request, and ends after ``passed`` bytes of the answer."""
+
+    async def serve(reader, writer):
+        answers, requests = await asyncio.open_connection(*world.server.addresses[0])
+
+        async def forward():
+            with suppress(ConnectionError):
+                while piece := await reader.read(1 << 16):
+                    requests.write(piece)
+
+        forwarding = asyncio.create_task(forward())
+        writer.write((await answers.readexactly(passed + 1))[:passed])
+        forwarding.cancel()
+        requests.close()
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield "{}:{}".format(*server.sockets[0].getsockname())
+
+
+def shell(*servers):
+    return {"CONSUL_HTTP_ADDR": servers[0], "CASERVER_HTTP_SERVERS": ",".join(servers), "CONSUL_HTTP_TOKEN": MASTER}
+
+
+async def run(world, first, command):
+    return await asyncio.to_thread(main, command.split(), shell(first, "{}:{}".format(*world.server.addresses[0])))
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["connect ca status", "connect ca rotate", "acl token create -service-identity=web", "operator keyring status"],
+)
+async def test_a_command_works_without_the_first_server(lost, command, capsys):
+    async with guarded() as world:
+        assert await run(world, lost, command) == 0
+
+    assert capsys.readouterr().err.count(f"Warning: {lost} failed, trying") == 1
+
+
+async def test_a_rotation_whose_server_dies_acts_once(capsys):
+    async with guarded() as world, dying(world) as first:
+        assert await run(world, first, "connect ca rotate") == 0
+        assert len(world.log.state.roots) == 2
+        assert f"-> {world.log.state.active_root.id}" in capsys.readouterr().out
+
+
+async def test_a_deletion_whose_server_dies_succeeds():
+    async with guarded() as world, dying(world) as first:
+        accessor = (await made_token(world))["AccessorID"]
+        assert await run(world, first, f"acl token delete -id={accessor}") == 0
+        assert accessor not in world.log.state.acl.tokens
+
+
+async def test_a_new_token_is_not_requested_twice(capsys):
+    async with guarded() as world, dying(world) as first:
+        before = len(world.log.state.acl.tokens)
+        assert await run(world, first, "acl token create -service-identity=web") == 1
+        assert len(world.log.state.acl.tokens) == before + 1
+
+    assert "the change may have been made" in capsys.readouterr().err
+
+
+def test_a_write_is_not_repeated_where_a_server_may_ignore_its_key(capsys):
+    with scripted_server() as first, scripted_server() as older:
+        first.answers("outcome unknown, read before repeating", 503)
+        assert main(["connect", "ca", "allow", "web"], shell(first.address, older.address)) == 1
+
+    assert [each.method for each in older.asked] == ["GET"]
+    assert "the change may have been made" in capsys.readouterr().err
+
+
+async def test_a_server_without_a_leader_is_left_also_for_a_new_token():
+    with scripted_server() as first:
+        first.answers("No cluster leader", 500)
+        async with guarded() as world:
+            assert await run(world, first.address, "acl token create -service-identity=web") == 0
+
+
+async def test_a_snapshot_that_breaks_off_begins_anew(tmp_path):
+    async with guarded() as world, dying(world, passed=700) as first:
+        assert await run(world, first, f"snapshot save {tmp_path}/a.snap") == 0
+        assert main(["snapshot", "inspect", f"{tmp_path}/a.snap"], {}) == 0
+
+
+def test_a_refusal_is_final():
+    with scripted_server() as first, scripted_server() as second:
+        first.answers("Permission denied", 403)
+        assert main(["connect", "ca", "rotate"], shell(first.address, second.address)) == 1
+
+    assert second.asked == []
+
+
+def test_an_error_of_a_server_explains_more_than_a_refused_connection(lost, capsys):
+    with scripted_server() as second:
+        second.answers("No cluster leader", 500)
+        assert main(["connect", "ca", "roots"], shell(lost, second.address)) == 1
+
+    assert capsys.readouterr().err.endswith("(No cluster leader)\nFind out why: caserver connect ca doctor\n")
+
+
+@pytest.mark.parametrize("command", ["reload", "info", "members -http-addr={}"])
+def test_a_command_for_one_server_stays_there(lost, command):
+    with scripted_server() as second:
+        assert main(command.format(lost).split(), shell(lost, second.address)) == 1
+
+    assert second.asked == []
+
+
+def test_an_address_that_is_not_listed_may_be_of_another_cluster(lost):
+    with scripted_server() as listed:
+        assert main(["connect", "ca", "rotate"], shell(listed.address) | {"CONSUL_HTTP_ADDR": lost}) == 1
+
+    assert listed.asked == []
