@@ -11,9 +11,9 @@ acl {
   # These settings turn ACLs on in a new cluster. Later use `caserver acl enable` and `caserver acl disable`.
   # Create the first management token with
   #   caserver acl bootstrap -token-file=/var/lib/caserver/acl-bootstrap-secret -out=management.token
-  # or set it here to a UUID from uuidgen, better as CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT in the environment.
+  # or take a UUID from uuidgen, and set its hash here: printf %s "$TOKEN" | sha256sum
   # tokens {
-  #   initial_management = "..."
+  #   initial_management_sha256 = "..."
   # }
 }
 

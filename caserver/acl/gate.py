@@ -11,19 +11,21 @@ from collections.abc import Callable
 
 from caserver.acl.permissions import Caller, Permission, Resource, Rules, authorize, could_authorize
 from caserver.acl.refusals import Refusal, Refusals
-from caserver.config.acl_settings import ACLSettings
+from caserver.config.acl_settings import ACLSettings, token_sha256
 from caserver.environment import Clock
 from caserver.errors import Corrupt, PermissionDenied, Unavailable
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.state.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, Token
 from caserver.state.log import Log
 from caserver.state.model import CAState
+from caserver.state.removals import removals_of
 from caserver.text.fields import Secret
 
 HMAC_KEY_PURPOSE = "acl/hmac-key"  # associated data of the sealed key for token hashes
 DENIED = "Permission denied"  # Consul's text; clients look for it
 UNKNOWN_ACCESSOR = "unknown"  # of a token that does not exist or cannot be checked
 UNKNOWN_TOKEN = "ACL not found"  # noqa: S105 - likewise
+SHA256_LEVEL = 3  # servers below it do not find a token that was created from its SHA-256
 
 
 class TokenHasher:
@@ -34,7 +36,21 @@ class TokenHasher:
         self._opened: tuple[Sealed, bytes] | None = None
 
     def hash(self, state: CAState, secret: Secret) -> bytes:
-        """Return the HMAC-SHA-256 of a secret; empty while the cluster has no key, Unavailable if the key cannot be opened."""
+        """Return the HMAC-SHA-256 of a secret; empty while the cluster has no key, Unavailable if the key cannot be opened.
+
+        A secret that the state knows only by ``of_sha256`` keeps that hash. So its deletion holds for both settings.
+        """
+        direct = self._hmac(state, secret.reveal().encode("utf-8", "surrogatepass"))
+        if _is_known(state, direct):
+            return direct
+        indirect = self.of_sha256(state, token_sha256(secret))
+        return indirect if _is_known(state, indirect) else direct
+
+    def of_sha256(self, state: CAState, sha256: bytes) -> bytes:
+        """Return the hash for a token of which only the SHA-256 is known."""
+        return self._hmac(state, b"\xff" + sha256)  # no UTF-8 has this byte, so the SHA-256 is not itself a token
+
+    def _hmac(self, state: CAState, message: bytes) -> bytes:
         sealed = state.sealed_hmac_key
         if sealed is None:
             return b""
@@ -43,7 +59,7 @@ class TokenHasher:
                 self._opened = (sealed, self._keyring.open(sealed, purpose=HMAC_KEY_PURPOSE))
             except Corrupt as exc:
                 raise Unavailable(f"this server cannot check tokens: {exc}") from exc
-        return hmac.digest(self._opened[1], secret.reveal().encode("utf-8", "surrogatepass"), "sha256")
+        return hmac.digest(self._opened[1], message, "sha256")
 
     def origin(self, state: CAState) -> str:
         """Return a public name of the key, which identifies a CA.
@@ -51,7 +67,11 @@ class TokenHasher:
         It outlasts rotations, restores and changes of the cluster secret. An empty cluster has another one, even with the
         same ClusterID and root.
         """
-        return self.hash(state, Secret("\0origin"))[:8].hex()
+        return self._hmac(state, b"\0origin")[:8].hex()
+
+
+def _is_known(state: CAState, secret_hash: bytes) -> bool:
+    return secret_hash in state.acl.by_hash or secret_hash in (removals_of(state).initial_tokens or ())
 
 
 def mode_in_force(acl: ACLState, settings: ACLSettings) -> ACLMode:

@@ -15,8 +15,10 @@ from contextlib import closing
 from pathlib import Path
 
 import structlog
+from msgspec.structs import replace
 
 from caserver.acl.bootstrap_secret import FILE, BootstrapSecret
+from caserver.acl.gate import SHA256_LEVEL
 from caserver.acl.permissions import Caller
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import Clock, Workers, wait_at_most
@@ -128,6 +130,8 @@ class ACLUpkeep:
     async def _offer(self) -> None:
         settings = self._settings()
         offer = OfferACLMode(settings.default_allow, settings.initial_management)
+        if settings.initial_management_sha256 and self._log.state.level >= SHA256_LEVEL:
+            offer = replace(offer, initial_management_sha256=settings.initial_management_sha256)
         try:
             await self._leader.execute(Caller(source=self._log.leadership.node), offer)
         except CaserverError as exc:

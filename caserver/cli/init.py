@@ -16,9 +16,11 @@ from caserver.cli.agent import SOURCES, listed, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say, warn_of_even_servers
 from caserver.client.files import replacing
+from caserver.config.acl_settings import token_sha256
 from caserver.config.addresses import is_host, is_loopback
 from caserver.errors import InvalidConfig
 from caserver.internode.addresses import ServerAddress, add_peer_command
+from caserver.text.fields import Secret
 from caserver.text.quoting import printable
 from caserver.text.text_files import read_text
 
@@ -53,7 +55,7 @@ ports     {{ https = {config.ports.https}, http = {http} }}
 # The server issues and renews its HTTPS certificate. Add the names of a load balancer.
 tls {{ auto = true, names = {names} }}
 
-# Requests need a token. The first one is in management.token.
+# Requests need a token. The first one is in management.token; servers get only its hash.
 acl {{
   enabled        = true
   default_policy = "deny"{tokens}
@@ -139,7 +141,7 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
     """Return the texts of the files of each server, by their paths. The servers join the ``others``, if there are any."""
     peers = _blocks(config, others) + (_JOIN if others else "")
     names, files = json.dumps(config.tls.names if config.tls else ()), {}
-    tokens = token and f'\n  tokens {{ initial_management = "{token}" }}'
+    tokens = token and f'\n  tokens {{ initial_management_sha256 = "{token_sha256(Secret(token)).hex()}" }}'
     for name, peer in config.peers.items():
         # Not the address itself: it is not local behind NAT, and Debian maps the own host name to 127.0.1.1.
         listen, local = "::" if ":" in peer.address else "0.0.0.0", "127.0.0.1"  # noqa: S104

@@ -81,6 +81,7 @@ KEYS = Keys(
         "acl.default_policy",
         "acl.down_policy",
         "acl.tokens.initial_management",
+        "acl.tokens.initial_management_sha256",
         "acl.tokens.master",
         "acl.tokens.agent",
         "audit.file",

@@ -7,6 +7,7 @@ secret.
 from __future__ import annotations
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from caserver.acl.permissions import ACL_MODE, MANAGEMENT
 from caserver.operations.ca import Removed
@@ -64,6 +65,7 @@ class OfferACLMode(Request[ModeStored], frozen=True):
 
     default_allow: bool
     initial_management: Secret | None  # of a management token to create
+    initial_management_sha256: bytes | UnsetType = UNSET  # level 3
 
 
 @operation(ACL_MODE, ACL_TIMEOUT, keep_unknown=True)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.bootstrap_secret import FILE, BootstrapSecret
-from caserver.acl.gate import UNKNOWN_TOKEN, Gate, TokenHasher, recorded
+from caserver.acl.gate import SHA256_LEVEL, UNKNOWN_TOKEN, Gate, TokenHasher, recorded
 from caserver.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller, parse_rules
 from caserver.authority.access.acl_writes import ACLWrites
 from caserver.config.acl_settings import ALLOW, DENY, ACLSettings
@@ -143,11 +143,11 @@ class Tokens:
 
         Stores the mode of this server's settings if none is stored.
         """
-        mode = self._gate.mode
+        mode, settings = self._gate.mode, self._settings()
         if mode.enabled:
-            await self._initialize(mode, self._settings().initial_management)
+            await self._initialize(mode, settings.initial_management or settings.initial_management_sha256)
 
-    async def _initialize(self, mode: ACLMode | None, initial: Secret | None) -> None:
+    async def _initialize(self, mode: ACLMode | None, initial: Secret | bytes | None) -> None:
         grants = await self._workers.run(parse_rules, MANAGEMENT_RULES)
         management = Policy(
             id=MANAGEMENT_ID,
@@ -165,13 +165,22 @@ class Tokens:
         elif result.reason is not Reason.DUPLICATE_REQUEST:
             raise Conflict(f"ACLs were not initialized: {result.reason} {result.detail}".rstrip())
 
-    def _initial(self, state: CAState, secret: Secret | None) -> Token | None:
-        if secret is None:
+    def _initial(self, state: CAState, given: Secret | bytes | None) -> Token | None:
+        """Return the token for a secret of the settings, or for its SHA-256."""
+        if given is None:
             return None
-        token = self._management_token(state, new_id(self._entropy.bytes(16)), secret, description=INITIAL_DESCRIPTION)
+        if isinstance(given, bytes) and state.level < SHA256_LEVEL:
+            _log.warning(
+                f"ignored acl.tokens.initial_management_sha256: it needs cluster level {SHA256_LEVEL}; "
+                "run `caserver operator upgrade finish` and restart the leader, or use `caserver acl bootstrap`"
+            )
+            return None
+        hashed = self._hasher.of_sha256(state, given) if isinstance(given, bytes) else self._hasher.hash(state, given)
+        token = self._management_token(new_id(self._entropy.bytes(16)), hashed, description=INITIAL_DESCRIPTION)
         if state.acl.token_of(token.secret_hash) is not None or may_create_initial(state, token.secret_hash):
             return token
-        _log.warning("ignored acl.tokens.initial_management: its token may have been deleted; remove the setting")
+        if isinstance(given, Secret):  # a hash may stay in the file
+            _log.warning("ignored acl.tokens.initial_management: its token may have been deleted; remove the setting")
         # From level 2 on, ``apply`` only remembers the secret. Below, it would create the token.
         return token if state.level >= REMOVALS_LEVEL else None
 
@@ -181,7 +190,8 @@ class Tokens:
         """Store the mode of another server's settings, unless a mode is stored."""
         self._writes.require_key()
         if self._log.state.acl.mode is None:
-            await self._initialize(ACLMode(True, request.default_allow), request.initial_management)
+            initial = request.initial_management or request.initial_management_sha256 or None
+            await self._initialize(ACLMode(True, request.default_allow), initial)
         return ModeStored(self._gate.mode, self._log.state.acl.index)
 
     def _set_mode(self, state: CAState, caller: Caller, request: ChangeACLMode) -> ACLCommand:
@@ -218,13 +228,14 @@ class Tokens:
             # First of all: if the file stayed, it would allow another bootstrap after a snapshot is restored.
             self._reset.remove()
         self._check_new(state, request.accessor_id, request.secret)
-        token = self._management_token(state, request.accessor_id, request.secret, description=BOOTSTRAP_DESCRIPTION)
+        hashed = self._hasher.hash(state, request.secret)
+        token = self._management_token(request.accessor_id, hashed, description=BOOTSTRAP_DESCRIPTION)
         return ACLBootstrap(caller.request_id, self._writes.now, token, lost)
 
-    def _management_token(self, state: CAState, accessor_id: str, secret: Secret, *, description: str) -> Token:
+    def _management_token(self, accessor_id: str, secret_hash: bytes, *, description: str) -> Token:
         return Token(
             accessor_id=accessor_id,
-            secret_hash=self._hasher.hash(state, secret),
+            secret_hash=secret_hash,
             description=description,
             policies=(MANAGEMENT_ID,),
             service_identities=(),

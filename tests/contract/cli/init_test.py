@@ -73,7 +73,7 @@ def test_secrets_are_private_and_never_replaced(tmp_path, capsys):
     printed = capsys.readouterr()
     assert "is not empty" in printed.err
     assert "caserver install ca1" in printed.out
-    assert uuid.UUID(secrets["management.token"].strip())
+    assert str(uuid.UUID(secrets["management.token"].strip())) not in secrets["ca1/agent.hcl"]
     for name, text in secrets.items():
         assert (out / name).read_text() == text
         assert text.strip() not in printed.out
@@ -150,7 +150,7 @@ def test_further_servers_get_the_settings_of_the_cluster_and_no_token(cluster, c
     for field in ("cluster_secrets", "datacenter", "ports", "tls"):
         assert getattr(new, field) == getattr(first, field)
     assert ([*new.peers], new.bind_addr, new.warnings) == (["ca1", "ca2", "ca3", "ca4"], "::", ())
-    assert (new.join_existing, first.join_existing, new.acl.initial_management) == (True, False, None)
+    assert (new.join_existing, first.join_existing, new.acl.initial_management_sha256) == (True, False, None)
     assert before.items() < contents(cluster).items()
     assert {each.stat().st_mode & 0o77 for each in cluster.glob("ca4/*")} == {0}
     printed = capsys.readouterr()

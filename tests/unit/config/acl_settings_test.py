@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -44,6 +45,11 @@ def test_acl_settings_are_read(tmp_path: Path) -> None:
         ({"down_policy": "allow"}, 'acl.down_policy: "allow" is not supported; use extend-cache or deny'),
         ({"tokens": {"agent": "two words"}}, "acl.tokens.agent: not a token; "),
         ({"tokens": {"master": "a" * 20, "initial_management": "b" * 20}}, "acl.tokens.master: is the older name of"),
+        ({"tokens": {"initial_management_sha256": "two words"}}, "acl.tokens.initial_management_sha256: not a SHA-256"),
+        (
+            {"tokens": {"initial_management_sha256": hashlib.sha256().hexdigest()}},
+            "acl.tokens.initial_management_sha256: the hash of an empty token",
+        ),
         ({"tokens": {"initial": "x"}}, "acl.tokens.initial: unknown key"),
         ({"enable": True}, 'acl.enable: unknown key; did you mean "enabled"?'),
     ],

@@ -86,7 +86,7 @@ REQUESTS: list[Request[Any]] = [
     cluster.ReadAudit(8),
     cluster.FinishUpgrade(),
     cluster.ReadBackups(),
-    acl.OfferACLMode(False, SECRET),
+    acl.OfferACLMode(False, SECRET, b"h" * 32),
     acl.ChangeACLMode(True, "deny"),
     acl.BootstrapACL("a1", SECRET),
     acl.CreateToken("a1", SECRET, TOKEN_FIELDS),
