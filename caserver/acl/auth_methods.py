@@ -15,7 +15,7 @@ from caserver.acl.selector import Values
 from caserver.config.addresses import is_loopback
 from caserver.errors import InvalidRequest
 from caserver.pki.certificates import holds_certificates
-from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set
+from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set, public_set
 from caserver.state.login import JWTConfig
 from caserver.text.pem import without_keys
 
@@ -58,7 +58,12 @@ def check_config(config: JWTConfig) -> None:
 def public_part(config: JWTConfig) -> JWTConfig:
     """Return a configuration without the private keys that shared a file with its certificates or public keys."""
     keys = tuple(map(without_keys, config.jwt_validation_pub_keys))
-    return msgspec.structs.replace(config, jwks_ca_cert=without_keys(config.jwks_ca_cert), jwt_validation_pub_keys=keys)
+    return msgspec.structs.replace(
+        config,
+        jwks=public_set(config.jwks) if config.jwks else config.jwks,
+        jwks_ca_cert=without_keys(config.jwks_ca_cert),
+        jwt_validation_pub_keys=keys,
+    )
 
 
 def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:

@@ -31,6 +31,8 @@ _RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 _READERS = {"EC": "ES256", "OKP": "EdDSA", "RSA": "RS256"}  # type of a JWK -> an algorithm whose class reads it
 _CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 ALGORITHMS = frozenset({*_RSA, *_CURVES.values(), "EdDSA"})
+# Members of a JWK that hold no secret.
+_PUBLIC = {"kty", "use", "key_ops", "alg", "kid", "x5u", "x5c", "x5t", "x5t#S256", "crv", "x", "y", "n", "e"}
 _COMPACT = re.compile(r"([\w-]+)\.([\w-]+)\.([\w-]+)", re.ASCII)
 
 
@@ -75,6 +77,13 @@ def keys_of_set(document: object) -> tuple[VerifyingKey, ...]:
     if not found:
         raise ValueError("has no usable key: RSA of 2048 bits or more, P-256, P-384, P-521 or Ed25519, for signatures")
     return found
+
+
+def public_set(document: Mapping[str, object]) -> dict[str, object]:
+    """Return a JWK set with only the members that are known to be public."""
+    keys = document.get("keys")
+    found = [each for each in keys if isinstance(each, dict)] if isinstance(keys, list) else []
+    return {"keys": [{name: value for name, value in each.items() if name in _PUBLIC} for each in found]}
 
 
 def _key_of_set(given: object) -> VerifyingKey | None:

@@ -89,8 +89,9 @@ class Logins:
         _check_type(request.kind, known)
         check_description(method.description)
         _check_token_settings(method)
-        method = replace(method, config=public_part(method.config))
-        check_config(method.config)
+        public = public_part(method.config)
+        check_config(replace(public, jwks=method.config.jwks))  # a set with a whole private key is the wrong file
+        method = replace(method, config=public)
         for rule in state.acl.rules_of(method.name):
             try:
                 check_rule(rule, method.config)

@@ -233,6 +233,23 @@ async def test_a_private_key_in_the_same_file_is_not_stored(tmp_path, member: st
         assert await token_of(world)
 
 
+@pytest.mark.parametrize("stored_before", [False, True])
+async def test_only_the_public_members_of_a_key_set_are_stored_and_shown(stored_before: bool) -> None:
+    public = jwts.jwk("ec-256", "k1")
+    given = {"keys": [public | {"p": "hidden-prime"}, ["hidden-item"]], "backup": {"d": "hidden-exponent"}}
+    async with guarded() as world:
+        await set_up(world, jwts.config(JWTValidationPubKeys=None, JWKS=given))
+        assert not leaks(stored_by(world), "hidden-")
+        if stored_before:  # as release 0.2.0 stored it
+            method = world.log.state.acl.auth_method("m1")
+            former = replace(method, config=replace(method.config, jwks=given))
+            await world.log.propose(SetAuthMethod("former", 0, former, method.modify_index))
+            assert world.log.state.acl.auth_method("m1").config.jwks == given
+
+        assert json.loads((await get(world, f"{METHOD}/m1", MASTER)).text)["Config"]["JWKS"] == {"keys": [public]}
+        assert await token_of(world)
+
+
 async def test_a_private_key_alone_does_not_select_the_cas_of_the_system(world: World) -> None:
     answered = await put(world, METHOD, {"Name": "m1", "Config": jwts.config(JWKSCACert=key_pem("ec-256").strip())})
 
