@@ -23,7 +23,7 @@ from caserver.environment import Entropy
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import HIGHEST_LEVEL
-from caserver.node.archive import Meta, encoded_state, unpack
+from caserver.node.archive import Meta, read
 from caserver.node.snapshots import verified
 from caserver.pki.certificates import format_time
 from caserver.providers.registry import config_formats
@@ -78,7 +78,7 @@ def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Met
     records = Records()
     try:
         with file.open("rb") as source:
-            meta, own = unpack(source, records.load)
+            meta, own = read(source, records.load)
         if not own:
             return meta, _of_consul(meta, records, config)
         if keyring is None:
@@ -86,7 +86,7 @@ def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Met
                 "-restore needs the secret of the cluster that saved the snapshot: set cluster_secret. "
                 f"A single server had it in the file {SECRET_FILE} in its data_dir"
             )
-        state = verified(meta, encoded_state(own), keyring).state
+        state = verified(meta, own, keyring).state
     except OSError as exc:
         raise InvalidConfig(f"-restore={file}: {exc.strerror}; name a snapshot that this user can read") from exc
     except InvalidArchive as exc:

@@ -62,13 +62,13 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
     from caserver.consul_snapshot.records import Records  # noqa: PLC0415 - loads msgspec
-    from caserver.node.archive import encoded_state, unpack  # noqa: PLC0415 - loads the certificate library
+    from caserver.node.archive import read  # noqa: PLC0415 - loads the certificate library
 
     source, records = _file(parsed), Records()
     try:
         with source.open("rb") as file:
-            meta, state = unpack(file, records.load)
-        facts = _facts(meta) | (_content(meta, encoded_state(state)) if state else _consul_content(meta, records))
+            meta, state = read(file, records.load)
+        facts = _facts(meta) | (_content(meta, state) if state else _consul_content(meta, records))
     except OSError as exc:
         raise _unopened(source, exc) from exc
     except InvalidArchive as exc:

@@ -165,7 +165,8 @@ class Records:
     def read(self, count: int) -> bytes:
         """Give the unpacker its next bytes."""
         if self._limit is not None and self._read_bytes > self._limit:
-            raise _unreadable(f"record {self.counts.total()} has more than {RECORD_MAX >> 20} MiB")
+            reason = f"record {self.counts.total()} has more than {RECORD_MAX >> 20} MiB"
+            raise _unreadable(reason, "shorten or delete the largest token, policy or node, and save again")
         data = self._source(count)
         self._read_bytes += len(data)
         return data

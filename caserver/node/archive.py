@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import io
 import re
 import struct
 import tarfile
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
+from functools import partial
 from typing import BinaryIO
 
 import msgspec
@@ -40,6 +42,7 @@ _RECORD_HEAD = len(_RECORD) + 4
 _HEAD = len(_LAST_INDEX) + 9  # bytes of state.bin that tell who wrote it
 
 Consumer = Callable[[Callable[[int], bytes]], None]  # gets the function that reads Consul's state.bin
+_Reader = Callable[[Callable[[int], bytes]], Iterator[bytes]]  # yields what is kept of a file
 
 
 def _go_name(field: str) -> str:
@@ -145,22 +148,31 @@ class Making:
 
 def read_meta(source: BinaryIO) -> Meta:
     """Verify a snapshot of caserver or Consul, but not its state; InvalidArchive."""
-    return unpack(source, lambda _: None)[0]
+    return _unpack(source, lambda _: None, lambda _: iter(()))[0]
 
 
-def read(source: BinaryIO) -> tuple[Meta, bytes]:
-    """Verify a snapshot of caserver; return its description and the encoded state. The seal is left to the caller."""
-    meta, state = unpack(source, _refuse_consul)
-    return meta, encoded_state(state)
+def read(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, bytes]:
+    """Like ``unpack``, but return the encoded state, which is in memory only once. The seal is left to the caller.
+
+    Without ``of_consul``, a snapshot of Consul is refused.
+    """
+    return _unpack(source, of_consul or _refuse_consul, _records)
 
 
 def encoded_state(file: bytes) -> bytes:
     """Return the encoded state in ``state.bin``; InvalidArchive unless caserver wrote it."""
-    return b"".join(_records(file))
+    return _joined(_records(io.BytesIO(file).read))
+
+
+def too_little_memory() -> InvalidArchive:
+    """Return the error for a MemoryError while a state is read."""
+    return InvalidArchive(
+        "the state in the snapshot needs more memory than this process has; see `caserver help sizing`"
+    )
 
 
 class Undecodable(InvalidArchive):
-    """A fault in Consul's state that may come from damage; ``unpack`` raises it only if the checksums are right."""
+    """A fault in the state that may come from damage; ``unpack`` raises it only if the checksums are right."""
 
 
 class _Member:
@@ -185,6 +197,10 @@ def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, b
 
     With ``of_consul``, Consul's state goes there instead, and is returned empty. It is verified only when this call returns.
     """
+    return _unpack(source, of_consul, _pieces)
+
+
+def _unpack(source: BinaryIO, of_consul: Consumer | None, of_state: _Reader) -> tuple[Meta, bytes]:
     files: dict[str, bytes] = {}
     members: dict[str, _Member] = {}
     refusal = None
@@ -194,16 +210,18 @@ def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, b
             if name in files:
                 raise _damaged(f"it contains {name} twice")
             member = members[name] = _Member(plain, size)
-            if of_consul and name == _STATE and b'"Seal"' not in files.get(_META, b"") and _is_consuls(member.head):
-                try:
+            files[name], is_sealed = b"", b'"Seal"' in files.get(_META, b"")
+            try:
+                if of_consul and name == _STATE and not is_sealed and _is_consuls(member.head):
                     of_consul(member.read)
-                except Undecodable as exc:
-                    refusal = exc
-                while member.read(_PIECE):
-                    pass
-            elif size > STATE_MAX:
-                raise InvalidArchive(f"{name} has {size} bytes; at most {STATE_MAX} are allowed")
-            files[name] = member.read(size)
+                elif size > STATE_MAX:
+                    raise InvalidArchive(f"{name} has {size} bytes; at most {STATE_MAX} are allowed")
+                else:
+                    files[name] = _joined((of_state if name == _STATE else _pieces)(member.read))
+            except Undecodable as exc:
+                refusal = exc
+            while member.read(_PIECE):
+                pass
             _take(plain, len(_padding(size)))
         if _some(plain, _BLOCK + 1) != bytes(_BLOCK):  # the second empty block ends the tar
             raise _damaged("data follows its end")
@@ -282,24 +300,39 @@ def _decode_meta(text: bytes, size: int) -> Meta:
     return meta
 
 
-def _records(file: bytes) -> Iterator[bytes]:
-    """Yield the values of our records in ``state.bin``."""
-    place = len(_LAST_INDEX) + 8
-    if not file.startswith(_LAST_INDEX[:-1]):
-        raise InvalidArchive(
+def _pieces(read_next: Callable[[int], bytes]) -> Iterator[bytes]:
+    return iter(partial(read_next, _PIECE), b"")
+
+
+def _records(read_next: Callable[[int], bytes]) -> Iterator[bytes]:
+    """Yield the values of our records in ``state.bin``, in pieces."""
+    start, head = read_next(_HEAD - 1), read_next(_RECORD_HEAD)
+    if not start.startswith(_LAST_INDEX[:-1]):
+        raise Undecodable(
             "the state in the snapshot is neither caserver's nor Consul's; use a file that caserver saved"
         )
-    if _is_consuls(file):
-        _refuse_consul(file)
-    while place < len(file):
-        head = file[place : place + _RECORD_HEAD]
+    if _is_consuls(start + head):
+        _refuse_consul(start)
+    while head:
         if not head.startswith(_RECORD) or len(head) < _RECORD_HEAD:
-            raise _damaged(f"{_STATE} contains a record of an unknown type")
-        begin = place + _RECORD_HEAD
-        place = begin + int.from_bytes(head[len(_RECORD) :], "big")
-        if place > len(file):
-            raise _damaged(f"{_STATE} ends within a record")
-        yield file[begin:place]
+            raise _damaged(f"{_STATE} contains a record of an unknown type", Undecodable)
+        left = int.from_bytes(head[len(_RECORD) :], "big")
+        while left:
+            if not (piece := read_next(min(left, _PIECE))):
+                raise _damaged(f"{_STATE} ends within a record", Undecodable)
+            left -= len(piece)
+            yield piece
+        head = read_next(_RECORD_HEAD)
+
+
+def _joined(pieces: Iterable[bytes]) -> bytes:
+    """Return the pieces as one. Unlike ``join``, this does not need their memory twice."""
+    whole = io.BytesIO()
+    try:
+        whole.writelines(pieces)
+        return whole.getvalue()
+    except MemoryError:
+        raise too_little_memory() from None
 
 
 def _peers(servers: Iterable[Server]) -> bytes:
@@ -328,8 +361,8 @@ def _padding(size: int) -> bytes:
     return bytes(-size % _BLOCK)
 
 
-def _damaged(reason: str) -> InvalidArchive:
-    return InvalidArchive(f"the snapshot is damaged: {reason}; use another one")
+def _damaged(reason: str, kind: type[InvalidArchive] = InvalidArchive) -> InvalidArchive:
+    return kind(f"the snapshot is damaged: {reason}; use another one")
 
 
 def _cut_short() -> InvalidArchive:

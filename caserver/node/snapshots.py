@@ -175,6 +175,8 @@ def decoded(encoded: bytes, keep: Keep = None) -> tuple[bytes, CAState]:
         return encoded, decode_state(encoded, keep)
     except Corrupt as exc:
         raise InvalidArchive(f"the state in the snapshot cannot be read: {exc}") from exc
+    except MemoryError:
+        raise archive.too_little_memory() from None
 
 
 def verify(data: bytes, keyring: Keyring, keep: Keep = lambda _: False) -> Verified:

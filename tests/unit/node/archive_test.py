@@ -10,6 +10,7 @@ import json
 import random
 import re
 import tarfile
+import tracemalloc
 import zlib
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,9 +18,10 @@ from pathlib import Path
 import pytest
 
 from caserver.errors import InvalidArchive
-from caserver.internode.keyring import Sealed
+from caserver.internode.keyring import Keyring, Sealed
 from caserver.node import archive
 from caserver.node.archive import Making, Meta, Server, read, read_meta
+from caserver.node.snapshots import verify
 from tests.testkit.seeds import seeded
 
 NOW = datetime(2026, 11, 23, 12, 0, 0, 250_000, tzinfo=UTC)
@@ -277,3 +279,18 @@ def test_every_gzip_member_has_the_only_head_that_the_commands_of_8dec811_accept
         rest = member.unused_data
 
     assert heads == ["1f8b08000000000000ff"] * 3
+
+
+@pytest.mark.parametrize("records", [1, 32])
+def test_a_state_is_in_memory_once_until_its_seal_is_checked(records: int) -> None:
+    size = 32 << 20
+    data = made([bytes(size // records)] * records)
+    tracemalloc.start()
+    try:
+        read_meta(io.BytesIO(data))
+        assert tracemalloc.get_traced_memory()[1] < size / 2
+        with pytest.raises(InvalidArchive, match="sealed with key"):
+            verify(data, Keyring([bytes(32)]))
+        assert tracemalloc.get_traced_memory()[1] < 1.5 * size
+    finally:
+        tracemalloc.stop()
