@@ -110,13 +110,12 @@ def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
 
 
 def _suggestion(group: str, word: str) -> str:
-    """Return the error for a mistyped command of ``group``; empty if it resembles none."""
+    """Return the error for a command of ``group`` that is mistyped or lacks words; empty if it resembles none."""
     known = {verb.removeprefix(group).split()[0] for verb in VERBS if _within(verb, group)}
-    near = difflib.get_close_matches(word, sorted(known), n=1)
-    if not near:
-        return ""
-    meant = f"{group} {near[0]}".strip()
-    return f'"{word}" is not a command; did you mean "caserver {meant}"?'
+    deeper = [each for each in sorted({*VERBS, *GROUPS}) if _within(each, group) and each.endswith(f" {word}")]
+    near = [f"{group} {each}".strip() for each in difflib.get_close_matches(word, sorted(known), n=1)]
+    meant = " or ".join(f'"caserver {each}"' for each in deeper or near)
+    return meant and f'"{word}" is not a command; did you mean {meant}?'
 
 
 def _group(words: Sequence[str]) -> tuple[str, Sequence[str]]:

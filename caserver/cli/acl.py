@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from http import HTTPStatus
 from pathlib import Path
@@ -41,6 +43,13 @@ class ACL:
         target = "/".join(("/v1/acl", *(quote(each, safe="") for each in path)))
         body = None if method == "GET" else b"" if document is None else json.dumps(document).encode()
         return self._api.call(failure, method, target, body=body).json()
+
+    def leader(self) -> str:
+        """Return the address of the leader in parentheses; empty if it is unknown."""
+        with suppress(CommandFailed):
+            if address := self._api.get("", "/v1/status/leader"):
+                return f" ({address})"
+        return ""
 
     def read(self, kind: str, name: str, *, by: str) -> Document:
         """Return the object of a kind, such as ``auth method``; ``by`` says whether ``name`` is its ID or name."""
@@ -196,7 +205,16 @@ def go_time(text: str) -> str:
 
 
 def _bootstrap(acl: ACL) -> None:
-    acl.create(lambda: acl.call("Failed ACL bootstrapping", "PUT", "bootstrap"), _token_text, "SecretID")
+    try:
+        acl.create(lambda: acl.call("Failed ACL bootstrapping", "PUT", "bootstrap"), _token_text, "SecretID")
+    except CommandFailed as exc:
+        if (index := re.search(r"reset index: ([0-9]+)", str(exc))) is None:
+            raise
+        raise CommandFailed(
+            f"{exc}\nIf the management token is lost, write {index[1]} into the file acl-bootstrap-reset in the data_dir of "
+            f"the leader{acl.leader()}, and repeat the command.\n"
+            "The lost token stays valid until you delete it: caserver help lost-token"
+        ) from exc
 
 
 def _enable(acl: ACL) -> None:

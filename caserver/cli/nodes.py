@@ -89,8 +89,8 @@ def _sections(stats: Mapping[str, Mapping[str, object]]) -> str:
 COMMANDS = (
     Command(
         words="members",
-        description="List the servers of the cluster with their status. During an upgrade, and with -detailed, "
-        "it also shows releases and the cluster level.",
+        description="List the servers of the cluster with their status. Build is the version of Consul whose API they serve. "
+        "During an upgrade, and with -detailed, it also shows the releases of caserver and the cluster level.",
         flags=api_flags(
             Flag("detailed", "Show all tags of each server.", takes=Takes.NOTHING),
             format_flag("table", "json"),

@@ -64,8 +64,20 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except ValueError as exc:
         raise UsageError(f'invalid value "{given}" for -timeout: use a duration, such as 90s or 10m') from exc
     api = API(parsed, environ)
+    hint = (
+        f"Start {name}, and check -address and the firewall. This command waits for {given or '10m'} (-timeout); "
+        "it is safe to end it with Ctrl-C, and to repeat it."
+    )
+
+    def progress(reason: str) -> None:
+        nonlocal hint
+        complain(reason)
+        if hint and reason.startswith(f"{name} is not connected"):
+            complain(hint)
+            hint = ""
+
     try:
-        servers = api.client.add_peer(name, address, timeout=timeout, progress=complain, **api.query).json()["Servers"]
+        servers = api.client.add_peer(name, address, timeout=timeout, progress=progress, **api.query).json()["Servers"]
     except ClientError as exc:
         raise _failed("Error adding peer", exc) from exc
     say(f'Added peer "{name}". The servers are {", ".join(servers)}.')

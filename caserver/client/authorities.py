@@ -6,6 +6,7 @@ forgets the others. Certificates in the operator's CA files stay trusted for TLS
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
@@ -20,6 +21,8 @@ from caserver.text.quoting import without_password
 from caserver.text.text_files import Unreadable, read_authorities
 
 PATH = "/v1/status/https-ca"
+
+_log = logging.getLogger("caserver.client")
 
 
 class Authorities:
@@ -74,6 +77,16 @@ class Authorities:
         """Whether the server of this answer has other CAs than those that were learned."""
         named = roots.headers.get("X-Caserver-Https-Ca")
         return bool(named and self.pems) and named != ",".join(map(fingerprint, self.pems))
+
+    def warn_of_others(self, settings: ClientSettings) -> None:
+        """Log if the operator's files have CAs that the cluster does not name."""
+        with suppress(Unreadable):  # every call reports it
+            texts = read_authorities(settings.ca_file, settings.ca_path)
+            if {fingerprint(each) for text in texts for each in certificates(text)} - {*map(fingerprint, self.pems)}:
+                _log.warning(
+                    "%s has a CA that the join string does not name; this host trusts it, too. A join string needs no CA file",
+                    settings.ca_file or settings.ca_path,
+                )
 
     def _read_files(self, settings: ClientSettings) -> None:
         """Begin anew if the operator has put other CAs of a cluster into the files."""

@@ -89,7 +89,8 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
                 remedy = f'check the file; to move this host, set trust_domain = "{found}"'
                 raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
             key, answer = _send(ca, given, join_file, state_dir, roots)
-        pems = ca.authorities.pems if given.fingerprints else ()
+        if pems := ca.authorities.pems if given.fingerprints else ():
+            ca.authorities.warn_of_others(settings)
         inherited = leaf_hashes(read_state(wanted.state_path))
         with _locked(state_dir):
             before = _read(state_dir, repair=True)  # another process may have joined meanwhile

@@ -355,6 +355,16 @@ def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(s
     assert known_cas(tmp_path) == 0
 
 
+def test_a_join_warns_of_a_ca_file_with_a_foreign_ca(single, tmp_path, caplog):
+    file, own, foreign = tmp_path / "join", tmp_path / "own.pem", WebCA(tmp_path).file
+    admin(single, "operator", "keyring", "https-ca", f"-out={own}")
+
+    assert join(invited(single, file), tmp_path / "first", ca_file=own)
+    assert "does not name" not in caplog.text
+    assert join(invited(single, file), tmp_path / "second", ca_file=foreign)
+    assert f"{foreign} has a CA that the join string does not name" in caplog.text
+
+
 def test_a_running_agent_repeats_a_join_that_found_no_server(tmp_path):
     with servers(tmp_path / "ca", keygen(), *free_ports(1), THREE[:1]) as cluster:
         former = read_join(invited(started(cluster), tmp_path / "host.join")).host

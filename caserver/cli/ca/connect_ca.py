@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
-from caserver.cli.output import as_json, format_flag, left, say, server_now, show, table
+from caserver.cli.output import as_json, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
 from caserver.client.files import replacing
+from caserver.errors import InvalidConfig
 from caserver.text import pem
 from caserver.text.text_files import Unreadable, read_text
 
@@ -52,19 +54,34 @@ def _roots(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if parsed.text("format") == "pem":
         say("".join(_ended(root["RootCert"]) for root in document.get("Roots") or ()))
     else:
-        show(parsed, document, lambda found: _root_table(found, answer))
+        show(parsed, document, lambda _: _root_table(document, answer))
 
 
 def _root_table(document: Any, answer: Answer) -> str:
     now = server_now(answer.headers)
     rows = [["ID", "Active", "Key", "Not After", "Left", "Cross-signed"]]
-    for root in sorted(document.get("Roots") or (), key=lambda each: not each.get("Active")):
+    roots = sorted(document.get("Roots") or (), key=lambda each: not each.get("Active"))
+    own = {pem for root in roots for pem in _own_intermediates(root)}
+    for root in roots:
         key = f"{root.get('PrivateKeyType', '')} {root.get('PrivateKeyBits', '')}"
         not_after = str(root.get("NotAfter", ""))
-        cross_signed = str(len(root.get("IntermediateCerts") or ()))
+        cross_signed = str(sum(pem not in own for pem in root.get("IntermediateCerts") or ()))
         active = "true" if root.get("Active") else "false"
         rows.append([str(root.get("ID", "")), active, key, not_after, left(not_after, now), cross_signed])
-    return f"Trust domain: {document.get('TrustDomain', '')}\n\n{table(rows)}"
+    return f"Trust domain: {escaped(document.get('TrustDomain', ''))}\n\n{table(rows)}"
+
+
+def _own_intermediates(root: Any) -> list[str]:
+    """Return the certificates below a root. They come before the first cross-signed one, which has the key of the root."""
+    if not root.get("IntermediateCerts"):
+        return []
+    from caserver.pki.certificates import load_certificate  # noqa: PLC0415 - loads slowly
+
+    try:
+        key = load_certificate(root["RootCert"]).public_key()
+        return list(takewhile(lambda pem: load_certificate(pem).public_key() != key, root["IntermediateCerts"]))
+    except (InvalidConfig, ValueError):
+        return []
 
 
 def _leaf(parsed: Parsed, environ: Mapping[str, str]) -> None:

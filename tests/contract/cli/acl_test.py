@@ -89,13 +89,17 @@ def test_bootstrap_prints_the_token_in_consuls_layout(session: Session) -> None:
     assert session.targets == ["PUT /v1/acl/bootstrap"]
 
 
-def test_a_refused_bootstrap_has_consuls_text(session: Session) -> None:
-    session.server.answers("Permission denied: ACL bootstrap no longer allowed (reset index: 13)", 403)
+def test_a_refused_bootstrap_has_consuls_text_and_names_file_and_leader(session: Session) -> None:
+    session.server.answers_in_turn("Permission denied: ACL bootstrap no longer allowed (reset index: 13)", status=403)
+    session.server.answers('"10.0.0.2:8300"')
 
     assert session.run("bootstrap") == 1
     assert session.err == (
         "Failed ACL bootstrapping: Unexpected response code: 403 "
         "(Permission denied: ACL bootstrap no longer allowed (reset index: 13))\n"
+        "If the management token is lost, write 13 into the file acl-bootstrap-reset in the data_dir of the leader "
+        "(10.0.0.2:8300), and repeat the command.\n"
+        "The lost token stays valid until you delete it: caserver help lost-token\n"
     )
 
 

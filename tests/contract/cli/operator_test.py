@@ -212,6 +212,17 @@ def test_add_peer_ends_with_the_reason(body, status, message, capsys):
     assert (len(server.asked), message in capsys.readouterr().err) == (1, True)
 
 
+def test_add_peer_says_at_once_what_a_server_that_is_not_connected_needs(capsys):
+    with scripted_server() as server:
+        server.answers_in_turn('{"Progress": "n4 is not connected: connection refused"}', status=202)
+        server.answers('{"Servers": ["n1", "n2", "n4"]}')
+        assert add_peer(server) == 0
+
+    assert (
+        "refused\nStart n4, and check -address and the firewall. This command waits for 10m" in capsys.readouterr().err
+    )
+
+
 def test_add_peer_does_not_wait_for_an_agent_that_never_answered(capsys):
     with scripted_server() as server:
         pass

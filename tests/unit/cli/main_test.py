@@ -54,6 +54,8 @@ def test_the_overview_fits_on_a_screen_and_leads_to_every_command(capsys: pytest
     ("words", "code", "message"),
     [
         (["snapshto", "save"], 127, '"snapshto" is not a command; did you mean "caserver snapshot"?'),
+        (["doctor"], 127, '"doctor" is not a command; did you mean "caserver connect ca doctor"?'),
+        (["operator", "add-peer"], 1, '"add-peer" is not a command; did you mean "caserver operator raft add-peer"?'),
         (["connect", "cas"], 1, '"cas" is not a command; did you mean "caserver connect ca"?'),
         (["acl", "token", "lst", "-h"], 1, '"lst" is not a command; did you mean "caserver acl token list"?'),
     ],

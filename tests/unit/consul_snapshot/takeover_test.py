@@ -251,7 +251,7 @@ def test_a_token_with_anything_unclear_is_left_out(members, said):
         ((token(Policies=SECRET),), {}, "unknown layout .*Policies"),
         (((TOKEN, SECRET),), {}, "not a map"),
         (((64, {}),), {}, "Consul Enterprise"),
-        (((POLICY, {"Rules": "#" * 2 * RECORD_MAX}),), {}, "more than 1 MiB"),
+        (((POLICY, {"Rules": "#" * 2 * RECORD_MAX}),), {}, "more than 1 MiB; shorten or delete"),
     ],
 )
 def test_a_snapshot_that_cannot_be_taken_safely_is_refused(added, changed, said):

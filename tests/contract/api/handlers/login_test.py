@@ -17,7 +17,7 @@ from caserver.errors import PermissionDenied
 from caserver.operations.login import LogIn
 from caserver.state.acl import MANAGEMENT_ID
 from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import SetToken
+from caserver.state.commands import SetAuthMethod, SetToken
 from caserver.text.fields import Secret
 from tests.contract.acl_world import MASTER, get, guarded, put, stored_by
 from tests.contract.world import Response, World, running, waiting

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from caserver.cli import main
+from tests.testkit.builders.company import Company
 from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 CONFIGURATION = (
@@ -266,6 +268,16 @@ def test_roots_shows_the_active_root_first_and_the_time_left(
         "bb  true    ec 256    2036-11-20T13:00:00Z  10y 0d   1\n"
         "aa  false   rsa 2048  2026-11-23T11:00:00Z  expired  0\n"
     )
+
+
+def test_roots_counts_no_intermediate_as_cross_signed(server: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
+    old, new = (Company.root(datetime(2026, 1, 1, tzinfo=UTC), name) for name in ("Old", "New"))
+    former, present = old.below(), new.below()
+    chains = [(new, [present.pem, former.cross_sign(new.pem), former.pem]), (old, [former.pem])]
+    server.answers(json.dumps({"Roots": [{"RootCert": root.pem, "IntermediateCerts": pems} for root, pems in chains]}))
+
+    assert run(server, "connect", "ca", "roots") == 0
+    assert [line.split()[-1] for line in capsys.readouterr().out.splitlines()[3:]] == ["1", "0"]
 
 
 def test_roots_as_a_bundle_or_as_json(server: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
