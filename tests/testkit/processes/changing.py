@@ -58,9 +58,11 @@ def _remove(cluster: Cluster, load: TortureLoad, node: Node) -> str:
 
 def check_load(cluster: Cluster, load: TortureLoad) -> None:
     """No request to a member failed, and every acknowledged write is kept. It stops the cluster."""
-    assert judge(cluster, load) == []
+    violations = judge(cluster, load)
+    assert not violations, "\n".join(violations)
     records = load.records
-    assert [each for each in records.errors if not each.excused] == []
+    failed = [f"{each.call}: {each.reason}" for each in records.errors if not each.excused]
+    assert not failed, "\n".join([f"{len(failed)} requests failed:", *failed[:20]])
     assert records.timed
     assert any(each.changes for each in records.history)
 
