@@ -34,10 +34,16 @@ export function drawAudit() {
     table('Recent entries', ['Action', 'Caller', 'Outcome', column('Time', 'n')], entries.map(row)));
 }
 
+function refusal(permission) {
+  const [, method] = permission.match(/^login on (.*)/s) ?? [];
+  if (method === undefined) return `refused, needs ${permission}`;
+  return method === 'a host' ? 'refused: unknown host or invalid proof' : `refused: invalid JWT for ${method}`;
+}
+
 function row(entry) {
   return h('tr', null,
     h('th', { scope: 'row' }, inWords(entry.Action)),
     h('td', null, entry.Token || 'automatic', ' ', h('span', { class: 'soft' }, entry.Source)),
-    h('td', { class: !entry.Allowed && 'warn' }, entry.Allowed ? 'done' : `refused, needs ${entry.Permission}`),
+    h('td', { class: !entry.Allowed && 'warn' }, entry.Allowed ? 'done' : refusal(entry.Permission)),
     h('td', { class: 'n' }, stamp(Date.parse(entry.At))));
 }

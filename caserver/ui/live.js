@@ -88,6 +88,11 @@ export async function follow(whenChanged) {
 }
 
 async function followStatus(signal) {
+  if (!hasToken() && (await receive('ready', paths.ready()))?.asksForLogin) {
+    seen.status = { data: null, status: REFUSED, fault: '' }; // without asking, which the audit would list as a refusal
+    load('roots');
+    return;
+  }
   let index = 0, known = { Indexes: {} }; // the last answer
   while (!signal.aborted) {
     await isVisible();

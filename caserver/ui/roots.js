@@ -39,7 +39,7 @@ function chainRow(root, cert, roots) {
 /** Show who issued a certificate. Roots can have the same name; then the first one counts. */
 function issuer(cert, roots) {
   const root = roots.find(({ subject }) => subject === cert.issuer);
-  return root ? [seal(root), root.Active ? 'active root' : 'old root'] : cert.issuer;
+  return root ? [seal(root), root.Active ? 'active root' : 'old root'] : shortName(cert.issuer);
 }
 
 const expiry = (time) => h('td', { class: 'n' }, stamp(time), h('small', null, relative(time)));

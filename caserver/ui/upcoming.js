@@ -34,10 +34,13 @@ function summary(next) {
   return answer(duration(Date.parse(next.ActAt) - serverTime()), 'until the next renewal by hand');
 }
 
+/** The API words each action as an order, also if nobody has to follow it. */
+const action = ({ Action, Automatic }) => (Automatic ? `caserver will ${Action.charAt(0).toLowerCase()}${Action.slice(1)}` : Action);
+
 function row(event) {
   const act = Date.parse(event.ActAt), end = Date.parse(event.ExpiresAt), tone = urgency(event);
   return h('tr', { class: tone },
-    h('th', { scope: 'row' }, event.Subject, h('small', null, event.Problem || event.Action)),
+    h('th', { scope: 'row' }, event.Subject, h('small', null, event.Problem || action(event))),
     h('td', { class: 'track' }, timeline(act, end, `${tone} ${event.Automatic ? 'automatic' : 'manual'}`)),
     h('td', { class: 'n' }, isDue(event) ? 'now' : stamp(act),
       h('small', null, end - act > MINUTE ? ['expires ', stamp(end)] : relative(act))));

@@ -122,6 +122,24 @@ def test_an_unfinished_upgrade_is_a_hint_beside_the_servers(cluster: Cluster, br
         page.unroute_all(behavior="wait")
 
 
+def test_a_refused_login_and_an_automatic_step_read_as_such(cluster: Cluster, browser: Browser) -> None:
+    def refused(route: Route) -> None:
+        found = route.fetch().json()
+        entry = {**found["Entries"][0], "Allowed": False, "Permission": "login on a host"}
+        route.fulfill(json={**found, "Entries": [entry]})
+
+    def automatic(route: Route) -> None:
+        found = route.fetch().json()
+        route.fulfill(json={**found, "Events": [{**found["Events"][0], "Automatic": True, "Action": "Renew it"}]})
+
+    with opened(browser, cluster.nodes[0]) as page:
+        page.route("**/v1/operator/audit*", refused)
+        page.route("**/v1/connect/ca/forecast*", automatic)
+        expect(page.get_by_role("region", name="Audit")).to_contain_text("refused: unknown host or invalid proof")
+        expect(page.get_by_role("region", name="Upcoming")).to_contain_text("caserver will renew it")
+        page.unroute_all(behavior="wait")
+
+
 def test_a_change_is_planned_before_it_is_applied(cluster: Cluster, browser: Browser) -> None:
     with opened(browser, cluster.nodes[1]) as page:
         configuration = page.get_by_role("region", name="Configuration")
@@ -154,6 +172,7 @@ def test_changes_of_access_control_have_the_words_of_the_manual(tmp_path: Path, 
         node.put("/v1/acl/join-token", {"Services": ["web"]}, token=token).json()
         node.put("/v1/acl/token", {"Description": "web"}, token=token).json()
         with opened(browser, node, token=token) as page:
+            expect(page.get_by_role("region", name="Audit")).to_contain_text("None refused")  # nor the page itself
             actions = page.get_by_role("region", name="Audit").get_by_role("rowheader")
             expect(actions.first).to_be_visible()
             shown = set(actions.all_inner_texts())

@@ -9,7 +9,7 @@ from http import HTTPStatus
 
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
+from caserver.acl.permissions import OPERATOR_READ, Caller
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Success
 from caserver.api.documents.servers import (
@@ -69,7 +69,10 @@ async def get_live(node: NodeView, call: Call) -> Reply:
 async def get_ready(node: NodeView, call: Call) -> Reply:
     """Return whether this server can serve, and why it is degraded; 503 if it cannot."""
     found = node.ready()
-    return json_reply(node, call, found, status=HTTPStatus.OK if found.ready else HTTPStatus.SERVICE_UNAVAILABLE)
+    status = HTTPStatus.OK if found.ready else HTTPStatus.SERVICE_UNAVAILABLE
+    # For the page: a refused request would stand in the audit trail.
+    login = "required" if node.gate.would_refuse(Caller(), OPERATOR_READ) else "optional"
+    return json_reply(node, call, found, {"X-Caserver-Login": login}, status=status)
 
 
 async def get_https_ca(node: NodeView, call: Call) -> Reply:

@@ -128,7 +128,7 @@ def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
 
 
 def _former_root(root: CARoot, kept: int) -> Expiry:
-    action = "Remove it: no leaf needs it any more"
+    action = "Remove it: by then no leaf needs it"
     return Expiry(f"Former root {_shown(root)}", action, kept + 1, root.not_after, automatic=True)
 
 
