@@ -211,7 +211,7 @@ def _host_rows(host: Document) -> list[tuple[str, object]]:
 
 def _host_text(host: Document, _meta: bool) -> str:  # noqa: FBT001
     proxies = ", ".join(f"{service}-sidecar-proxy" for service in host["Services"])
-    shown = [(name, host[name]) for name in ("ID", "JoinToken", "Join") if name in host]
+    shown = [(name, host[name]) for name in ("ID", "Name", "JoinToken", "Join") if name in host]
     return _rows([*shown, *_host_rows(host), ("Also Allows", proxies)])
 
 
@@ -231,6 +231,8 @@ def _create_join_token(acl: ACL) -> None:
     document: Document = {"Services": services, "Description": acl.parsed.text("description")}
     if lifetime := acl.parsed.text("ttl"):
         document["TTL"] = lifetime
+    if "host-name" in acl.parsed.given:
+        document["HostName"] = acl.parsed.text("host-name")
     servers = tuple(acl.parsed.texts("server"))
     if wrong := [each for each in servers if not is_server(each)]:
         raise CommandFailed(
@@ -398,6 +400,7 @@ COMMANDS = (
         "join-token create -service=web -service=db -out=web.join",
         _create_join_token,
         Flag("service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES),
+        Flag("host-name", "Name of the host in lists and commands. No other host may have it."),
         DESCRIPTION,
         Flag("ttl", "Time in which the host must join: 1m to 24h. The default is 1h."),
         Flag(

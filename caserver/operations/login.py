@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET, UnsetType
+
 from caserver.acl.permissions import MANAGEMENT
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
@@ -89,6 +91,7 @@ class CreateJoinToken(Request[HostWritten], frozen=True):
     services: tuple[str, ...]
     description: str
     lifetime: int  # seconds
+    name: str | UnsetType = UNSET  # level 3
 
 
 @operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the proof of the host

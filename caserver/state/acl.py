@@ -30,6 +30,7 @@ RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"  # of the ids of built-in
 HASH_BYTES = 32
 TOKENS_RESERVED = 2  # for each host: the one in use, and the next one
 _HOST_BYTES, _HOST_TOKEN_BYTES = 256, 380  # stored at most, without the services and the description of the host
+_HOST_OPTIONS = ("name",)  # members that only some hosts have
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 
@@ -119,6 +120,7 @@ class Lookup(Value, frozen=True):
     subjects: Map[tuple[str, str], Group] = Map()  # by auth method in lower case and subject; a host is with its tokens
     expiring: Map[int, Group] = Map()  # by instant
     size: int = 0  # bytes of the stored tokens and hosts, and of the tokens that are reserved for hosts
+    names: Map[str, Group] = Map()  # hosts by name in lower case
 
 
 class ACLState(Value, frozen=True):
@@ -161,6 +163,10 @@ class ACLState(Value, frozen=True):
     def host(self, host_id: str) -> Host | None:
         """Return the host with this ID."""
         return next(iter(self.hosts_in(self.group(HOST_METHOD, host_id))), None)
+
+    def hosts_named(self, name: str) -> list[Host]:
+        """Return the hosts and join tokens with this name, in any case."""
+        return self.hosts_in(self.lookup.names.get(name.lower(), {}))
 
     def group(self, method: str, subject: str) -> Group:
         """Return the keys of the tokens that a subject got from an auth method; for a host, also its own key."""
@@ -205,18 +211,23 @@ def with_hosts(acl: ACLState, new: Sequence[Host] = (), gone: Sequence[Host] = (
 def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token | Host]) -> ACLState:
     """Return ``acl`` with the ``lookup`` and ``next_expiry`` that follow from a change of its tokens or hosts."""
     former, size = acl.lookup, acl.lookup.size
-    subjects, expiring = _Changes(former.subjects), _Changes(former.expiring)
+    subjects, expiring, names = _Changes(former.subjects), _Changes(former.expiring), _Changes(former.names)
     for sign, items in ((-1, gone), (1, new)):
         for item in items:
             subject, key, value = _place(item)
             size += sign * stored_size(item)
-            for groups, name in ((subjects, subject if subject[0] else None), (expiring, item.expires_at)):
+            own = item.name.lower() if isinstance(item, Host) and item.name else None
+            for groups, name in (
+                (subjects, subject if subject[0] else None),
+                (expiring, item.expires_at),
+                (names, own),
+            ):
                 if name is not None and sign > 0:
                     groups[name][key] = value
                 elif name is not None:
                     del groups[name][key]
     size += sum(_reserved(group) - _reserved(former.subjects.get(name, {})) for name, group in subjects.items())
-    lookup = Lookup(subjects.applied(), expiring.applied(), size)
+    lookup = Lookup(subjects.applied(), expiring.applied(), size, names.applied())
     instants: Collection[int] = lookup.expiring  # a day has 86,400 at most, whatever the number of hosts
     if acl.next_expiry is not None and acl.next_expiry in instants:
         instants = [acl.next_expiry, *(each.expires_at for each in new if each.expires_at is not None)]
@@ -225,11 +236,10 @@ def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token |
 
 def stored_size(item: Value) -> int:
     """Return the bytes of an item in a stored state. For a host it is a bound that its proofs do not change."""
-    return (
-        _HOST_BYTES + len(encode((item.description, item.services)))
-        if isinstance(item, Host)
-        else len(encode(item)) + 1
-    )
+    if not isinstance(item, Host):
+        return len(encode(item)) + 1
+    optional = {name: value for name in _HOST_OPTIONS if (value := getattr(item, name)) is not UNSET}
+    return _HOST_BYTES + len(encode((item.description, item.services))) + (len(encode(optional)) if optional else 0)
 
 
 def host_token_size(host: Host) -> int:

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from caserver.state.acl import (
     ANONYMOUS_DESCRIPTION,
     ANONYMOUS_ID,
-    INITIAL_DESCRIPTION,
     MANAGEMENT_ID,
     ACLState,
     Policy,
@@ -52,12 +51,13 @@ from caserver.state.removals import (
     bar_host,
     key_conflict,
     may_create_initial,
+    note_deleted_token,
     with_initial,
 )
 from caserver.state.request_ids import refuse_duplicate, with_request
 
 MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other results are IDs, which have no space
-_INDEXED = attrgetter("id", "description", "services", "expires_at")  # of a host
+_INDEXED = attrgetter("id", "description", "services", "expires_at", "name")  # of a host
 
 Step = tuple[CAState, Result]
 StampedT = TypeVar("StampedT", Token, Policy, AuthMethod, BindingRule, Host)
@@ -79,8 +79,8 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     requests = with_request(state, command.request_id, record)
     if (deleted := _deleted_host(state.acl, command)) is not None:
         state = bar_host(replace(state, acl=acl), deleted)
-    if isinstance(command, DeleteToken) and (token := state.acl.tokens[subject]).description == INITIAL_DESCRIPTION:
-        state = with_initial(state, token.secret_hash)
+    if isinstance(command, DeleteToken):
+        state = note_deleted_token(state, state.acl.tokens[subject])
     return replace(state, index=index, acl=replace(acl, index=index), requests=requests), Applied(index)
 
 

@@ -12,9 +12,11 @@ from collections.abc import Collection, Iterable, Iterator
 from msgspec import Struct, field
 
 from caserver.state.acl import ANONYMOUS_ID, Token
+from caserver.state.hosts import host_title
 from caserver.state.ledger import BACKDATED, hour_is_over
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import HOUR, CAState, Index, LeafBatch, RootID
+from caserver.state.removals import removals_of
 from caserver.state.value import Value
 
 _AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
@@ -56,6 +58,7 @@ class Census(Struct):
     """The holders that depend on former roots. All but ``unlisted`` are by service."""
 
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> the leaf that it got last
+    deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
     unknown: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # root ID -> a leaf of unknown holders
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
     unlisted: dict[str, str] = field(default_factory=dict)  # root ID -> why the ledger may lack leaves under it
@@ -94,11 +97,13 @@ class Census(Struct):
                 arrived[key] = min(each.first_at, arrived.get(key, each.first_at))
             if done % _AT_ONCE == 0:
                 yield
+        deleted_tokens = set(removals_of(state).tokens or ())
         for done, (key, each) in enumerate(latest.items(), 1):
             if each.root_id in active:
                 self.moved_at[each.service] = max(int(arrived[key]), self.moved_at.get(each.service, 0))
             elif each.not_after > now:
-                self.behind.setdefault(each.service, {})[_named(state, each.holder)] = each.batch
+                found = self.deleted if _is_deleted(state, each, deleted_tokens) else self.behind
+                found.setdefault(each.service, {})[_named(state, each.holder)] = each.batch
             if done % _AT_ONCE == 0:
                 yield
         yield from self._compare(state, accounted, now)
@@ -127,9 +132,19 @@ class Census(Struct):
                 self.unlisted[root_id] = "the ledger is full and has dropped leaves"
 
 
+def _caller(holder: str) -> tuple[str, str]:
+    """Return the first two words of a holder, such as ``host`` and its ID."""
+    kind, _, rest = holder.partition(" ")
+    return kind, rest.partition(" ")[0]
+
+
+def _is_deleted(state: CAState, receipt: Receipt, deleted_tokens: Collection[str]) -> bool:
+    kind, name = _caller(receipt.holder)
+    if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
+        return receipt.index > state.restored_index or name in removals_of(state).hosts
+    return kind == "token" and name in deleted_tokens and name not in state.acl.tokens  # a restore may bring it back
+
+
 def _named(state: CAState, holder: str) -> str:
-    if not holder.startswith("host "):
-        return holder
-    if (host := state.acl.host(holder.removeprefix("host "))) is None:
-        return f"{holder} (deleted)"
-    return f"host {host.description} ({host.id})" if host.description else holder
+    kind, name = _caller(holder)
+    return f"host {host_title(host)}" if kind == "host" and (host := state.acl.host(name)) else holder

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+
 from caserver.state.value import Value
 
 HOST_METHOD = "(host)"  # in the place of the auth method in tokens of hosts; no auth method can have this name
@@ -82,6 +84,7 @@ class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     proved_at: int = 0  # time of the latest accepted proof; the next one must be later
     create_index: int = 0
     modify_index: int = 0
+    name: str | UnsetType = UNSET  # given by an operator; level 3
 
     def __repr__(self) -> str:  # without the hash of the secret
         return f"Host({self.id!r}, services={self.services!r}, expires_at={self.expires_at!r})"

@@ -225,6 +225,7 @@ class Removals(Value, frozen=True):
     intermediates: tuple[str, ...] = ()  # that a restore or ``DropLinks`` dropped; they still link two roots
     discarded_keys: tuple[bytes, ...] = ()  # ``PendingKey.public_key`` of CSRs
     host_keys: tuple[bytes, ...] | UnsetType = UNSET  # ``Host.credential`` of deleted hosts, latest last; level 3
+    tokens: tuple[str, ...] | UnsetType = UNSET  # accessor IDs of deleted tokens of operators, latest last; level 3
 
 
 class PendingKey(Value, frozen=True):

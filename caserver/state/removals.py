@@ -12,7 +12,7 @@ from immutables import Map
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.state.acl import INITIAL_DESCRIPTION
+from caserver.state.acl import INITIAL_DESCRIPTION, Token
 from caserver.state.ledger import without
 from caserver.state.login import Host
 from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, Removals, RootID
@@ -44,6 +44,7 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
         intermediates=removals.intermediates[-INTERMEDIATES_MAX:],
         discarded_keys=removals.discarded_keys[-KEYS_MAX:],
         host_keys=(removals.host_keys or ())[-HOSTS_MAX:] or UNSET,
+        tokens=(removals.tokens or ())[-HOSTS_MAX:] or UNSET,
     )
     return replace(state, removals=bounded)
 
@@ -73,6 +74,14 @@ def bar_host(state: CAState, host: Host) -> CAState:
     if state.level >= HOST_KEYS_LEVEL and host.expires_at is None and host.credential not in state.acl.hosts:
         removals = replace(removals, host_keys=(*(removals.host_keys or ()), host.credential))
     return with_removals(state, replace(removals, hosts=removals.hosts.set(host.id, host.created_at)))
+
+
+def note_deleted_token(state: CAState, token: Token) -> CAState:
+    """Remember that a token was deleted. Unlike the holder of an expired token or a login, its holder does not return."""
+    if state.level >= HOST_KEYS_LEVEL and not token.auth_method:
+        removals = removals_of(state)
+        state = with_removals(state, replace(removals, tokens=(*(removals.tokens or ()), token.accessor_id)))
+    return with_initial(state, token.secret_hash) if token.description == INITIAL_DESCRIPTION else state
 
 
 def key_conflict(state: CAState, credential: bytes, services: tuple[str, ...]) -> str:
@@ -136,6 +145,7 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
         intermediates=tuple(pem for pem in known_intermediates(snapshot, state) if pem not in carried),
         discarded_keys=tuple(dict.fromkeys((*theirs.discarded_keys, *ours.discarded_keys))),
         host_keys=tuple(_host_keys(state, snapshot)) or UNSET,
+        tokens=tuple(dict.fromkeys((*(theirs.tokens or ()), *(ours.tokens or ())))) or UNSET,
     )
 
 

@@ -126,12 +126,16 @@ class JoinTokenRequest(Document, frozen=True):
     ttl: Annotated[
         Duration | float, Meta(description="Time in which the host must join: 1m to 24h, by default 1h.")
     ] = 0
+    host_name: Annotated[str | UnsetType, Meta(description="Name of the host: letters, digits, '.', '-' and '_'.")] = (
+        UNSET
+    )
 
 
 class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     """Host that gets tokens for its services."""
 
     id: UUID
+    name: Annotated[str, Meta(description="Given by an operator.")] = ""
     join_token: Annotated[str, Meta(description="Shown once, when it is created.")] = ""
     join: Annotated[str, Meta(description="The same with the servers and their CAs, if they serve HTTPS.")] = ""
     description: str
@@ -148,6 +152,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
         """Build the document."""
         return cls(
             id=host.id,
+            name=host.name or "",
             join_token=join_token,
             join=join,
             description=host.description,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from http import HTTPStatus
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
@@ -38,6 +39,8 @@ from caserver.operations.login import (
     UpdateBindingRule,
 )
 from caserver.state.acl import new_id
+from caserver.state.hosts import NAMES_LEVEL
+from caserver.state.levels import require_level
 from caserver.state.login import Host
 from caserver.text.fields import Secret
 
@@ -165,7 +168,10 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     heading = "Bad request: join token decoding failed: "
     given = decode(call.text, JoinTokenRequest, heading)
     host_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
-    request = CreateJoinToken(host_id, secret, given.services, given.description, seconds(given.ttl, heading))
+    if given.host_name is not UNSET:
+        require_level(node.log.state, node.log.leadership, NAMES_LEVEL, "HostName")
+    lifetime = seconds(given.ttl, heading)
+    request = CreateJoinToken(host_id, secret, given.services, given.description, lifetime, given.host_name)
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.host.modify_index)
     return json_reply(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.acl.binding_rules import SERVICE_NAME
@@ -27,6 +28,7 @@ from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
 from caserver.state.acl import ACLState, ServiceIdentity, Token
 from caserver.state.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
+from caserver.state.hosts import check_name
 from caserver.state.log import Log, submit
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState
@@ -57,6 +59,8 @@ class Hosts:
         now = self._writes.now
         _check_services(request.services)
         check_description(request.description)
+        if request.name is not UNSET:
+            check_name(state.acl, request.name, request.host_id)
         if not EXPIRES_MIN <= request.lifetime <= EXPIRES_MAX:
             least, most = (format_go_duration(float(each)) for each in (EXPIRES_MIN, EXPIRES_MAX))
             raise InvalidRequest(f"TTL: a join token is valid for {least} to {most}")
@@ -67,6 +71,7 @@ class Hosts:
             credential=self._hasher.hash(state, request.secret),
             created_at=now,
             expires_at=now + request.lifetime,
+            name=request.name,
         )
         return SetHost(caller.request_id, now, host, b"", 0)
 

@@ -298,6 +298,12 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         "services that break until they have a new leaf": sorted(broken),
         "holders whose leaf proxies will reject": [" on ".join(each) for each in behind],
         "services that may break": sorted(unknown - broken),
+        "leaves that end with it, and get no successor": sorted(
+            f"{service} on {holder} (deleted)"
+            for service, leaves in census.deleted.items()
+            for holder, leaf in leaves.items()
+            if leaf.root_id not in unaffected
+        ),
     }
     warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
     if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):

@@ -17,7 +17,6 @@ from caserver.state.commands import (
     SetHost,
     SetToken,
 )
-from caserver.state.holders import Census, Receipt
 from caserver.state.lifecycle import Prune, due, next_due
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState, Removals
@@ -128,15 +127,6 @@ def test_only_the_latest_keys_of_deleted_hosts_are_remembered():
 
 def test_the_second_of_two_simultaneous_joins_with_one_key_changes_no_services():
     assert isinstance(apply(applied(at_level_3(), joining("a")), joining("b", services=("db",)))[1], Refused)
-
-
-def test_a_holder_that_the_list_of_hosts_lacks_is_called_deleted():
-    state, census = applied(rotated(at_level_3(), B), joining("new")), Census()
-    receipts = [Receipt("web", 1, A, 1, NOW, NOW + DAY, f"host {each}", "", NOW, NOW) for each in ("new", "former")]
-
-    list(census.take(state, receipts, heard=(), restored_at=0, now=NOW))
-
-    assert list(census.behind["web"]) == ["host new", "host former (deleted)"]
 
 
 @pytest.mark.parametrize(

@@ -276,3 +276,13 @@ async def test_a_list_that_takes_several_steps_is_whole_and_sorted(world: World)
 
     assert [each["ID"] for each in await hosts(world)] == names
     assert json.loads((await get(world, "/v1/acl/hosts?pretty")).text) == await hosts(world)
+
+
+async def test_a_host_keeps_the_name_of_its_join_token_and_no_other_gets_it(world: World) -> None:
+    await join(world, proof(world), (await made(world, "web", HostName="web-1"))["JoinToken"])
+    names = ("WEB-1", "", "a b", "-a", "a\x1b[2J", "x" * 101, "11111111-2222-3333-4444-555555555555")
+
+    answers = [await put(world, "/v1/acl/join-token", {"Services": ["db"], "HostName": each}) for each in names]
+
+    assert [each.status for each in answers] == [409, *[400] * 6]
+    assert [(each["Name"], each["Joined"]) for each in await hosts(world)] == [("web-1", True)]

@@ -1,0 +1,74 @@
+"""Names of hosts, and which holders a census counts as behind."""
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.errors import InvalidRequest, NotFound
+from caserver.state.acl import ACLState, Token, with_hosts
+from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
+from caserver.state.holders import Census, Receipt
+from caserver.state.hosts import find_host, host_title
+from caserver.state.login import Host
+from caserver.state.restore_apply import restored_state
+from tests.testkit.builders.states import DAY, NOW, applied, rotated
+from tests.unit.state.removals_test import A, B, at_level_3
+
+
+def host(host_id, **members):
+    return replace(Host(host_id, "", ("web",), host_id.encode(), NOW, None), **members)
+
+
+def rotated_with(*hosts):
+    state = applied(rotated(at_level_3(), B), *(SetHost(each.id, NOW, each, b"", 0) for each in hosts))
+    assert len(state.acl.hosts) == len(hosts)
+    return state
+
+
+def census(state, *holders):
+    found = Census()
+    receipts = [Receipt("web", 1, A, 1, NOW, NOW + DAY, each, "", NOW, NOW) for each in holders]
+    list(found.take(state, receipts, heard=(), restored_at=0, now=NOW))
+    return [list(each.get("web", ())) for each in (found.behind, found.deleted)]
+
+
+def test_a_host_is_found_by_its_name_or_its_whole_id():
+    acl = with_hosts(ACLState(), [host("a1", name="Web-1"), host("b2", description="db\n")])
+
+    assert [find_host(acl, each).id for each in ("web-1", "Web-1", "A1", "b2")] == ["a1", "a1", "a1", "b2"]
+    assert [host_title(acl.host(each)) for each in ("a1", "b2")] == ["Web-1", "db\\n (b2)"]
+
+
+@pytest.mark.parametrize(
+    ("given", "error", "text"),
+    [("", InvalidRequest, "empty"), ("a", NotFound, "host list"), ("twin", InvalidRequest, "one ID: a1, b2")],
+)
+def test_an_empty_unknown_or_ambiguous_name_selects_no_host(given, error, text):
+    acl = with_hosts(ACLState(), [host("a1", name="twin"), host("b2", name="twin"), host("c3")])
+
+    with pytest.raises(error, match=text):
+        find_host(acl, given)
+
+
+def test_a_deleted_host_is_not_behind():
+    state = applied(rotated_with(host("a1", name="web-1"), host("b2")), DeleteHost("delete", NOW, "b2"))
+
+    assert census(state, "host a1", "host b2") == [["host web-1"], ["host b2"]]
+
+
+def test_a_host_that_only_a_restore_has_lost_is_behind():
+    state = applied(rotated_with(host("a1"), host("b2")), DeleteHost("delete", NOW, "b2"))
+
+    assert census(restored_state(state, rotated_with(), NOW), "host a1", "host b2") == [["host a1"], ["host b2"]]
+
+
+def test_a_deleted_token_is_not_behind_but_expired_tokens_and_logins_are():
+    ends = {"deleted": None, "expired": NOW + 1}
+    tokens = [Token(name, name.encode(), "", (), (), False, NOW, end) for name, end in ends.items()]
+    before = applied(rotated_with(), *(SetToken(each.accessor_id, NOW, each, 0) for each in tokens))
+    state = applied(before, DeleteToken("delete", NOW, "deleted"), ExpireLeaves(NOW + 2))
+    holders = ["token expired at ::1", "login k8s/web at ::1", "token deleted at ::1"]
+
+    assert not state.acl.tokens
+    assert census(state, *holders) == [holders[:2], holders[2:]]
+    assert census(restored_state(state, rotated_with(), NOW), *holders) == [holders[:2], holders[2:]]
+    assert census(restored_state(state, before, NOW), *holders) == [holders, []]
