@@ -17,6 +17,7 @@ from caserver.errors import Corrupt, PermissionDenied, Unavailable
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.state.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, Token
 from caserver.state.log import Log
+from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.removals import removals_of
 from caserver.text.fields import Secret
@@ -147,11 +148,29 @@ class Gate:
         """Return the accessor ID of the caller's token, even if it has expired; never fails."""
         if caller.token is None:
             return ANONYMOUS_ID
-        try:
-            token = self._token(self._log.state, caller.token)
-        except Unavailable:  # tokens cannot be checked now; requests that need no permission still work
-            token = None
+        token = self._known(caller.token)
         return UNKNOWN_ACCESSOR if token is None else token.accessor_id
+
+    def account(self, caller: Caller) -> str:
+        """Return the name under which limits count a caller; that of ``accessor`` if it has no token of its own.
+
+        All tokens of a host or of a login subject have the same one, because these callers can make tokens.
+        """
+        token = None if caller.token is None else self._known(caller.token)
+        if token is None:
+            return ANONYMOUS_ID if caller.token is None else UNKNOWN_ACCESSOR
+        if token.auth_method == HOST_METHOD:
+            return f"host {token.subject}"
+        if token.auth_method:  # a JWT need not have a subject
+            subject = token.subject or ",".join(each.service for each in token.service_identities)
+            return f"login {token.auth_method}/{subject}"
+        return f"token {token.accessor_id}"
+
+    def _known(self, secret: Secret) -> Token | None:
+        try:
+            return self._token(self._log.state, secret)
+        except Unavailable:  # tokens cannot be checked now; requests that need no permission still work
+            return None
 
     def token(self, caller: Caller) -> Token | None:
         """Return the caller's token, or the anonymous one; None if the token is unknown or has expired."""

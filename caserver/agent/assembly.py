@@ -167,10 +167,17 @@ def assemble(
         gate=gate,
         tokens=tokens,
         census=receipts.census,
+        reissued=receipts.reissued,
+        unsigned=receipts.note_unsigned,
         checker=checker,
     )
     cluster_servers = ClusterServers(
-        log, raft=raft, clock=clock, problems=problems, certificates=certificates, record=audit.changed_by_caller
+        log,
+        raft=raft,
+        clock=clock,
+        problems=lambda: (*problems(), *authority.runaways(named=True)),
+        certificates=certificates,
+        record=audit.changed_by_caller,
     )
     handlers = {
         **authority.handlers,
@@ -193,7 +200,7 @@ def assemble(
         hold_timeout=config.rpc_hold_timeout,
     )
     node_gate = NodeGate(gate, log, leader, clock=clock, down_deny=config.acl.down_deny)
-    overload = Overload(clock, accessor=gate.accessor, has_leader=lambda: log.leadership.leader is not None)
+    overload = Overload(clock, accessor=gate.account, has_leader=lambda: log.leadership.leader is not None)
     inventory = Inventory(log, clock)
     leaf_requests = LeafRequests(
         log,
@@ -208,7 +215,6 @@ def assemble(
         log,
         leaf_requests,
         gate=node_gate,
-        inventory=inventory,
         receipts=receipts,
         clock=clock,
         entropy=entropy,
@@ -233,7 +239,7 @@ def assemble(
         clock=clock,
         key_ids=keyring.key_ids,
         certificate=certificate,
-        problems=lambda: (*problems(), *upkeep.problems),
+        problems=lambda: (*problems(), *upkeep.problems, *authority.runaways(named=False)),
         expiries=expiries,
         misunderstanding=lambda: leader.misunderstanding,
         needs_https=lambda: bool(settings().public_https) and not settings().http.allow_insecure_http,

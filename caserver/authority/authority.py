@@ -25,6 +25,7 @@ from caserver.authority.ca_keys import CAKeys
 from caserver.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.initialization import REMEDY, Initialization
+from caserver.authority.leaves import runaways
 from caserver.authority.leaves.checks import Checker, Checks
 from caserver.authority.leaves.denials import Denials
 from caserver.authority.leaves.issuance import Issuance
@@ -97,7 +98,7 @@ from caserver.state.acl import ANONYMOUS_ID
 from caserver.state.configuration import CAConfiguration
 from caserver.state.denial import denial
 from caserver.state.log import Log
-from caserver.state.model import CAState, Index
+from caserver.state.model import CAState, Index, LeafBatch
 from caserver.state.settings import not_in_force
 
 RETRY_MIN, RETRY_MAX = 1.0, 60.0  # seconds between two attempts to start the CA
@@ -133,10 +134,16 @@ class Authority:
         gate: Gate,
         tokens: Tokens,
         census: TakeCensus,
+        reissued: Callable[[CAState], int],
+        unsigned: Callable[[LeafBatch], None],
         checker: Checker | None,
     ) -> None:
-        """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server."""
+        """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
+
+        ``reissued`` returns how many leaves a rotation replaces. ``unsigned`` learns of each leaf that a provider failed.
+        """
         self._log = log
+        self._unsigned = unsigned
         self._clock = clock
         self._entropy = entropy
         self._initial = initial
@@ -153,7 +160,7 @@ class Authority:
             clock=clock,
             entropy=entropy,
             datacenter=datacenter,
-            report_failure=self._health.report_failure,
+            report_failure=self._report_failure,
         )
         self._initialization = Initialization(log, keys=self._keys, clock=clock, entropy=entropy)
         self._rotation = Rotation(
@@ -162,6 +169,7 @@ class Authority:
             keys=self._keys,
             preparation=Preparation(keys=self._keys, clock=clock, entropy=entropy, workers=workers),
             guard=self.clock_guard,
+            reissued=reissued,
             clock=clock,
             entropy=entropy,
         )
@@ -244,6 +252,11 @@ class Authority:
         for code, reason in found:
             unique.setdefault(code, reason)
         return tuple(unique.items())
+
+    def runaways(self, *, named: bool) -> tuple[tuple[str, str], ...]:
+        """Return code and reason if a caller stays at the signing limit; only operators may read a ``named`` one."""
+        found = self._issuance.runaways.found(self._clock.monotonic())
+        return runaways.problems(found, self._log.state.acl if named else None)
 
     def set_initial(self, initial: CAConfiguration) -> None:
         """Replace the configuration for a new cluster and try to initialize the cluster at once."""
@@ -354,10 +367,14 @@ class Authority:
         admit(self._gate, caller, needed, operation="SignLeaves")
         if (refusal := denial(self._log.state, service)) is not None:
             raise recorded(self._gate, refusal, caller, needed, operation="SignLeaves")
-        accessor = self._gate.accessor(caller)
-        if accessor in {ANONYMOUS_ID, UNKNOWN_ACCESSOR}:
+        account = self._gate.account(caller)
+        if account in {ANONYMOUS_ID, UNKNOWN_ACCESSOR}:
             return f"service {service}"  # callers without a token of their own cannot be told apart
-        return accessor
+        return account
+
+    def _report_failure(self, batch: LeafBatch) -> None:
+        self._health.report_failure()
+        self._unsigned(batch)
 
     async def _signed(self, signing: Awaitable[tuple[IssuedLeaf | Failure, ...]]) -> LeavesSigned:
         try:

@@ -13,6 +13,8 @@ _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advis
 _SERVERS_MIN = 3
 _READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 
+WARNINGS = {"CallerAtLimit"}  # codes with which the CA serves all other callers as usual
+
 # For each code of /v1/status/ready.
 REMEDIES = {
     "NoLeader": "check that a majority of the servers runs and reaches each other",
@@ -35,6 +37,7 @@ REMEDIES = {
     "RotationFailed": "follow the reason; the leader tries again",
     "CleanupOwed": "caserver connect ca cleanup list shows it; see cleanups (caserver help health)",
     "ACLModeDiffers": "correct the file, then caserver reload",
+    "CallerAtLimit": "stop its loop, or delete its host or token; if it needs so many leaves, raise CSRMaxPerSecond",
     "AuditFailed": "make room, or correct the permissions",
     "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",
     "TokensNearLimit": "delete unused hosts and tokens",
@@ -92,7 +95,8 @@ def check_releases(upgrade: Any) -> Check:
 def check_problems(name: str, degraded: Iterable[Any]) -> list[Check]:
     """Check the ``Degraded`` of an answer."""
     found = [
-        Check(name, f"{each['Code']}: {each['Reason']}", REMEDIES.get(each["Code"], _READ_MANUAL)) for each in degraded
+        Check(name, f"{code}: {reason}", REMEDIES.get(code, _READ_MANUAL), is_warning=code in WARNINGS)
+        for code, reason in ((each["Code"], each["Reason"]) for each in degraded)
     ]
     return found or [Check(name, "healthy")]
 

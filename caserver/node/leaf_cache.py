@@ -7,6 +7,9 @@ leader. A leaf is renewed at a random point of its lifetime. In a new CA epoch, 
 one window, and blocking queries return. The leaf of a denied service is dropped at once. A leaf is dropped instead of renewed
 if nobody read it for a whole lifetime, or if the token of its last reader has ended. When a chain is shortened, its
 leaf gets a higher index, so that blocking queries return.
+
+If one caller has asked for very many services, its further leaves are spare until somebody reads them again. A full cache
+drops those first, and a new epoch does not renew them. So a loop that invents names harms no other service.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ import asyncio
 import functools
 import heapq
 import math
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from itertools import chain
 
 import structlog
 from immutables import Map
@@ -28,7 +32,6 @@ from caserver.environment import Clock, Entropy, wait_at_most
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
 from caserver.node.gate import NodeGate
 from caserver.node.held_chains import HeldChains, cut_at
-from caserver.node.inventory import Inventory
 from caserver.node.leaf_requests import LeafRequests, NewLeaf, fail
 from caserver.node.receipts import Receipts
 from caserver.operations.ca import IssuedLeaf
@@ -36,10 +39,11 @@ from caserver.pki.spiffe import check_service_name
 from caserver.raft.ports import Leadership
 from caserver.state.chains import issues_until
 from caserver.state.denial import denial
-from caserver.state.lifecycle import RENEW_WINDOW_MIN, epoch, renew_at, renew_window
+from caserver.state.lifecycle import epoch, renew_at
 from caserver.state.links import LAST_MINUTES
 from caserver.state.log import Log
 from caserver.state.model import CAState
+from caserver.state.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN
 
 LAST_TENTH = 0.9  # of its lifetime, after which a reader waits for the renewal
 WAIT_MAX = 600.0  # seconds that a blocking read waits by default
@@ -94,6 +98,7 @@ class _Entry:
     caller: Caller  # the last reader; renewals use its token
     asked_for: Caller  # the caller in the latest request to the leader
     last_read: float  # monotonic
+    creator: str  # name of the first reader
     held: _Held | None = None
     renew_at: float = 0.0  # wall clock, epoch seconds
     retry_at: float = -math.inf  # monotonic; after a failure, no reader waits for another attempt before this
@@ -111,7 +116,6 @@ class LeafCache:
         requests: LeafRequests,
         *,
         gate: NodeGate,
-        inventory: Inventory,
         receipts: Receipts,
         clock: Clock,
         entropy: Entropy,
@@ -130,7 +134,6 @@ class LeafCache:
         self._log = log
         self._requests = requests
         self._gate = gate
-        self._inventory = inventory
         self._receipts = receipts
         self._clock = clock
         self._entropy = entropy
@@ -140,6 +143,8 @@ class LeafCache:
         self._delivering = delivering
         self._delivered = delivered
         self._entries: OrderedDict[str, _Entry] = OrderedDict()  # least recently read first
+        self._created = Counter[str]()  # entries by creator
+        self._spare: OrderedDict[str, _Entry] = OrderedDict()  # oldest first
         self._due: list[tuple[float, int, _Entry]] = []  # heap by time; see _is_current_item
         self._window = RENEW_WINDOW_MIN  # seconds over which leaves move to the present CA epoch
         self._chains = HeldChains()
@@ -325,15 +330,24 @@ class LeafCache:
         now = self._clock.monotonic()
         if entry is None:
             self._make_room()
-            entry = self._entries[service] = _Entry(service, SERVICE_WRITE.of(service), caller, caller, now)
+            creator = self._requests.name_of(caller)
+            entry = self._entries[service] = _Entry(service, SERVICE_WRITE.of(service), caller, caller, now, creator)
+            self._created[creator] += 1
+            if self._created[creator] > HOLDER_LEAVES_MAX:
+                self._spare[service] = entry
             return entry
         entry.caller, entry.last_read = caller, now
         self._entries.move_to_end(service)
+        if self._spare.pop(service, None) and entry.held is not None:
+            self._receipts.note_cached(entry.held.leaf, is_new=False, spare=False)
+            if not self._is_current(entry.held):
+                self._renew_within_window(entry)
         return entry
 
     def _make_room(self) -> None:
         while len(self._entries) >= self.max_entries:
-            idle = next((each for each in self._entries.values() if not each.readers and each.waiting is None), None)
+            entries = chain(self._spare.values(), self._entries.values())
+            idle = next((each for each in entries if not each.readers and each.waiting is None), None)
             if idle is None:
                 raise Unavailable(
                     "the leaf cache is full of leaves that are being issued; raise leaf_cache_max or use another server"
@@ -344,14 +358,18 @@ class LeafCache:
         """Delete a leaf and its key; the heap may still refer to the entry."""
         if self._entries.get(entry.service) is entry:
             del self._entries[entry.service]
+            self._spare.pop(entry.service, None)
+            self._created[entry.creator] -= 1
+            if not self._created[entry.creator]:
+                del self._created[entry.creator]
         self._hold(entry, None)
         _wake(entry)
 
     def _hold(self, entry: _Entry, held: _Held | None) -> None:
         if entry.held is not None:
-            self._receipts.note(entry.held.leaf, cached=False)
+            self._receipts.note_dropped(entry.held.leaf)
         if held is not None:
-            self._receipts.note(held.leaf, cached=True)
+            self._receipts.note_cached(held.leaf, is_new=True, spare=entry.service in self._spare)
         entry.held = held
 
     # -- issuing
@@ -436,10 +454,10 @@ class LeafCache:
     async def _follow_epoch(self) -> None:
         seen = epoch(self._log.state, self._log.leadership)
         while True:
-            state, services = await self._inventory.read()
-            self._window = renew_window(state, len(services.by_name))
+            self._window = self._receipts.window(self._log.state)
             for entry in list(self._entries.values()):
-                if entry.held is not None and not self._is_current(entry.held):
+                is_wanted = entry.readers or entry.service not in self._spare
+                if is_wanted and entry.held is not None and not self._is_current(entry.held):
                     self._renew_within_window(entry)
             seen = await self._log.changed(epoch, seen)
 

@@ -107,6 +107,10 @@ class LeafRequests:
         except RateLimited as exc:
             asyncio.get_running_loop().call_soon(done, exc)
 
+    def name_of(self, caller: Caller) -> str:
+        """Return the name under which a caller is counted."""
+        return self._overload.name_of(caller)
+
     def _add(self, caller: Caller, service: str, csr: str, done: Done) -> None:
         who = self._overload.name_of(caller)
         self._overload.enter(who)

@@ -33,7 +33,7 @@ class Overload:
     """Counts the leaves that the clients of this server wait for."""
 
     def __init__(self, clock: Clock, *, accessor: Callable[[Caller], str], has_leader: Callable[[], bool]) -> None:
-        """``accessor`` returns the accessor ID of a caller's token."""
+        """``accessor`` is ``Gate.account``."""
         self._clock = clock
         self._accessor = accessor
         self._has_leader = has_leader
@@ -47,7 +47,7 @@ class Overload:
         return self._full_at - self._since >= BURST > self._clock.monotonic() - self._full_at
 
     def name_of(self, caller: Caller) -> str:
-        """Return by what a caller is counted: its token, or its address if it has no valid one."""
+        """Return by what a caller is counted: its account, or its address if it has no valid token."""
         accessor = self._accessor(caller)
         return caller.source.rpartition(":")[0] or caller.source if accessor in _SHARED else accessor
 

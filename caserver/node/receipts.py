@@ -15,24 +15,29 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from sys import intern
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import CaserverError
+from caserver.node.receipt_eviction import evicted
+from caserver.node.tallies import Tallies
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import IssuedLeaf
-from caserver.operations.receipts import ExchangeReceipts, ReceiptPage
+from caserver.operations.receipts import TALLIES_LEVEL, ExchangeReceipts, ReceiptPage, Tally
 from caserver.operations.table import Handlers
 from caserver.raft.ports import Leadership
 from caserver.state.holders import Census, Receipt
 from caserver.state.lifecycle import links
 from caserver.state.log import Log
-from caserver.state.model import CAState
+from caserver.state.model import HOUR, CAState, LeafBatch
+from caserver.state.reissue import SPARE, reissued_leaves, renew_window
 
-RECEIPTS_MAX = 100_000  # then the quarter with the oldest leaves is evicted
+RECEIPTS_MAX = 100_000  # then a quarter is evicted
 PAGE = 1000  # receipts in a message
 _PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
+_RECOUNT = 16  # the leaves of a window are counted again after changes of one part in so many
 _TICK = 1e-6  # seconds
 _EXCHANGE = ExchangeReceipts.operation
 
@@ -44,6 +49,8 @@ class _Peer:
     process: str = ""
     received: int = 0  # its number up to which this server has its receipts
     sent: int = 0  # the reverse
+    offered: int = 0  # end of the latest page with tallies
+    tallied: int = 0  # end of the latest such page that it has received
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     due: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -70,22 +77,52 @@ class Receipts:
         self._number = 0  # of the latest receipt
         self._latest = 0.0  # time of any receipt; later ones get a later time, even if the clocks of servers differ
         self._sweep_above = min(PAGE, most)
-        self._floor = 0
+        self._floor = 0  # as in ``ReceiptPage``
+        self._tallies = Tallies(self._process)
+        self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
         self._restore = (0, 0)
         self._peers = defaultdict[str, _Peer](_Peer)
         self._grown = asyncio.Event()
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
 
     def note(self, leaf: IssuedLeaf, holder: str = "", *, cached: bool = False) -> None:
-        """Note that ``holder`` got a leaf, or nobody. ``cached``: further holders can get it from this server."""
+        """Note that ``holder`` got a leaf, or nobody. ``cached``: it came from the cache; otherwise it is new."""
         known = self._known.get((leaf.serial, holder))
         if known and holder and len(self._log.state.roots) == 1 and self._log.leadership.leader is not None:
             return  # the holder cannot have got a leaf under another root in between
-        facts = intern(leaf.service), leaf.serial, intern(leaf.root_id), leaf.index, leaf.not_before, leaf.not_after
-        cache, at = self._process if cached else "", self._next_time()
-        self._add(Receipt(*facts, intern(holder), cache, known[1].first_at if known else at, at))
-        for peer in self._peers.values():
-            peer.due.set()
+        self._write(leaf, holder, self._process if cached else "", known[1].first_at if known else None)
+        if not cached:
+            self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
+    def note_cached(self, leaf: IssuedLeaf, *, is_new: bool, spare: bool) -> None:
+        """Note that holders can get a leaf from the cache of this server. ``spare``: a rotation does not replace it."""
+        self._write(leaf, "", self._process, SPARE if spare else None)
+        if is_new:
+            self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
+    def note_dropped(self, leaf: IssuedLeaf) -> None:
+        """Note that a leaf has left the cache."""
+        self._write(leaf, "", "", None)
+
+    def note_unsigned(self, batch: LeafBatch) -> None:
+        """Note that one leaf of a recorded batch was not issued, so that nobody holds it."""
+        self._tally(self._tallies.count(batch.root_id, batch.not_after, batch.index))
+        self._pass_on()
+
+    def reissued(self, state: CAState) -> int:
+        """Return how many leaves a rotation replaces."""
+        receipts, servers = (each for _, each in self._known.values()), len(self._log.leadership.peers) + 1
+        tallied = self._tallies.live(state)
+        return reissued_leaves(state, receipts, tallied=tallied, servers=servers, now=epoch_seconds(self._clock))
+
+    def window(self, state: CAState) -> float:
+        """Return the seconds over which leaves are replaced. Cheap: while the roots stay, it may lag a little."""
+        occasion = state.roots_index, state.restored_index, epoch_seconds(self._clock) // HOUR
+        changes, (counted_for, counted_at, leaves) = self._number + state.index, self._counted
+        size = len(self._known) + len(state.acl.tokens) + len(state.acl.hosts)
+        if occasion != counted_for or (changes - counted_at) * _RECOUNT > size:
+            self._counted = occasion, changes, (leaves := self.reissued(state))
+        return renew_window(state, leaves)
 
     async def census(self, state: CAState, *, always: bool = False) -> Census:
         """Return who depends on the former roots of ``state``. A server that hangs delays this by a second at most.
@@ -96,8 +133,11 @@ class Receipts:
         if always or len(state.roots) > 1:
             heard, now = await self._exchange_with_all(), epoch_seconds(self._clock)
             floor, (_, restored_at) = self._floor, self._latest_restore()
-            receipts = (each for _, each in list(self._known.values()) if each.index > floor)
-            for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now):
+            # Up to the floor, the receipt of a cache does not prove that those of its readers are there.
+            receipts = [each for _, each in self._known.values() if each.holder or each.index > floor]
+            unheard = {each.root_id for each in receipts if each.cache and not (each.holder or each.cache in heard)}
+            complete = self._tallies.complete_roots(state, floor, now) - unheard
+            for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete):
                 await self._clock.sleep(0)
         return found
 
@@ -132,6 +172,21 @@ class Receipts:
 
     # -- the table
 
+    def _write(self, leaf: IssuedLeaf, holder: str, cache: str, first_at: float | None) -> None:
+        facts = intern(leaf.service), leaf.serial, intern(leaf.root_id), leaf.index, leaf.not_before, leaf.not_after
+        at = self._next_time()
+        self._add(Receipt(*facts, intern(holder), cache, at if first_at is None else first_at, at))
+        self._pass_on()
+
+    def _pass_on(self) -> None:
+        for peer in self._peers.values():
+            peer.due.set()
+
+    def _tally(self, tally: Tally) -> None:
+        if self._tallies.add(tally, self._number + 1):
+            self._number += 1
+            self._grown.set()
+
     def _next_time(self) -> float:
         return max(self._clock.now().timestamp(), self._latest + _TICK)
 
@@ -149,15 +204,16 @@ class Receipts:
             self._order = list(self._known.values())
 
     def _sweep(self) -> None:
-        """Drop the receipts of expired leaves, and those above the limit. All receipts of a leaf go together."""
+        """Drop the receipts of expired leaves, and those above the limit."""
         now, kept = self._clock.now().timestamp(), self._most * 3 // 4
-        indexes = sorted([each.index for _, each in self._known.values() if each.not_after > now])
-        if len(indexes) > kept:
-            self._floor = max(self._floor, indexes[-kept - 1])
-        for key in [
-            key for key, (_, each) in self._known.items() if each.not_after <= now or each.index <= self._floor
-        ]:
+        for key in [key for key, (_, each) in self._known.items() if each.not_after <= now]:
             del self._known[key]
+        if len(self._known) > kept:
+            gone, floor = evicted((each for _, each in self._known.values()), kept)
+            self._floor = max(self._floor, floor)
+            for each in gone:
+                del self._known[each.serial, each.holder]
+        self._tallies.expire(int(now))
         self._order = list(self._known.values())
         self._sweep_above = min(self._most, 2 * len(self._known) + PAGE)
 
@@ -205,6 +261,9 @@ class Receipts:
     def _page(self, peer: _Peer) -> ReceiptPage:
         first = bisect_right(self._order, peer.sent, key=itemgetter(0))
         news, more = self._order[first : first + PAGE], first + PAGE < len(self._order)
+        has_tallies = not more and self._log.state.level >= TALLIES_LEVEL  # never before the receipts that they count
+        if has_tallies:
+            peer.offered = self._number
         return ReceiptPage(
             process=self._process,
             after=peer.sent,
@@ -214,12 +273,14 @@ class Receipts:
             received=(peer.process, peer.received),
             floor=self._floor,
             restore=self._latest_restore(),
+            tallies=tuple(self._tallies.after(peer.tallied)) if has_tallies else UNSET,
         )
 
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
         if page.process != peer.process:
             peer.process, peer.received = page.process, 0
         peer.sent = page.received[1] if page.received[0] == self._process else 0
+        peer.tallied = peer.sent if peer.sent == peer.offered else min(peer.tallied, peer.sent)
         self._floor = max(self._floor, page.floor)
         self._restore = max(self._restore, page.restore, key=lambda each: (each[0], -each[1]))
         if page.after > peer.received:  # meant for the process before a restart
@@ -228,9 +289,12 @@ class Receipts:
         now = self._clock.now().timestamp()
         for each in page.receipts:
             known = self._known.get((each.serial, each.holder))
-            if (known is None or known[1].at < each.at) and each.index > self._floor and each.not_after > now:
+            if (known is None or known[1].at < each.at) and each.not_after > now:
                 service, root_id, holder = intern(each.service), intern(each.root_id), intern(each.holder)
                 self._add(replace(each, service=service, root_id=root_id, holder=holder))
+        for tally in page.tallies or ():
+            if (tally.hour + 1) * HOUR > now:
+                self._tally(tally)
 
 
 def _occasions(state: CAState, leadership: Leadership) -> object:

@@ -2,8 +2,22 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from caserver.operations.request import PEER_TIMEOUT, Answer, Request, operation
 from caserver.state.holders import Receipt
+
+TALLIES_LEVEL = 3
+
+
+class Tally(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The number of leaves for which a process has written the first receipt."""
+
+    process: str
+    root_id: str
+    hour: int  # of expiry
+    leaves: int
+    first: int  # lowest index of these leaves
 
 
 class ReceiptPage(Answer, frozen=True):
@@ -15,8 +29,9 @@ class ReceiptPage(Answer, frozen=True):
     more: bool
     receipts: tuple[Receipt, ...]
     received: tuple[str, int]  # process of the other server, and the number up to which the sender has its receipts
-    floor: int  # receipts of leaves up to this index were evicted
+    floor: int  # leaves up to this index may have lost receipts that a census needs
     restore: tuple[int, int]  # index of the latest restore, and when a server first saw it
+    tallies: tuple[Tally, ...] | msgspec.UnsetType = msgspec.UNSET  # from level 3 on, and only on a last page
 
 
 @operation(None, PEER_TIMEOUT, anywhere=True, level=2)

@@ -77,13 +77,21 @@ class Census(Struct):
         return "; ".join(reasons)
 
     def take(
-        self, state: CAState, receipts: Iterable[Receipt], *, heard: Collection[str], restored_at: int, now: int
+        self,
+        state: CAState,
+        receipts: Iterable[Receipt],
+        *,
+        heard: Collection[str],
+        restored_at: int,
+        now: int,
+        complete: Collection[str] = (),
     ) -> Iterator[None]:
         """Fill an empty census; yields after every few milliseconds of work.
 
         ``heard`` are the processes whose receipts are all there. The latest restore was not after ``restored_at``.
+        ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
         """
-        active = {root.id for root in state.roots if root.active}
+        active: set[str] = {root.id for root in state.roots if root.active}
         accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         latest = dict[tuple[str, str], Receipt]()
         arrived = dict[tuple[str, str], float]()  # first receipt under the active root
@@ -106,16 +114,18 @@ class Census(Struct):
                 found.setdefault(each.service, {})[_named(state, each.holder)] = each.batch
             if done % _AT_ONCE == 0:
                 yield
-        yield from self._compare(state, accounted, now)
+        yield from self._compare(state, accounted, active.union(complete), now)
         self.unlisted |= {
             root.id: "leaves of Consul, or from after the restored backup, are not in the ledger"
             for root in state.roots
             if not root.active and root.create_index <= state.restored_index and now < restored_at + root.leaf_ttl_max
         }
 
-    def _compare(self, state: CAState, accounted: Counter[tuple[int, str]], now: int) -> Iterator[None]:
+    def _compare(
+        self, state: CAState, accounted: Counter[tuple[int, str]], skipped: set[str], now: int
+    ) -> Iterator[None]:
         """Find the leaves under former roots that lack receipts, or are missing in the ledger."""
-        missing = {root.id: Counter(dict(root.live_by_hour)) for root in state.roots if not root.active}
+        missing = {root.id: Counter(dict(root.live_by_hour)) for root in state.roots if root.id not in skipped}
         batches = (batch for within in state.ledger.hours.values() for batch in within.batches.values())
         for done, batch in enumerate(batches, 1):
             if batch.root_id in missing:

@@ -30,10 +30,6 @@ from caserver.state.model import (
 )
 from caserver.state.request_ids import last_forgettable
 
-RENEW_WINDOW_MIN = 30.0  # seconds; Consul spreads renewals after a rotation over this time
-RENEW_SHARE = 0.5  # of the signing limit; the rest is for the requests of clients
-SIGNED_MAX = 500.0  # leaves per second that any leader can sign, whatever the limit allows
-_SERVERS_MAX = 5  # each caches a leaf of its own for a service
 RENEW_PAUSE_MIN = 5.0  # seconds between two renewals of a leaf
 EXPIRED_KEPT = 60  # seconds; tokens that expire one after the other are removed together
 EXPIRED_AT_ONCE = 1000  # tokens; the thread of Raft does nothing else while it removes them
@@ -226,25 +222,6 @@ def unexpired(ledger: Ledger, now: int) -> Iterator[LeafBatch]:
     """Yield the batches whose leaves have not expired, in any order."""
     for within in ledger.hours.values():
         yield from (batch for batch in within.batches.values() if batch.not_after > now)
-
-
-def reissued_leaves(state: CAState) -> int:
-    """Return how many leaves a rotation replaces. They move from root to root, so the fullest root tells their number."""
-    return max((root.live_leaves for root in state.roots), default=0)
-
-
-def renew_window(state: CAState, services: int) -> float:
-    """Return the seconds over which the servers renew the leaves of so many services after a rotation.
-
-    Each server renews those in its cache, at random points of the window.
-    """
-    limit = state.configuration.stored.effective.csr_max_per_second if state.configuration else 0.0
-    return reissue_time(min(reissued_leaves(state), _SERVERS_MAX * services), limit)
-
-
-def reissue_time(leaves: int, limit: float) -> float:
-    """Return the seconds in which leaves are replaced with ``RENEW_SHARE`` of the signing limit; 0 means no limit."""
-    return max(RENEW_WINDOW_MIN, leaves / (RENEW_SHARE * min(limit or SIGNED_MAX, SIGNED_MAX)))
 
 
 def renew_at(not_before: int, not_after: int, jitter: float, *, now: float, chain_ends: int | None = None) -> float:

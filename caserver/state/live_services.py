@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from operator import attrgetter
 
@@ -30,6 +31,7 @@ class LiveServices:
 
     def __init__(self) -> None:
         self.by_name: dict[str, ServiceLeaves] = {}
+        self.unsigned = Counter[str]()  # leaves in the ledger that the provider has not signed, by root ID
         self._hours: Map[int, LedgerHour] = Map()
         self._restored_index = Index(0)
         self._unsigned: list[Place] = []
@@ -42,6 +44,7 @@ class LiveServices:
         hours = state.ledger.hours
         if self._restored_index != state.restored_index or not _has_only_grown(self._hours, hours):
             self.by_name, self._hours, self._unsigned = {}, Map(), []
+            self.unsigned.clear()
         self._count_signed(hours, now)
         batches = list[LeafBatch]()
         for batch in self._new_batches(hours):
@@ -68,6 +71,7 @@ class LiveServices:
                 if batch is None:  # a pruned root leaves a gap
                     continue
                 if None in batch.serials:
+                    self.unsigned[batch.root_id] += batch.serials.count(None)
                     self._unsigned += [(hour, number, at) for at, serial in enumerate(batch.serials) if serial is None]
                 yield batch
 
@@ -77,6 +81,7 @@ class LiveServices:
         for hour, number, position in places:
             batch = hours[hour].batches[number]
             if batch.serials[position] is not None:
+                self.unsigned[batch.root_id] -= 1
                 self._count(batch.services[position], batch)
             elif now - batch.issued_at < _SERIAL_WITHIN:
                 self._unsigned.append((hour, number, position))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec import Struct
 
 from caserver.state.holders import Census
-from caserver.state.lifecycle import renew_at, renew_window, with_plausible_times
+from caserver.state.lifecycle import renew_at, with_plausible_times
 from caserver.state.model import CARoot, CAState, LeafBatch
 
 _POINTS = 40  # of the past
@@ -32,8 +32,8 @@ class Progress(Struct, frozen=True):
     points: tuple[Point, ...]  # those after now are expected
 
 
-def progress(state: CAState, services: Iterable[str], census: Census, now: int) -> Progress | None:
-    """Return the progress of the latest rotation.
+def progress(state: CAState, services: Iterable[str], census: Census, now: int, window: float) -> Progress | None:
+    """Return the progress of the latest rotation, whose reissue takes ``window`` seconds.
 
     None after the last leaf under a former root has expired: from then on, no service depends on such a root. Until the
     window for the reissue ends, the servers replace the leaves that they hold. Then only services are left that renew
@@ -50,7 +50,7 @@ def progress(state: CAState, services: Iterable[str], census: Census, now: int) 
     past = [(max(began, at), count) for at, count in _sampled(moved, _POINTS)]
     expected = list[Point]()
     if len(moved) < len(found):
-        window_ends = began + int(renew_window(state, len(found)))
+        window_ends = began + int(window)
         if now < window_ends:
             expected = [(window_ends, len(found))]
         else:

@@ -147,7 +147,8 @@ def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
     holder = call.holder(node)
 
     def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
-        node.receipts.note(cached.leaf, holder if is_sent else "", cached=True)
+        if is_sent:
+            node.receipts.note(cached.leaf, holder, cached=True)
 
     headers = _cache_headers(hit=cached.hit, age=cached.age) | {"X-Consul-Index": str(cached.index)}
     headers |= renew_after(cached.renew_after + _RENEWAL)

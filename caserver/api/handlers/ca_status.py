@@ -5,6 +5,7 @@ Any server answers from its own state, and from the receipts of all servers that
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
@@ -55,15 +56,15 @@ class RootStatus(Document, frozen=True):
     chain_ends_at: Annotated[datetime | None, Meta(description="When the chain below an external root expires.")]
 
     @classmethod
-    def of(cls, state: CAState, root: CARoot, kept: int | None, now: int) -> RootStatus:
-        """Build the document of one root."""
+    def of(cls, state: CAState, root: CARoot, kept: int | None, now: int, unsigned: int) -> RootStatus:
+        """Build the document of one root; its provider has not signed ``unsigned`` of the recorded leaves."""
         return cls(
             id=root.id,
             active=root.active,
             provider=root.provider,
             issuer=describe(root.pem).issuer,
             not_after=instant(root.not_after),
-            live_leaves=root.live_leaves,
+            live_leaves=root.live_leaves - unsigned,
             last_leaf_expires_at=instant(root.leaf_not_after_max) if root.leaf_not_after_max else None,
             distrusted_at=None if root.distrusted_at is None else instant(root.distrusted_at),
             removed_at=None if kept is None else instant(kept),
@@ -206,8 +207,13 @@ class LiveLeaves(Document, frozen=True):
     unknown: Doubt
 
 
-async def _survey(node: NodeView, *, always: bool = False) -> tuple[CAState, dict[str, ServiceLeaves], Census]:
-    """Return the present state, its services and its census. They are valid until the caller awaits something."""
+async def _survey(
+    node: NodeView, *, always: bool = False
+) -> tuple[CAState, dict[str, ServiceLeaves], Census, Counter[str]]:
+    """Return the present state, its services, its census, and the number of unsigned leaves under each root.
+
+    They are valid until the caller awaits something.
+    """
     while True:
         before = node.log.state
         census = await node.receipts.census(before, always=always)
@@ -216,7 +222,7 @@ async def _survey(node: NodeView, *, always: bool = False) -> tuple[CAState, dic
             break
     unlisted = (census.behind.keys() | census.unknown.keys()) - services.by_name.keys()  # as after a restore
     others = {name: ServiceLeaves(len(old := census.old_leaves(name)), old[0]) for name in unlisted}
-    return state, services.by_name | others, census
+    return state, services.by_name | others, census, services.unsigned
 
 
 def _is_truncated(state: CAState) -> bool:
@@ -246,9 +252,11 @@ async def _news(node: NodeView, call: Call) -> None:
     await refresh(node, options)
 
 
-def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], census: Census) -> CAStatus:
+def _status(
+    node: NodeView, state: CAState, services: dict[str, ServiceLeaves], census: Census, unsigned: Counter[str]
+) -> CAStatus:
     leadership, now = node.log.leadership, epoch_seconds(node.clock)
-    found, listed = progress(state, services, census, now), listed_until(state, now)
+    found, listed = progress(state, services, census, now, node.receipts.window(state)), listed_until(state, now)
     roots = sorted(state.roots, key=lambda each: not each.active)
     return CAStatus(
         datacenter=node.settings().datacenter,
@@ -257,11 +265,11 @@ def _status(node: NodeView, state: CAState, services: dict[str, ServiceLeaves], 
         revision=release(),
         trust_domain=state.trust_domain or "",
         services=len(services),
-        leaves=sum(root.live_leaves for root in state.roots),
+        leaves=sum(root.live_leaves - unsigned[root.id] for root in state.roots),
         truncated=_is_truncated(state),
         csr_waits=bool(state.pending_key),
         denied_services=tuple(sorted(state.denied)),
-        roots=tuple(RootStatus.of(state, root, listed.get(root.id), now) for root in roots),
+        roots=tuple(RootStatus.of(state, root, listed.get(root.id), now, unsigned[root.id]) for root in roots),
         rotation=None if found is None else RotationStatus.of(state, found, census, leadership, now),
         indexes=Indexes(roots=state.roots_index, leaves=state.leaves_index),
     )
@@ -275,7 +283,7 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     offset, limit = call.options.number("offset", 0), min(call.options.number("limit", 0) or PAGE, PAGE_MAX)
     last = _last_expiry(node, flags.get("expires-within", ""))
     await fresh_state(node, call)
-    state, services, census = await _survey(node, always=root_id == _FORMER)
+    state, services, census, _ = await _survey(node, always=root_id == _FORMER)
     if root_id not in {"", _FORMER} and not any(root.id.startswith(root_id) for root in state.roots):
         raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
     shown = {

@@ -51,7 +51,7 @@ from caserver.operations.ca import (
 )
 from caserver.operations.request import Failure
 from caserver.pki.certificates import load_certificate
-from caserver.state.lifecycle import reissued_leaves, renew_at, renew_window, roots_index
+from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
 from caserver.state.model import BarredRoot, CAState
 from caserver.state.removals import REMOVALS_LEVEL, removals_of
@@ -143,7 +143,6 @@ def https_servers(node: NodeView) -> tuple[str, ...]:
 
 def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
     """Return the headers for clients that have their own keys certified."""
-    window = renew_window(state, reissued_leaves(state))  # there are no more services than leaves
     domains = () if state.configuration is None else state.configuration.stored.effective.leaf_domains
     past = {
         "X-Caserver-Withdrawn": _fingerprints(removals_of(state).roots),
@@ -151,7 +150,7 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
     }
     return {
         "X-Caserver-Datacenter": node.settings().datacenter,
-        "X-Caserver-Reissue-Window": str(math.ceil(window)),
+        "X-Caserver-Reissue-Window": str(math.ceil(node.receipts.window(state))),
         "X-Caserver-Leaf-Domains": ",".join(domains),
         "X-Caserver-Level": str(state.level),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),

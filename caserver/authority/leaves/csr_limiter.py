@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 
 from caserver.authority.leaves.places import Places
+from caserver.authority.leaves.runaways import Runaways
 from caserver.environment import Clock
 from caserver.errors import RateLimited
 from caserver.state.model import Effective
@@ -71,6 +72,7 @@ class CSRLimiter:
         self.backlogs = Backlogs()
         self._drained_at = clock.monotonic()
         self._in_progress = Places()
+        self.runaways = Runaways()
 
     @property
     def in_progress(self) -> int:
@@ -82,7 +84,9 @@ class CSRLimiter:
         if effective.csr_max_per_second > 0:
             self._take(caller, effective.csr_max_per_second)
         elif effective.csr_max_concurrent > 0 and self._in_progress.refuses(caller, effective.csr_max_concurrent):
+            self.runaways.refused(caller, self._clock.monotonic())
             raise RateLimited("Rate limit reached, try again later")
+        self.runaways.admitted(caller)
         self._in_progress.enter(caller)
 
     def release(self, caller: str) -> None:
@@ -104,5 +108,6 @@ class CSRLimiter:
         allowed = min(burst, 2 * burst - self.backlogs.total)
         excess = self.backlogs.of(caller) + 1.0 - allowed
         if excess > 0:
+            self.runaways.refused(caller, now)
             raise RateLimited("Rate limit reached, try again later", retry_after=excess * len(self.backlogs) / rate)
         self.backlogs.add(caller)

@@ -105,9 +105,9 @@ class Issuance:
         clock: Clock,
         entropy: Entropy,
         datacenter: str,
-        report_failure: Callable[[], None],
+        report_failure: Callable[[LeafBatch], None],
     ) -> None:
-        """``report_failure`` is called if an external provider did not sign."""
+        """``report_failure`` is called for each leaf of a batch that an external provider did not sign."""
         self._log = log
         self._keys = keys
         self._checks = checks
@@ -116,6 +116,7 @@ class Issuance:
         self._datacenter = datacenter
         self._report_failure = report_failure
         self._limiter = CSRLimiter(clock)
+        self.runaways = self._limiter.runaways
         self._recorder = SerialRecorder(log, clock)
         self._checking = asyncio.Lock()  # only one long list of CSRs is checked at a time
         self._waiting: deque[_Request] = deque()
@@ -396,7 +397,7 @@ class Issuance:
             now = epoch_seconds(self._clock)
             leaf = check_external_leaf(signed.pem, order, issuer.pem, now=now)
         except Exception:
-            self._report_failure()
+            self._report_failure(batch)
             raise
         self._recorder.add((batch.not_after // HOUR, recorded.number, place), leaf.serial)
         if (refusal := denial(self._log.state, batch.services[place])) is not None:

@@ -32,6 +32,7 @@ from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, linked_roots, rotation_at
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Index
+from caserver.state.reissue import reissue_time
 from caserver.state.settings import changes
 from caserver.text.fields import Fault, fault_text
 
@@ -53,11 +54,11 @@ class PlannedChange(Struct, frozen=True):
 
 
 def plan_change(
-    state: CAState, intent: Intent, *, stored: CAConfiguration, inspection: Inspection, now: int
+    state: CAState, intent: Intent, *, stored: CAConfiguration, inspection: Inspection, now: int, leaves: int = 0
 ) -> PlannedChange:
     """Plan the change from the configuration ``stored`` to ``intent``, for which the provider found ``inspection``.
 
-    InvalidConfig if the root in force does not allow it.
+    ``leaves`` is how many a rotation replaces. InvalidConfig if the root in force does not allow the change.
     """
     active, wanted = state.active_root, intent.configuration
     effect, reason = _effect(active, wanted, stored, inspection)
@@ -76,9 +77,10 @@ def plan_change(
         wanted = intent.configuration
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
-    rotation = expected_root_change(state, wanted, inspection, now) if effect is Effect.ROTATE else None
+    rotation = expected_root_change(state, wanted, inspection, now, leaves) if effect is Effect.ROTATE else None
     changed, distrusted = changes(stored, wanted), state.root(intent.distrusts)
     next_rotation = rotation_at(with_effective(state, wanted), now) if effect is Effect.STORE else None
+    window = int(reissue_time(leaves, wanted.effective.csr_max_per_second))
     plan = Plan(
         effect=effect,
         modify_index=index,
@@ -92,9 +94,9 @@ def plan_change(
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
-        steps=steps(effect, state, wanted, inspection, rotation, now, distrusted=distrusted),
+        steps=steps(effect, state, wanted, inspection, rotation, now, window=window, distrusted=distrusted),
         effects=(
-            *effects(state, changed, wanted, next_rotation, now),
+            *effects(changed, wanted, next_rotation, now, window=window),
             *(_RESTARTS if rotation and active else ()),
             *(chain_effect(inspection) if is_new else ()),
         ),

@@ -12,7 +12,6 @@ from caserver.pki.dns_names import template_of
 from caserver.providers.ports import Inspection
 from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
-from caserver.state.lifecycle import reissue_time, reissued_leaves
 from caserver.state.model import CARoot, CAState, Effective
 from caserver.state.settings import SettingChange, short_duration
 
@@ -21,7 +20,7 @@ _PROVE_NEW = "Prove by TLS handshakes in memory that proxies with the new root a
 
 
 def effects(
-    state: CAState, changed: Collection[SettingChange], wanted: CAConfiguration, next_rotation: int | None, now: int
+    changed: Collection[SettingChange], wanted: CAConfiguration, next_rotation: int | None, now: int, *, window: int
 ) -> tuple[str, ...]:
     """Say what the changed settings do, or that they do nothing; ``next_rotation`` is that of ``AutoRotate``, if known."""
     effective, direct = wanted.effective, not wanted.settings.has_intermediate
@@ -31,7 +30,7 @@ def effects(
         "CSRMaxPerSecond": f"At most {limit:g} leaves are signed each second." if limit else "Signing has no limit.",
         "CSRMaxConcurrent": "CSRMaxConcurrent has no effect while CSRMaxPerSecond is above 0." if limit else "",
         "IntermediateCertTTL": "IntermediateCertTTL has no effect: the root signs leaves itself." if direct else "",
-        "LeafDNSNames": _names(state, effective),
+        "LeafDNSNames": _names(effective, window),
         "RootCertTTL": "RootCertTTL applies to the next generated root.",
         "AutoRotate": _rotations(wanted, next_rotation, now),
         "RotationPeriod": _rotations(wanted, next_rotation, now)
@@ -45,14 +44,9 @@ def effects(
     return tuple(dict.fromkeys(text for each in changed if (text := texts.get(each.key))))
 
 
-def _names(state: CAState, wanted: Effective) -> str:
+def _names(wanted: Effective, window: int) -> str:
     names = ", ".join(map(template_of, wanted.leaf_domains))
-    return f"Leaves {f'get the DNS names {names}' if names else 'lose their DNS names'} within {_seconds(state, wanted)} s."
-
-
-def _seconds(state: CAState, wanted: Effective) -> int:
-    """Return how long it takes to reissue all leaves."""
-    return int(reissue_time(reissued_leaves(state), wanted.csr_max_per_second))
+    return f"Leaves {f'get the DNS names {names}' if names else 'lose their DNS names'} within {window} s."
 
 
 def _rotations(wanted: CAConfiguration, next_rotation: int | None, now: int) -> str:
@@ -76,16 +70,17 @@ def steps(
     rotation: RootChange | None,
     now: int,
     *,
+    window: int,
     distrusted: CARoot | None = None,
 ) -> tuple[str, ...]:
-    """List what the leader does, in this order."""
+    """List what the leader does, in this order; ``window`` is the seconds for the reissue of all leaves."""
     if effect is Effect.STORE:
-        return "Store the settings.", *_reissue_step(state, wanted.effective)
+        return "Store the settings.", *_reissue_step(state, wanted.effective, window)
     if effect is Effect.RENEW and not wanted.settings.has_intermediate:
         return (
             _PROVE,
             "Use the new certificate for all leaves from then on.",
-            f"Reissue all leaves within {_seconds(state, wanted.effective)} s.",
+            f"Reissue all leaves within {window} s.",
             "Erase the former key on all servers, if it is another one.",
         )
     if effect is Effect.RENEW:
@@ -108,11 +103,11 @@ def chain_effect(inspection: Inspection) -> Iterator[str]:
         yield f"The intermediate is {describe(inspection.chain[0]).subject}, until {until}."
 
 
-def _reissue_step(state: CAState, wanted: Effective) -> tuple[str, ...]:
+def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[str, ...]:
     """Return the step that other DNS names need."""
     if state.configuration is None or state.configuration.stored.effective.leaf_domains == wanted.leaf_domains:
         return ()
-    return (f"Reissue all leaves within {_seconds(state, wanted)} s.",)
+    return (f"Reissue all leaves within {window} s.",)
 
 
 def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:

@@ -31,13 +31,11 @@ from caserver.state.lifecycle import (
     kept_until,
     linked_roots,
     listed_until,
-    reissue_time,
-    reissued_leaves,
-    renew_window,
     with_plausible_times,
 )
 from caserver.state.links import NewChains, anchors_until, carried_during, in_one_path, link_ttl, oldest_first
 from caserver.state.model import CARoot, CAState
+from caserver.state.reissue import reissue_time, renew_window
 
 
 def cross_signs(active: CARoot | None, root_id: str | None, wanted: CAConfiguration, now: int) -> bool:
@@ -75,7 +73,9 @@ def cross_signed_until(state: CAState, active: CARoot, wanted: CAConfiguration, 
     return min(now + link_ttl(leaf_ttl), usable_until(active))
 
 
-def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> RootChange:
+def expected_root_change(
+    state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int, leaves: int
+) -> RootChange:
     """Forecast the rotation to the root of ``wanted``, for which the provider found ``inspection``."""
     at, active, root_pem = datetime.fromtimestamp(now, UTC), state.active_root, inspection.root_pem
     crossed = cross_signs(active, inspection.root_id, wanted, now)
@@ -86,7 +86,7 @@ def expected_root_change(state: CAState, wanted: CAConfiguration, inspection: In
     carried = new_links(state, root_pem, first, old_signer, now)
     cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in carried]
-    signer, leaves = root_key, reissued_leaves(state)
+    signer = root_key
     if inspection.chain:
         signer = key_info(load_certificate(inspection.chain[0]).public_key())
         sizes += map(der_bytes, inspection.chain)
@@ -124,12 +124,12 @@ def _removed_at(
     return max(kept, anchors_until(state, active), min(linked, *ends))
 
 
-def completed_root_change(state: CAState, planned: RootChange | None, now: int) -> RootChange | None:
+def completed_root_change(state: CAState, planned: RootChange | None, now: int, leaves: int) -> RootChange | None:
     """Describe the latest rotation, which led to the active root; without its plan, from the former root with the last epoch."""
     active = state.active_root
     if active is None:
         return None
-    former, leaves = state.former_root, reissued_leaves(state)
+    former = state.former_root
     if planned is not None:
         former = state.root(planned.from_root_id)  # the same root if only its provider changed
     at = datetime.fromtimestamp(now, UTC)

@@ -77,6 +77,7 @@ class Rotation:
         keys: CAKeys,
         preparation: Preparation,
         guard: ClockGuard,
+        reissued: Callable[[CAState], int],
         clock: Clock,
         entropy: Entropy,
     ) -> None:
@@ -85,6 +86,7 @@ class Rotation:
         self._keys = keys
         self._preparation = preparation
         self._guard = guard
+        self._reissued = reissued
         self._clock = clock
         self._entropy = entropy
 
@@ -182,7 +184,8 @@ class Rotation:
                 root_id=active.id, root_pem=active.pem, warnings=(exc.detail,), chain=given_chain(active)
             )
         require_level_for(state, self._log.leadership, wanted, inspection.chain)
-        planned = plan_change(state, intent, stored=stored, inspection=inspection, now=epoch_seconds(self._clock))
+        now, leaves = epoch_seconds(self._clock), self._reissued(state)
+        planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves)
         if planned.plan.rotated and cross_signs(active, inspection.root_id, wanted, epoch_seconds(self._clock)):
             await self._require_signer(state, stored)
         return planned
@@ -249,7 +252,7 @@ class Rotation:
             plan,
             index=index,
             modify_index=state.configuration_index,
-            rotation=completed_root_change(state, plan.rotation, epoch_seconds(self._clock))
+            rotation=completed_root_change(state, plan.rotation, epoch_seconds(self._clock), self._reissued(state))
             if plan.effect is Effect.ROTATE
             else None,
         )

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from caserver.acl.permissions import Caller, Permission
 from caserver.errors import CaserverError, PermissionDenied
 from caserver.internode.keyring import Sealed
-from caserver.node.inventory import Inventory
 from caserver.node.leaf_cache import CachedLeaf, LeafCache
 from caserver.node.leaf_requests import LeafRequests
 from caserver.node.overload import BURST, FULL, Overload
@@ -146,10 +145,16 @@ class FakeGate:
 async def _record_nothing(_caller: Caller, _leaf: IssuedLeaf) -> None: ...
 
 
+def new_receipts(log: object, clock: ManualClock) -> Receipts:
+    """Return receipts that are passed to no other server."""
+    return Receipts(cast("Any", log), leader=lambda: cast("Any", None), clock=clock, entropy=SeededEntropy())
+
+
 def new_cache(log: object, leader: object, clock: ManualClock, *, seed: int = 1, **options: Any) -> LeafCache:
     """Return a leaf cache that is not running yet."""
     defaults: dict[str, Any] = {
         "gate": FakeGate(),
+        "receipts": new_receipts(log, clock),
         "max_entries": 1000,
         "clock_fault": lambda: None,
         "delivering": _record_nothing,
@@ -167,8 +172,6 @@ def new_cache(log: object, leader: object, clock: ManualClock, *, seed: int = 1,
     return LeafCache(
         cast("Any", log),
         requests,
-        receipts=Receipts(cast("Any", log), leader=lambda: cast("Any", None), clock=clock, entropy=SeededEntropy()),
-        inventory=Inventory(cast("Any", log), clock),
         clock=clock,
         entropy=SeededEntropy(seed),
         datacenter="dc1",

@@ -9,7 +9,7 @@ import pytest
 from caserver.acl.permissions import Caller
 from caserver.errors import PermissionDenied, RateLimited, Unavailable
 from caserver.node.leaf_cache import RENEWALS_MAX
-from caserver.state.lifecycle import renew_window
+from caserver.state.reissue import renew_window
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.leaf_rig import Rig, running

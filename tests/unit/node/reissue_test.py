@@ -8,18 +8,17 @@ from typing import Any
 
 import pytest
 from cryptography.x509 import DNSName, SubjectAlternativeName
-from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.authority.leaves.csr_limiter import CSRLimiter
+from caserver.node.leaf_cache import LeafCache
 from caserver.operations.ca import LeavesSigned
 from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.certificates import extension, load_certificate
-from caserver.state.lifecycle import RENEW_WINDOW_MIN, renew_window
-from caserver.state.model import CAState, Effective
-from tests.testkit.builders.states import applied, initialized, issue
+from caserver.state.model import Effective
+from caserver.state.reissue import RENEW_WINDOW_MIN, reissue_time
 from tests.testkit.doubles.fakes import ManualClock, settle
-from tests.testkit.rigs.leaf_rig import new_cache
+from tests.testkit.rigs.leaf_rig import new_cache, new_receipts
 from tests.testkit.rigs.nodes import Node, leading_node, split_chain
 from tests.testkit.seeds import seeded
 
@@ -27,22 +26,12 @@ AWAY = 10  # seconds without a leader
 CLIENTS = 0.4  # share of the signing limit that clients use meanwhile
 
 
-def mesh(services: int, servers: int, rate: float) -> CAState:
-    """Return the state of a mesh in which each server has cached a leaf for each service."""
-    state = initialized()
-    names = [f"s{number}" for number in range(services)]
-    state = applied(state, *(issue(state, *names) for _ in range(servers)))
-    assert state.configuration is not None
-    changed = replace(state.configuration.stored, effective=Effective(csr_max_per_second=rate))
-    return replace(state, configuration=replace(state.configuration, stored=changed))
-
-
 @pytest.mark.parametrize("one_token", [False, True], ids=["a token for each service", "one token for all"])
 @pytest.mark.parametrize(("services", "servers", "rate"), [(2000, 3, 50.0), (2000, 5, 50.0), (9000, 3, 350.0)])
 def test_renewals_after_a_rotation_leave_room_for_clients(
     services: int, servers: int, rate: float, *, one_token: bool
 ) -> None:
-    window = renew_window(mesh(services, servers, rate), services)
+    window = reissue_time(services * servers, rate)
     chance = random.Random(seeded(1))
     renewals = [(chance.uniform(0.0, window), f"s{number % services}") for number in range(services * servers)]
     requests = [(chance.uniform(0.0, window), "client") for _ in range(int(CLIENTS * rate * window))]
@@ -53,9 +42,10 @@ def test_renewals_after_a_rotation_leave_room_for_clients(
         limiter.admit("all" if one_token else caller, effective)  # raises RateLimited if the client had to wait
 
 
-def test_many_leaves_for_few_services_do_not_delay_the_renewals() -> None:
-    state = initialized()
-    assert renew_window(applied(state, issue(state, *["job"] * 50_000)), 1) == 30.0
+async def read_twice(cache: LeafCache, services: list[str]) -> None:
+    """Read as one client that polls these services."""
+    for _ in range(2):
+        await asyncio.gather(*(cache.leaf(Caller(), service) for service in services))
 
 
 class Leader:
@@ -78,15 +68,16 @@ class Leader:
 async def test_three_servers_move_their_leaves_without_a_refusal_although_the_leader_changes() -> None:
     services = [f"s{number}" for number in range(400)]
     async with leading_node() as node, asyncio.TaskGroup() as group:
-        leader = Leader(node)
-        caches = [new_cache(node.log, leader, node.clock, seed=seed) for seed in range(3)]
+        leader, receipts = Leader(node), new_receipts(node.log, node.clock)
+        node.log.links = {"n2": True, "n3": True}
+        caches = [new_cache(node.log, leader, node.clock, seed=seed, receipts=receipts) for seed in range(3)]
         runs = [group.create_task(cache.run()) for cache in caches]
         for cache in caches:
-            await asyncio.gather(*(cache.leaf(Caller(), service) for service in services))
+            await read_twice(cache, services)
         await node.configure({"PrivateKeyBits": 384, "CSRMaxPerSecond": 50})
         new = node.state.active_root
         assert new is not None
-        window = renew_window(node.state, len(services))
+        window = receipts.window(node.state)
         for second in range(int(window) + 2 * AWAY):
             if second == AWAY:
                 leader.is_there.clear()
@@ -121,9 +112,12 @@ async def test_other_dns_names_reach_the_leaves_in_a_cache() -> None:
 async def test_a_server_with_few_leaves_takes_as_long_as_the_others() -> None:
     services = [f"s{number}" for number in range(400)]
     async with leading_node() as node, asyncio.TaskGroup() as group:
-        full, nearly_empty = (new_cache(node.log, Leader(node), node.clock, seed=seed) for seed in range(2))
+        receipts, node.log.links = new_receipts(node.log, node.clock), {"n2": True}
+        full, nearly_empty = (
+            new_cache(node.log, Leader(node), node.clock, seed=seed, receipts=receipts) for seed in range(2)
+        )
         runs = [group.create_task(cache.run()) for cache in (full, nearly_empty)]
-        await asyncio.gather(*(full.leaf(Caller(), service) for service in services))
+        await read_twice(full, services)
         await asyncio.gather(*(nearly_empty.leaf(Caller(), service) for service in services[:20]))
         await node.configure({"PrivateKeyBits": 384, "CSRMaxPerSecond": 10})
         await settle()

@@ -19,11 +19,11 @@ from caserver.state.lifecycle import (
     may_prune,
     next_due,
     renew_at,
-    renew_window,
     roots_index,
     rotation_at,
 )
 from caserver.state.model import HOUR, REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, Effective, Index, RequestRecord
+from caserver.state.reissue import renew_window
 from tests.testkit.builders.states import (
     DAY,
     NOW,
@@ -163,17 +163,14 @@ def test_after_the_returned_wait_something_is_due_or_the_state_is_idle(advance: 
 
 
 def test_renewals_are_spread_according_to_the_csr_limit():
-    names = [f"s{n}" for n in range(200)]
     state = initialized()
-    state = applied(state, issue(state, *names), issue(state, "s1", "s2"))
 
     def limited(rate: float) -> CAState:
         assert state.configuration is not None
         changed = replace(state.configuration.stored, effective=Effective(csr_max_per_second=rate))
         return replace(state, configuration=replace(state.configuration, stored=changed))
 
-    assert renew_window(limited(2.0), 200) == 202.0  # half the limit
-    assert renew_window(limited(2.0), 40) == 200.0  # at most one leaf on each of 5 servers
+    assert renew_window(limited(2.0), 200) == 200.0  # half the limit
     assert renew_window(limited(50.0), 200) == 30.0
     assert renew_window(limited(0.0), 200) == 30.0
     assert renew_window(CAState(), 0) == 30.0

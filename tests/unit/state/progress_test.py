@@ -6,9 +6,10 @@ from msgspec.structs import replace
 
 from caserver.state.holders import Census, Receipt
 from caserver.state.ledger import leaves
-from caserver.state.lifecycle import RENEW_WINDOW_MIN, kept_because, kept_until
+from caserver.state.lifecycle import kept_because, kept_until
 from caserver.state.model import HOUR, CAState
 from caserver.state.progress import Progress, progress
+from caserver.state.reissue import RENEW_WINDOW_MIN
 from tests.testkit.builders.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
 
 OLD, NEW, NEWEST = ROOT_IDS
@@ -26,7 +27,7 @@ def found(state: CAState, now: int) -> Progress | None:
             Receipt(leaf.service, 1, batch.root_id, batch.index, batch.not_before, batch.not_after, "a", "", at, at)
         )
     list(census.take(state, receipts, heard=(), restored_at=0, now=now))
-    return progress(state, {each.service for each in receipts}, census, now)
+    return progress(state, {each.service for each in receipts}, census, now, RENEW_WINDOW_MIN)
 
 
 def rotating(*moved: tuple[str, int]) -> CAState:

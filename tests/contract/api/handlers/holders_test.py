@@ -219,13 +219,14 @@ async def test_a_new_process_gets_all_receipts_and_evicted_ones_are_unknown():
             issue(world, *(f"{name}{number}" for number in range(PAGE)))
         await put(world, "rotate")
         await rotation(world)
-        for most, expected in ((4 * PAGE, (3 * PAGE, 0)), (2 * PAGE, (2 * PAGE, PAGE))):
+        for most, at_least in ((4 * PAGE, 3 * PAGE), (2 * PAGE, 3 * PAGE // 2)):
             entropy = SeededEntropy(most)
             started = Receipts(
                 world.log, leader=lambda: world.node.leader, clock=world.clock, entropy=entropy, most=most
             )
             census = await started.census(world.log.state)
-            assert (len(census.behind), len(census.unknown)) == expected
+            assert at_least <= len(census.behind) <= most
+            assert len(census.behind) + len(census.unknown) == 3 * PAGE
 
 
 @pytest.mark.parametrize(("method", "names"), [("", 4), ("platform", 2), ("(host)", 1)])

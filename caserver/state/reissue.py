@@ -1,0 +1,71 @@
+"""How many leaves a rotation replaces, and over how many seconds. Pure functions.
+
+A holder replaces one leaf for each of its services, however many it has got. A cache replaces each of its leaves once,
+however many holders read it. So the count comes from receipts, and a caller in a loop does not raise it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from caserver.state.acl import ACLState
+from caserver.state.holders import Receipt
+from caserver.state.login import HOST_METHOD
+from caserver.state.model import CAState
+
+RENEW_WINDOW_MIN = 30.0  # seconds; Consul spreads renewals after a rotation over this time
+RENEW_SHARE = 0.5  # of the signing limit; the rest is for the requests of clients
+SIGNED_MAX = 500.0  # leaves per second that any leader can sign, whatever the limit allows
+HOLDER_LEAVES_MAX = 100  # that count for one holder; further ones wait for its own share of the signing limit
+SPARE = 0.0  # ``Receipt.first_at`` of a cached leaf that a rotation does not replace; see ``node.leaf_cache``
+_SHARED_FROM = 2  # cluster level at which servers exchange receipts
+
+
+def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int, servers: int, now: int) -> int:
+    """Return how many leaves a rotation replaces. ``tallied`` live leaves are known to have had a receipt.
+
+    Receipts are lost when all servers stop. For leaves without one, the hosts and tokens in the state give an estimate.
+    """
+    held, cached, seen = set[tuple[str, str]](), Counter[str](), 0
+    for each in receipts:
+        seen += not (each.holder and each.cache)  # a cached leaf has a receipt without a holder, too
+        if each.not_after <= now:
+            continue
+        if each.holder and not each.cache:
+            held.add((each.holder, each.service))
+        elif each.cache and not each.holder and each.first_at != SPARE:
+            cached[each.service] += 1
+    # A server that was killed leaves the receipts of its cache behind.
+    known = _capped(Counter(holder for holder, _ in held)) + sum(min(count, servers) for count in cached.values())
+    live = [root.live_leaves for root in state.roots]
+    unknown = sum(live) - max(seen, tallied)
+    if unknown <= 0:
+        return known
+    everywhere = known if state.level >= _SHARED_FROM else known * servers
+    expected = max(everywhere, _registered(state.acl)) + HOLDER_LEAVES_MAX
+    return max(known, min(expected, known + unknown, max(live, default=0)))
+
+
+def _registered(acl: ACLState) -> int:
+    """Return the number of leaves that the joined hosts and the other tokens probably hold."""
+    found = Counter({("", host.id): len(host.services) for host in acl.hosts.values() if host.expires_at is None})
+    for token in acl.tokens.values():
+        if token.auth_method != HOST_METHOD:
+            caller = token.auth_method, token.subject if token.auth_method else token.accessor_id
+            found[caller] += len(token.service_identities) or 1
+    return _capped(found)
+
+
+def _capped(leaves: Counter[str] | Counter[tuple[str, str]]) -> int:
+    return sum(min(count, HOLDER_LEAVES_MAX) for count in leaves.values())
+
+
+def renew_window(state: CAState, leaves: int) -> float:
+    """Return the seconds over which so many leaves are replaced, at the signing limit in force."""
+    return reissue_time(leaves, state.configuration.stored.effective.csr_max_per_second if state.configuration else 0.0)
+
+
+def reissue_time(leaves: int, limit: float) -> float:
+    """Return the seconds in which leaves are replaced with ``RENEW_SHARE`` of the signing limit; 0 means no limit."""
+    return max(RENEW_WINDOW_MIN, leaves / (RENEW_SHARE * min(limit or SIGNED_MAX, SIGNED_MAX)))
