@@ -1,8 +1,8 @@
 """Lines of an audit trail, each connected to the line before it by a MAC.
 
 A line is a JSON object. It begins with its sequence number and ends with its MAC: keyed BLAKE2b over the MAC of the previous
-line and all bytes of this one up to ``,"mac":``. Every file and every start of a server begin with the line ``trail opened``.
-It names the key and repeats the MAC of the previous line, which may be in another file.
+line and all bytes of this one up to ``,"mac":``. Every file, every start and every new key begin with ``trail opened``.
+That line names the key and repeats the MAC of the previous line, which may be in another file.
 """
 
 from __future__ import annotations

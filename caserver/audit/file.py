@@ -31,6 +31,7 @@ class AuditFile:
         """``path`` may be ``stdout``; ``server`` is this server's name."""
         self._path = None if path == STDOUT else Path(path)
         self._server = server
+        self._keyring = keyring
         self._key_id, self._key = next(iter(keyring.audit_keys.items()))
         self._clock = clock
         self._descriptor: int | None = None
@@ -69,6 +70,9 @@ class AuditFile:
         if self._descriptor is None or self._is_rotated(self._descriptor):
             self.close()
             self.open()
+        key_id, key = next(iter(self._keyring.audit_keys.items()))
+        if key_id != self._key_id:
+            self._key_id, self._key, self._unannounced = key_id, key, self._unannounced or b""
         if self._unannounced is not None:
             torn = self._unannounced
             ending = b"\n" if torn and not torn.endswith(b"\n") else b""

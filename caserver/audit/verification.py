@@ -26,6 +26,14 @@ _NO_BRACE = re.compile(rb'"(?>(?:[^"\\]|\\.)*)"?|[^"{}]+')  # braces in strings 
 _NO_MAC = "it has no valid MAC: it was added or changed"
 
 
+class Unchecked(Struct):
+    """Lines of a file, by number, that name a missing key. Anybody can write such lines, so they never count as intact."""
+
+    key_id: str
+    first: int
+    last: int
+
+
 class Part(Struct):
     """One file of a trail."""
 
@@ -38,6 +46,8 @@ class Part(Struct):
     previous: End = field(default_factory=End)
     began: str = ""  # time of the first line
     ended: str = ""
+    missing_key: str | None = None  # of the last line
+    unchecked: list[Unchecked] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)  # harmless, but an operator may want to know
 
@@ -47,6 +57,7 @@ def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, bytes]) -> Part:
     part = Part(name)
     torn = 0  # bytes since the last line with a MAC
     added = 0  # number of the first line among them that no failed write explains
+    previous = 0  # number of the last line with a MAC
     for number, raw in enumerate(lines, 1):
         line = parse(raw.removeprefix(BOM_UTF8).rstrip(b"\r\n"))  # a copy may have passed through Windows
         if line is None:
@@ -58,7 +69,8 @@ def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, bytes]) -> Part:
             part.faults.append(f"line {number}: {fault}")
         elif added:
             part.faults.append(f"line {added}: {_NO_MAC}")
-        torn = added = 0
+        _note_unchecked(part, number, since=previous)
+        torn, added, previous = 0, 0, number
         time = _TIME.match(line.body)
         part.ended = "" if time is None else time[1].decode(errors="replace")
         part.began = part.began or part.ended
@@ -71,6 +83,15 @@ def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, bytes]) -> Part:
     elif torn:
         part.notes.append(f"the last {torn} bytes are an incomplete line: the server is writing it, or was killed")
     return part
+
+
+def _note_unchecked(part: Part, number: int, *, since: int) -> None:
+    if part.missing_key is None:
+        return
+    if part.unchecked and (part.unchecked[-1].key_id, part.unchecked[-1].last) == (part.missing_key, since):
+        part.unchecked[-1].last = number
+    else:
+        part.unchecked.append(Unchecked(part.missing_key, number, number))
 
 
 def _is_torn(raw: bytes, end: End) -> bool:
@@ -96,8 +117,7 @@ def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str 
         elif not after:
             part.notes.append(f"a new chain of {server} begins after sequence number {before.seq}")
             before = End()
-        if key_id not in keys:
-            return f"it was written under key {key_id}, which cluster_secret does not list; add the former secret"
+        part.missing_key = None if key_id in keys else key_id
     elif not part.first:
         return "the beginning of the file is missing"
     part.previous = before
@@ -109,7 +129,7 @@ def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str 
             "another order"
         )
     is_valid = any(mac_of(key, before.mac, line.body) == line.end.mac for key in keys.values())
-    return None if is_valid else f"it was changed (sequence number {line.end.seq})"
+    return None if is_valid or part.missing_key is not None else f"it was changed (sequence number {line.end.seq})"
 
 
 def gaps(parts: Sequence[Part]) -> tuple[list[str], list[str]]:

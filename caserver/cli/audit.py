@@ -16,6 +16,7 @@ from caserver.errors import Corrupt
 if TYPE_CHECKING:
     from caserver.audit.verification import Part
 
+_KEY_SHOWN = 16  # characters of a key ID
 _FAULTS_SHOWN = 20  # of one file
 
 
@@ -41,6 +42,11 @@ def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
         say(f"The last line of {server or 'an unknown server'} has the sequence number {part.end.seq} ({part.ended}).")
     if missing or any(part.faults for part in parts):
         raise CommandFailed("The audit trail was altered, or a part of it is missing.")
+    if any(part.unchecked for part in parts):
+        raise CommandFailed(
+            "The check is incomplete. Write the present and the former secrets into a file, and name it in "
+            "CASERVER_CLUSTER_SECRET_FILE. If the cluster never had such a key, these lines were forged."
+        )
     say(
         "No line was changed, removed or reordered. Lines missing at the end cannot be detected here: compare the last "
         "sequence numbers with the highest values of the metric caserver.audit.sequence in your monitoring."
@@ -77,6 +83,9 @@ def _report(part: Part) -> None:
         say(f"{part.name}: lines {part.first} to {part.end.seq} of {part.server}, {part.began} to {part.ended}")
     for note in part.notes:
         say(f"Note: {part.name}: {note}")
+    for each in part.unchecked[:_FAULTS_SHOWN]:
+        key = each.key_id[:_KEY_SHOWN]
+        complain(f"UNCHECKED: {part.name}: lines {each.first} to {each.last} cannot be checked without key {key}")
     for fault in part.faults[:_FAULTS_SHOWN]:
         complain(f"FAULT: {part.name}: {fault}")
     if len(part.faults) > _FAULTS_SHOWN:
@@ -88,7 +97,7 @@ COMMANDS = (
         words="audit verify",
         usage="[-config-file=FILE] FILE...",
         description="Find added, changed, missing and reordered lines in audit trails. Give all files of a server, rotated and "
-        "compressed (*.gz) ones included, in any order. The exit code is 1 if anything is wrong.\n\nThe command needs the "
+        "compressed (*.gz) ones included, in any order. The exit code is 1 if anything is wrong or unchecked.\n\nThe command needs the "
         "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",
         example="caserver audit verify -config-dir=/etc/caserver/conf.d /var/log/caserver/audit.log*",
         flags=options(*SOURCES[:2]),

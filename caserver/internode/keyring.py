@@ -99,10 +99,11 @@ class Keyring:
     def __init__(self, secrets: Sequence[bytes]) -> None:
         if not secrets:
             raise ValueError("a keyring needs at least one cluster secret")
-        derived = [_derive(secret) for secret in secrets]
-        self._current = derived[0]
-        self._by_id = {each.key_id: each for each in derived}
-        self._all = tuple(derived)
+        self._all = tuple(_derive(secret) for secret in secrets)
+
+    def adopt(self, other: Keyring) -> None:
+        """Take the secrets of ``other``, for every holder of this keyring. Other threads see all old or all new ones."""
+        self._all = other._all
 
     @property
     def key_ids(self) -> tuple[str, ...]:
@@ -126,7 +127,7 @@ class Keyring:
 
     def node_key(self, node: str) -> ec.EllipticCurvePrivateKey:
         """Return the P-256 key for the certificate of one server."""
-        return _p256_key(self._current.node_seed, b"node/" + node.encode())
+        return _p256_key(self._all[0].node_seed, b"node/" + node.encode())
 
     def bootstrap_secrets(self, bootstrap: str) -> tuple[str, ...]:
         """Return the secret of one ACL bootstrap for each cluster secret: 64 hex digits, current first."""
@@ -139,18 +140,18 @@ class Keyring:
 
     def derive(self, content: bytes, length: int) -> bytes:
         """Return secret bytes for ``content``, where all servers need the same ones and cannot draw them."""
-        return _labelled(self._current.content_seed, hashlib.sha256(content).digest(), length)
+        return _labelled(self._all[0].content_seed, hashlib.sha256(content).digest(), length)
 
     def seal(self, plaintext: bytes, *, purpose: str, nonce: bytes) -> Sealed:
         """Encrypt with the current key. ``nonce`` is 12 new random bytes; ``open`` needs the same ``purpose``."""
         if len(nonce) != _NONCE_BYTES:
             raise ValueError("a nonce has 12 bytes")
-        body = self._current.cipher.encrypt(nonce, plaintext, purpose.encode())
-        return Sealed(self._current.key_id + nonce + body)
+        current = self._all[0]
+        return Sealed(current.key_id + nonce + current.cipher.encrypt(nonce, plaintext, purpose.encode()))
 
     def open(self, value: Sealed, *, purpose: str) -> bytes:
         """Decrypt; Corrupt if the key is not configured, or the value was changed or has another purpose."""
-        held = self._by_id.get(bytes(value[:KEY_ID_BYTES]))
+        held = next((each for each in self._all if value.startswith(each.key_id)), None)
         if held is None:
             raise Corrupt(
                 f"a stored secret is sealed with key {sealed_key_id(value)}, which is not among the configured "

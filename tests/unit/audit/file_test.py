@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import gzip
 import json
 import re
@@ -14,6 +15,7 @@ import pytest
 from caserver.audit.chain import record
 from caserver.audit.file import AuditFile
 from caserver.audit.verification import gaps, judge, last_lines
+from caserver.cli import main
 from caserver.config.audit_settings import STDOUT
 from caserver.internode.keyring import Keyring
 from tests.testkit.doubles.fakes import ManualClock
@@ -195,16 +197,27 @@ def test_deleted_oldest_lines_are_a_note(tmp_path: Path) -> None:
     assert last_lines([part])["ca1"].end.seq == 4
 
 
-def test_verification_needs_old_and_new_cluster_secret(tmp_path: Path) -> None:
-    path, both = tmp_path / "audit.log", Keyring([b"n" * 32, b"k" * 32])
-    written(path, "web")
-    file = opened(path, both)
+def test_lines_of_a_former_secret_are_unchecked_and_not_altered(tmp_path, capsys):
+    path, keyring = tmp_path / "audit.log", Keyring([b"k" * 32])
+    old, new = (base64.b64encode(each * 32).decode() for each in (b"k", b"n"))
+    file = opened(path, keyring)
+    write(file, "web", "db")
+    keyring.adopt(Keyring([b"n" * 32, b"k" * 32]))
     write(file, "api")
     file.close()
 
-    assert faults(path, keyring=both) == []
-    assert "line 3: it was written under key" in faults(path)[0]
-    assert faults(path, keyring=Keyring([b"x" * 32]))
+    def verify(*secrets):
+        (tmp_path / "secrets").write_text("\n".join(secrets))
+        code = main(["audit", "verify", str(path)], {"CASERVER_CLUSTER_SECRET_FILE": str(tmp_path / "secrets")})
+        return code, "".join(capsys.readouterr())
+
+    assert verify(new, old)[0] == 0
+    code, said = verify(new)
+    assert (code, f"lines 1 to 3 cannot be checked without key {KEYRING.key_ids[0]}" in said) == (1, True)
+    assert not re.search("FAULT|altered|No line was changed", said)
+
+    path.write_bytes(path.read_bytes().replace(b"api", b"apl"))
+    assert re.search("(?s)lines 1 to 3 cannot.*line 5: it was changed.*altered", verify(new)[1])
 
 
 @pytest.mark.parametrize("room", [0, 1, 150, 200, 330, 420])
@@ -246,8 +259,6 @@ def test_standard_output_gets_a_new_chain_at_every_start(capfdbinary: pytest.Cap
 
 
 def test_the_verify_command_reads_compressed_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    from caserver.cli import main
-
     path, former = tmp_path / "audit.log", tmp_path / "audit.log.1.gz"
     secret = "a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s="
     file = opened(path)
