@@ -53,6 +53,7 @@ from caserver.operations.ca import Expiry, LeavesSigned
 from caserver.operations.request import Answer, Request
 from caserver.providers.ports import Providers
 from caserver.state.configuration import CAConfiguration
+from caserver.state.key_change import KeyHistory
 from caserver.state.lifecycle import status_facts
 from caserver.state.log import Log, Raft
 
@@ -87,6 +88,7 @@ def assemble(
     reload: Callable[[], Awaitable[Reloaded]],
     certificate: Callable[[], Validity | None] = lambda: None,
     https_fault: Callable[[], str] = str,
+    key_history: Callable[[], KeyHistory] = KeyHistory,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
     checker: Checker | None = None,
@@ -237,7 +239,7 @@ def assemble(
         log,
         raft,
         clock=clock,
-        key_ids=keyring.key_ids,
+        keyring=keyring,
         certificate=certificate,
         problems=lambda: (*problems(), *upkeep.problems, *authority.runaways(named=False)),
         expiries=expiries,
@@ -285,6 +287,7 @@ def assemble(
         entropy=entropy,
         node_name=config.node_name,
         https_ca=HttpsCA(keyring),
+        key_history=key_history,
         settings=settings,
         reload=reload,
         ready=health.readiness,

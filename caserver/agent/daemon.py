@@ -33,6 +33,7 @@ from caserver.agent.machine import (
 from caserver.agent.own_secret import keyring_of
 from caserver.agent.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
 from caserver.agent.reloading import Reloading
+from caserver.agent.secret_change import SecretChange
 from caserver.agent.supervision import Supervisor
 from caserver.api.serving.server import ApiServer
 from caserver.config.agent_config import AgentConfig
@@ -138,6 +139,10 @@ class _Agent:
             trail.write("change", operation="RestoreAtStart", **restored)
         log = await start_log(config, stack, keyring=keyring, clock=clock, entropy=entropy)
         channel = channel_to_peers(config, keyring, log, connections=shares.for_peers) if config.peers else None
+        secrets = self._settings.secrets = SecretChange(
+            keyring, log, channel, data_dir=config.data_dir, clock=clock, workers=workers
+        )
+        await secrets.start()
         checker = CheckProcess(clock)
         server = assemble(
             lambda: self._settings.config,
@@ -155,6 +160,7 @@ class _Agent:
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
+            key_history=lambda: secrets.history,
             trail=trail,
             backup_disk=DetachedWorkers(),
             checker=checker if len(os.sched_getaffinity(0)) > 1 else None,

@@ -15,6 +15,7 @@ from caserver.api.documents.servers import Degradation, Readiness
 from caserver.authority.upkeep.forecast import in_order, notice
 from caserver.environment import Clock, epoch_seconds
 from caserver.internode.addresses import add_peer_command
+from caserver.internode.keyring import Keyring
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time
 from caserver.raft.ports import Leadership
@@ -43,14 +44,14 @@ class Health:
         raft: Raft,
         *,
         clock: Clock,
-        key_ids: Sequence[str],
+        keyring: Keyring,
         certificate: Callable[[], Validity | None],
         problems: Callable[[], Sequence[Problem]],
         expiries: Callable[[], Sequence[Expiry]],
         misunderstanding: Callable[[], str] = str,
         needs_https: Callable[[], bool] = bool,
     ) -> None:
-        """``key_ids`` name the cluster secrets of this server, ``certificate`` is that of its HTTPS listeners.
+        """``certificate`` returns the validity of the certificate of the HTTPS listeners.
 
         ``problems`` returns what the other parts of the server report, ``expiries`` what expires.
         ``misunderstanding`` returns why requests to the leader are unreadable, if they are. ``needs_https`` returns whether
@@ -59,7 +60,7 @@ class Health:
         self._log = log
         self._raft = raft
         self._clock = clock
-        self._key_ids = frozenset(key_ids)
+        self._keyring = keyring
         self._certificate = certificate
         self._problems = problems
         self._expiries = expiries
@@ -119,7 +120,7 @@ class Health:
         if silent_for > STALLED_AFTER:
             ready = False
             found.append(("LogStalled", f"the log has done nothing for {silent_for:.0f} s: the disk of data_dir hangs"))
-        if missing := keys_in_state(self._log.state) - self._key_ids:
+        if missing := keys_in_state(self._log.state).difference(self._keyring.key_ids):
             ready = False
             keys = ", ".join(sorted(missing))
             found.append(("KeyNotHeld", f"secrets are sealed with key {keys}, which cluster_secret does not list here"))

@@ -2,28 +2,30 @@
 
 A reload reads all files again, checks everything, and only then applies what may change. One fault, also in a certificate
 or key, leaves all settings as they are. Changes that need a restart are logged and not applied. The certificate of HTTPS
-is replaced without a reload.
+is replaced without a reload. Other cluster secrets take effect in ``agent/secret_change.py``.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Protocol
 
 import structlog
 from msgspec.structs import fields, replace
 
 from caserver.agent.endpoints import Endpoints, read_endpoints, tls_stamp
+from caserver.agent.own_secret import known_keyring
 from caserver.api.documents.agent import KeptSetting, Reloaded
 from caserver.config.agent_config import AgentConfig, ConnectSettings
 from caserver.environment import Clock, Workers, shielded
-from caserver.errors import InvalidConfig, ReloadFailed
+from caserver.errors import Corrupt, InvalidConfig, ReloadFailed
 from caserver.internode.keyring import Keyring
 from caserver.pki.certificates import format_time
 
 TLS_CHECK = 2.0  # seconds between two looks at the files of HTTPS and at the date
 # Fields of AgentConfig that a reload applies. HTTPS itself cannot be turned on or off.
-RELOADABLE = frozenset({"acl", "http", "limits", "log_json", "log_level", "snapshot", "tls"})
+RELOADABLE = frozenset({"acl", "cluster_secrets", "http", "limits", "log_json", "log_level", "snapshot", "tls"})
 _NOT_SETTINGS = frozenset({"warnings"})
 # Fields whose keys in a file have another name.
 _KEYS = {
@@ -40,6 +42,16 @@ _MAKES_ADDRESS = frozenset({"bind_addr", "peers"})  # own_address follows from t
 Apply = Callable[[AgentConfig, Endpoints], None]
 
 _log = structlog.get_logger("caserver.agent")
+
+
+class Secrets(Protocol):
+    """The cluster secrets in force."""
+
+    def check(self, keyring: Keyring) -> None:
+        """InvalidConfig if this server cannot change to these secrets now."""
+
+    async def change(self, keyring: Keyring) -> None:
+        """Put them into force."""
 
 
 class Reloading:
@@ -64,6 +76,7 @@ class Reloading:
         self._keyring, self._clock = keyring, clock
         self.endpoints = self._endpoints(config)
         self.https_fault = ""  # why the present files of HTTPS are not in force
+        self.secrets: Secrets | None = None  # set before ``start``
         self._read = read
         self._workers = workers
         self._check_connect = check_connect
@@ -83,7 +96,10 @@ class Reloading:
         apply, initialized = await shielded(self._started)
         async with self._one_at_a_time:
             try:
-                config, found, endpoints = await self._workers.run(self._checked, initialized())
+                config, found, keyring, endpoints = await self._workers.run(self._checked, initialized())
+                secrets = None if keyring.key_ids == self._keyring.key_ids else self.secrets
+                if secrets is not None:
+                    secrets.check(keyring)
             except InvalidConfig as exc:
                 _log.error("reload failed, the settings stay as they are", faults=exc.detail.splitlines())
                 raise ReloadFailed(f"the settings stay as they are: {exc.detail}") from exc
@@ -92,8 +108,10 @@ class Reloading:
                 _log.warning(warning)
             for each in found.kept:
                 _log.warning(f"{each.setting}: changed, but not applied: {each.remedy}")
-            _log.info("settings reloaded")
             self.config, self.endpoints = config, endpoints
+            if secrets is not None:
+                await shielded(asyncio.ensure_future(secrets.change(keyring)))  # also if the caller leaves
+            _log.info("settings reloaded")
             return found
 
     async def keep_certificate(self) -> None:
@@ -133,8 +151,8 @@ class Reloading:
             raise InvalidConfig(f"cert_file: the new certificate is only valid from {begin} to {end}")
         return found
 
-    def _checked(self, initialized: bool) -> tuple[AgentConfig, Reloaded, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
-        """Return the next settings, the effect of the reload, and the endpoints. Reads files: on a thread."""
+    def _checked(self, initialized: bool) -> tuple[AgentConfig, Reloaded, Keyring, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
+        """Return the next settings, the effect of the reload, the keys and the endpoints. Reads files: on a thread."""
         fresh, current = self._read(), self.config
         changed = [each.name for each in fields(fresh) if getattr(fresh, each.name) != getattr(current, each.name)]
         applied = RELOADABLE.intersection(changed)
@@ -154,10 +172,21 @@ class Reloading:
         config = replace(current, warnings=fresh.warnings, **values)
         if connect != current.connect:
             self._check_connect(config)
-        return config, found, self._endpoints(config)
+        keyring = _keyring_of(config) if "cluster_secrets" in applied else self._keyring
+        return config, found, keyring, read_endpoints(config, keyring, self._clock.now())
 
     def _endpoints(self, config: AgentConfig) -> Endpoints:
         return read_endpoints(config, self._keyring, self._clock.now())
+
+
+def _keyring_of(config: AgentConfig) -> Keyring:
+    try:
+        keyring = known_keyring(config)
+    except (Corrupt, OSError) as exc:
+        raise InvalidConfig(f"cluster_secret: {exc}") from exc
+    if keyring is None:
+        raise InvalidConfig("cluster_secret: missing, but this server uses one; put it back")
+    return keyring
 
 
 def _with_first_configuration(current: ConnectSettings, fresh: ConnectSettings) -> ConnectSettings:

@@ -37,6 +37,7 @@ from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import Expiry
 from caserver.raft.ports import Leadership
 from caserver.state.holders import holder_of
+from caserver.state.key_change import KeyHistory
 from caserver.state.lifecycle import links
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
@@ -178,6 +179,7 @@ class NodeView(Struct, frozen=True):
     raft: Raft
     backups: Backups
     telemetry: Telemetry
+    key_history: Callable[[], KeyHistory] = KeyHistory
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     waits: SharedWaits = field(default_factory=SharedWaits)

@@ -112,14 +112,21 @@ async def _wait(node: NodeView, options: Options, index_of: IndexOf, end: float)
 
 
 def with_servers(node: NodeView, options: Options, index_of: IndexOf) -> IndexOf:
-    """Return ``index_of``. With ``?servers=INDEX``, another list of servers ends the wait, too."""
-    seen, present = options.flags.get("servers"), node.log.leadership.list_index
+    """Return ``index_of``, but another CA of HTTPS ends the wait, too. With ``?servers=INDEX``, so does another list."""
+    seen, leadership = options.flags.get("servers"), node.log.leadership
+    index_of = _while_held(index_of, leadership.own_keys)
+    present = leadership.list_index
     return index_of if seen is None else _while_listed(index_of, present if seen == str(present) else None)
 
 
 @cache  # queries with the same selector share the work of waiting
 def _while_listed(index_of: IndexOf, list_index: int | None) -> IndexOf:
     return lambda state, leadership: index_of(state, leadership) if leadership.list_index == list_index else 1 << 64
+
+
+@cache
+def _while_held(index_of: IndexOf, keys: tuple[str, ...]) -> IndexOf:
+    return lambda state, leadership: index_of(state, leadership) if leadership.own_keys == keys else 1 << 64
 
 
 def confirmed(handler: Handler) -> Handler:

@@ -141,7 +141,7 @@ def require_keys(key_ids: tuple[str, ...], leadership: Leadership, keyring: Keyr
         if missing:
             raise InvalidArchive(
                 f"the snapshot has secrets sealed with key {', '.join(missing)}, which {name} does not have: list that "
-                "cluster_secret after the current one on every server, restart them, and restore again"
+                "cluster_secret after the current one on every server, reload them, and restore again"
             )
 
 

@@ -61,7 +61,7 @@ GROUPS: Mapping[str, tuple[str, str]] = {
     "connect ca cleanup": ("Manage pending cleanups at former CA providers.", "caserver connect ca cleanup list"),
     "operator": ("Inspect and manage the servers of the cluster.", "caserver operator raft list-peers"),
     "operator autopilot": ("Show the health limits of servers.", "caserver operator autopilot get-config"),
-    "operator keyring": ("Show the keys of the cluster secret.", "caserver operator keyring status"),
+    "operator keyring": ("Show and change the cluster secret.", "caserver operator keyring status"),
     "operator raft": ("Show the servers, and move leadership.", "caserver operator raft list-peers"),
     "operator recover": (
         "Change or recover the list of servers while all of them are stopped.",

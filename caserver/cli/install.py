@@ -47,7 +47,7 @@ _LAYOUT = {"data": DATA, "cluster_secret": SECRET, "audit.log": f"{LOGS}/audit.l
 _PORT_MIN = 1024
 _PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
 _HIDDEN = ("/root", "/home", "/run/user", *_PRIVATE)  # from a server
-_CREDENTIALS_SINCE = 247  # the version of systemd that brought LoadCredential=
+_SYSTEMD_MIN = 247  # the version of systemd that brought ProtectProc=
 _NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
 _HOST = (
     Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path"),
@@ -155,7 +155,7 @@ def _install_again(machine: Machine, *, start: bool) -> None:
     if not (has_settings and machine.at(SECRET).exists()):
         missing = SECRET if has_settings else f"a file in {CONFIGS}"
         raise CommandFailed(f"this machine lacks {missing}; give the folder that `caserver init` wrote")
-    machine.require(*_HIDDEN, systemd=_CREDENTIALS_SINCE)
+    machine.require(*_HIDDEN, systemd=_SYSTEMD_MIN)
     if start:
         _refuse_second_ca(machine, Installed.read(machine))
     _plan_unit(machine)
@@ -172,7 +172,7 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
         raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
     config = load(Parsed(), {}, [str(folder / "agent.hcl")])
     text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
-    machine.require(*_HIDDEN, systemd=_CREDENTIALS_SINCE)
+    machine.require(*_HIDDEN, systemd=_SYSTEMD_MIN)
     _refuse_another_server(machine, config, text, secret)
     if start and not config.join_existing:
         _refuse_second_ca(machine, Installed.read(machine, planned=[] if machine.read(AGENT) else [text]))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -13,8 +13,9 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.client.files import replacing
-from caserver.text.fields import go_duration
+from caserver.text.fields import ROOT_ID_SHOWN, go_duration
 from caserver.text.pem import certificates
+from caserver.text.quoting import printable
 from caserver.text.text_files import read_text
 
 _FORMAT = format_flag("table", "json")
@@ -29,6 +30,7 @@ _AUTOPILOT: Mapping[str, object] = {
     "DisableUpgradeMigration": False,
     "UpgradeVersionTag": "",
 }
+_HOSTS_SHOWN = 20
 _QUOTED = ("RedundancyZoneTag", "UpgradeVersionTag")
 
 
@@ -124,16 +126,22 @@ def _limits(document: Any) -> str:
 
 
 def _keyring_status(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    show(parsed, _following(parsed, environ).get("Error reading the keyring", "/v1/operator/keyring"), _keyring)
+    show(parsed, following(parsed, environ).get("Error reading the keyring", "/v1/operator/keyring"), _keyring)
 
 
 def _https_ca(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.pki.ca_list import is_of_a_cluster  # noqa: PLC0415 - loads the certificate library
-
-    found = _following(parsed, environ).get("Error reading the CA", "/v1/status/https-ca")["Certificates"]
+    found = following(parsed, environ).get("Error reading the CA", "/v1/status/https-ca")["Certificates"]
     if "out" not in parsed.given:
         return say("".join(found))
-    out, path = parsed.text("out"), Path(parsed.text("out")).resolve()
+    others = save_https_ca(parsed.text("out"), found)
+    return say(f"Saved to {parsed.text('out')}. CAs of this cluster: {len(found)}, others: {others}")
+
+
+def save_https_ca(out: str, found: Sequence[str]) -> int:
+    """Replace the CAs of tls.auto in a file; return the number of other certificates, which stay."""
+    from caserver.pki.ca_list import is_of_a_cluster  # noqa: PLC0415 - loads the certificate library
+
+    path = Path(out).resolve()
     try:
         text = read_text(path, may_be_empty=True) if path.is_file() else ""
         if "PRIVATE KEY" in text or (path.exists() and not path.is_file()):
@@ -143,10 +151,10 @@ def _https_ca(parsed: Parsed, environ: Mapping[str, str]) -> None:
             file.write("".join((*others, *found)).encode())
     except (OSError, ValueError) as exc:
         raise CommandFailed(f'Cannot write -out="{out}": {getattr(exc, "strerror", exc)}') from exc
-    return say(f"Saved to {out}. CAs of this cluster: {len(found)}, others: {len(others)}")
+    return len(others)
 
 
-def _following(parsed: Parsed, environ: Mapping[str, str]) -> API:
+def following(parsed: Parsed, environ: Mapping[str, str]) -> API:
     """Return the API, also if the CA file has only the CA of a former secret that the server still lists."""
     from caserver.client.authorities import Authorities  # noqa: PLC0415 - loads the certificate library
 
@@ -159,18 +167,43 @@ def _keyring(document: Any) -> str:
         held = node.get("Keys") or () if node.get("Announced") else ("unknown",)
         servers.append([str(node.get("Node", "")), ", ".join(held), ", ".join(node.get("Stored") or ()) or "-"])
     keys = [["Key", "Seals", "Removable"]]
+    new = document.get("NewKeys") or ()
     for key in document.get("Keys") or ():
         removable = "yes" if key.get("Removable") else "no: " + "; ".join(key.get("NeededBecause") or ())
+        if key.get("Removable") and key.get("ID") in new:
+            removable = "no: it is the new key"
         keys.append([str(key.get("ID", "")), str(len(key.get("Seals") or ())), removable])
     text = table(servers) + "\n" + table(keys)
-    if any(key.get("Removable") for key in document.get("Keys") or ()):
+    if any(key.get("Removable") and key.get("ID") not in new for key in document.get("Keys") or ()):
         text += (
             "No server needs a removable key. Old exports, backups and *.old files may still hold secrets sealed with it: "
             "delete them, too.\n"
         )
     if steps := document.get("BeforeRemoval"):
         text += "\nThe CA of HTTPS changes with the secret.\n" + "".join(f"* {each}\n" for each in steps)
-    return text
+    text += hosts_text(document) + older_roots_text(document)
+    return text + (f"\nNext: {step}\n" if (step := document.get("NextStep")) else "")
+
+
+def hosts_text(keyring: Any) -> str:
+    """Return a line for each host that may lack the new CA of HTTPS."""
+    hosts = keyring.get("HostsBehind") or ()
+    lines = [
+        printable(f"    {each['Name'] or each['ID']} ({', '.join(each['Services'])})") for each in hosts[:_HOSTS_SHOWN]
+    ]
+    if len(hosts) > _HOSTS_SHOWN:
+        lines.append(f"    and {len(hosts) - _HOSTS_SHOWN} more: caserver operator keyring status -format=json")
+    return "".join(f"{each}\n" for each in lines)
+
+
+def older_roots_text(keyring: Any) -> str:
+    """Return a warning if the former secret still leads to a signing key."""
+    if not (roots := keyring.get("OlderRoots")):
+        return ""
+    return (
+        f"\nA signing key is older than the secret: root {', '.join(each[:ROOT_ID_SHOWN] for each in roots)}. The former "
+        "secret opens it in any old backup or disk.\nIf that secret was stolen, follow `caserver help stolen-server`.\n"
+    )
 
 
 COMMANDS = (
@@ -196,7 +229,8 @@ COMMANDS = (
     ),
     Command(
         words="operator keyring status",
-        description="Show the keys of the cluster secret. The output tells which server holds which key, and which keys can be removed.",
+        description="Show the keys of the cluster secret. The output tells which server holds which key, which "
+        "keys can be removed, and the next step of a change.",
         flags=api_flags(_FORMAT),
         run=_keyring_status,
     ),

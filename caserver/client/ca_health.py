@@ -24,7 +24,7 @@ REMEDIES = {
     "ServerUnreachable": "start or restart it, or read its log",
     "IncompatibleRelease": "install the right release on the server that differs; keep its data_dir",
     "LogStalled": "repair the disk; the other servers go on",
-    "KeyNotHeld": "add the former secret to the list and restart",
+    "KeyNotHeld": "add the former secret to the list and reload",
     "RootDistrusted": "run the command with -dry-run to see which services break, then without",
     "ClockSkew": "set the clock right; a leader signs again after a steady minute",
     "CANotInitialized": "wait a moment; then look for CATrouble",
@@ -114,6 +114,13 @@ def check_expiry(forecast: Any) -> list[Check]:
     unchecked = ", ".join(forecast["UncheckedServers"])
     unknown = f"; not checked: HTTPS certificates of {unchecked}" if unchecked else ""
     return found or [Check("expiry", next(later, "nothing to replace by hand") + unknown)]
+
+
+def check_secret(keyring: Any) -> list[Check]:
+    """Warn of an unfinished change of the cluster secret: the answer of ``/v1/operator/keyring``."""
+    problem = "a change of the cluster secret is unfinished, so two secrets admit a server"
+    step = keyring.get("NextStep")
+    return [Check("secret", problem, f"{step} See caserver help change-secret", is_warning=True)] if step else []
 
 
 def check_production(health: Any, settings: Any) -> list[Check]:

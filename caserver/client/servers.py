@@ -184,7 +184,8 @@ class Servers:
                     is_due, slow = True, {*self.addresses} - {*idle}
                     continue
                 if not isinstance(result, ClientError):
-                    answer, self.authorities.pems = result
+                    answer, pems = result
+                    self._trust(pems)
                     self._use(at, failures)
                     if at in slow:  # a call that leaves its queue would only wait again at the next server
                         self._timeout = _ANSWER_TIME
@@ -290,6 +291,11 @@ class Servers:
             if found != set(self.addresses) and not self._closed:
                 self.addresses = tuple(sorted(found))
                 self._on_list()
+
+    def _trust(self, pems: tuple[str, ...]) -> None:
+        former, self.authorities.pems = self.authorities.pems, pems
+        if former and former[:1] != pems[:1]:
+            self._credentials.renew()  # the login shows the servers that they may drop the former cluster secret
 
     def _use(self, at: str, failures: Mapping[str, ClientError]) -> None:
         self._current = self._checked = at

@@ -10,7 +10,6 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
-from functools import cached_property
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -19,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from caserver.environment import Entropy
 from caserver.internode.identity import authority
 from caserver.internode.keyring import Keyring
-from caserver.pki.ca_list import SUBJECT, CAList, fingerprint, signed_list
+from caserver.pki.ca_list import SUBJECT, CAList, signed_list
 from caserver.pki.certificates import SERIAL_BYTES, serial_from, to_pem
 from caserver.pki.keys import pkcs8_pem
 from caserver.text.fields import Secret
@@ -31,25 +30,29 @@ _SIGNS_ONLY = x509.KeyUsage(True, False, False, False, False, False, False, Fals
 
 
 class HttpsCA:
-    """The CAs of all secrets of a keyring, current first. Their certificates are made once, when they are needed."""
+    """The CAs of the present secrets of a keyring, current first. Their certificates are made when they are needed."""
 
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
+        self._made: tuple[tuple[str, ...], list[x509.Certificate]] = ((), [])  # for these key IDs
 
-    @cached_property
+    @property
     def _authorities(self) -> list[x509.Certificate]:
-        keyring = self._keyring
-        return [authority(SUBJECT, *each) for each in zip(keyring.https_ca_keys, keyring.key_ids, strict=True)]
+        key_ids = self._keyring.key_ids
+        if key_ids != self._made[0]:
+            pairs = zip(self._keyring.https_ca_keys, key_ids, strict=True)
+            self._made = key_ids, [authority(SUBJECT, *each) for each in pairs]
+        return self._made[1]
 
-    @cached_property
+    @property
     def pems(self) -> tuple[str, ...]:
         """The certificates."""
         return tuple(map(to_pem, self._authorities))
 
-    @cached_property
+    @property
     def fingerprints(self) -> tuple[str, ...]:
         """The SHA-256 of each certificate in hex."""
-        return tuple(map(fingerprint, self.pems))
+        return tuple(each.fingerprint(hashes.SHA256()).hex() for each in self._authorities)
 
     def listed(self, nonce: str) -> CAList:
         """Return the certificates, with a signature of each CA for the client that chose ``nonce``."""

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import hashlib
 import ssl
+from contextlib import suppress
 from datetime import UTC, datetime
 from urllib.parse import quote, unquote
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
@@ -43,10 +45,20 @@ class NodeIdentity:
         key = keyring.node_key(node)
         self._chain_pem = to_pem(_node_certificate(node, key, issuer=authorities[0], issuer_key=keyring.ca_keys[0]))
         self._key_pem = pkcs8_pem(key)
+        self._authorities = authorities
         self._authorities_pem = tuple(to_pem(each) for each in authorities)
 
     def __repr__(self) -> str:
         return f"NodeIdentity({self.node!r})"
+
+    def trusts(self, connection: ssl.SSLObject | ssl.SSLSocket | None) -> bool:
+        """Whether a secret of this identity certified the peer. The handshake may be older than a change of the secrets."""
+        der = None if connection is None else connection.getpeercert(binary_form=True)
+        for each in self._authorities:
+            with suppress(ValueError, TypeError, InvalidSignature):
+                x509.load_der_x509_certificate(der or b"").verify_directly_issued_by(each)
+                return True
+        return False
 
     def server_context(self) -> ssl.SSLContext:
         """Create the TLS context for listening; peers need a certificate of the same cluster secret."""

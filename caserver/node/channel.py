@@ -58,8 +58,8 @@ class _WrongPeer(aiohttp.ClientConnectionError):
 class _PeerConnector(aiohttp.TCPConnector):
     """Connections to one peer. A connection that ends at another server is closed before anything is sent."""
 
-    def __init__(self, identity: NodeIdentity, peer: str) -> None:
-        super().__init__(ssl=identity.client_context(), use_dns_cache=False)
+    def __init__(self, peer: str) -> None:
+        super().__init__(use_dns_cache=False)
         self._expected = peer
 
     async def connect(self, req: Any, traces: Any, timeout: Any) -> Any:  # noqa: ASYNC109 the base class's signature
@@ -76,7 +76,8 @@ class _PeerConnector(aiohttp.TCPConnector):
 class _Link:
     """An open connection to a peer."""
 
-    def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+    def __init__(self, socket: aiohttp.ClientWebSocketResponse, identity: NodeIdentity) -> None:
+        self.identity = identity  # of this server, when it connected
         self._socket = socket
         self._numbers = itertools.count()
         self._answers: dict[bytes, asyncio.Future[bytes]] = {}  # by number of the frame
@@ -97,11 +98,20 @@ class _Link:
             return await answer
         finally:
             del self._answers[number]
+            answer.cancel()  # ``retire`` may wait for it
 
     async def close(self) -> None:
         """Close the connection."""
         await self._socket.close()
         await self._reader
+
+    async def retire(self) -> None:
+        """Close the connection once the frames on it are answered or given up."""
+        try:
+            if self._answers:
+                await asyncio.wait(self._answers.values())
+        finally:
+            await self.close()
 
     async def _read(self) -> None:
         try:
@@ -139,26 +149,49 @@ class Channel:
         """
         self._frame_max = frame_max
         self._message_max = frame_max + _NUMBER_BYTES + 1  # aiohttp refuses a message that has exactly the limit
-        self._connections = connections
-        self._identity = identity
+        self._identity, self._client_context = identity, identity.client_context()
         self._address_of = address_of
         self._bind = bind
         self._sessions: dict[str, aiohttp.ClientSession] = {}
         self._links: dict[str, asyncio.Task[_Link]] = {}  # to each peer; open, being opened, or failed
         self._http: WebServer | None = None
-        self._sockets: set[web.WebSocketResponse] = set()  # from peers
+        self._retiring: set[asyncio.Task[None]] = set()
+        self._sockets: dict[web.WebSocketResponse, asyncio.Transport] = {}  # from peers
+        self._limits = Limits(
+            connections + _NEWCOMERS,
+            per_client=0,
+            newcomers=_NEWCOMERS,
+            opening_seconds=_CONNECT_TIMEOUT,
+            dual_stack=True,
+        )
         self._answering: set[asyncio.Task[None]] = set()
 
     async def start(self, serve: Serve) -> None:
         """Bind the listener and answer requests with ``serve``; OSError if the address cannot be bound."""
-        connections = self._connections + _NEWCOMERS
-        limits = Limits(
-            connections, per_client=0, newcomers=_NEWCOMERS, opening_seconds=_CONNECT_TIMEOUT, dual_stack=True
-        )
         tls = self._identity.server_context()
-        http = WebServer(partial(self._handle, serve), self._bind, limits=limits, tls=tls, logger=_aiohttp_log)
+        http = WebServer(partial(self._handle, serve), self._bind, limits=self._limits, tls=tls, logger=_aiohttp_log)
         await http.listening.start()
         self._http = http
+
+    def renew(self, identity: NodeIdentity) -> None:
+        """Use this identity for all further frames, and end the connections from peers that it does not trust.
+
+        Connections to peers are replaced, too. So an honest peer has none with a former secret when that is dropped.
+        """
+        self._identity, self._client_context = identity, identity.client_context()
+        if self._http is not None:
+            self._http.listening.renew(limits=self._limits, tls=identity.server_context())
+        for transport in self._sockets.values():
+            if not identity.trusts(transport.get_extra_info("ssl_object")):
+                transport.abort()
+        while self._links:
+            task = asyncio.get_running_loop().create_task(self._retire(self._links.popitem()[1]))
+            self._retiring.add(task)
+            task.add_done_callback(self._retiring.discard)
+
+    async def _retire(self, opening: asyncio.Task[_Link]) -> None:
+        with suppress(CaserverError, aiohttp.ClientError, OSError):
+            await (await opening).retire()
 
     @property
     def address(self) -> tuple[str, int]:
@@ -174,7 +207,9 @@ class Channel:
             http.listening.close()
         if self._answering:
             await asyncio.wait(self._answering, timeout=grace)
-        opened = await asyncio.gather(*self._links.values(), return_exceptions=True)
+        for task in self._retiring:
+            task.cancel()
+        opened = await asyncio.gather(*self._links.values(), *self._retiring, return_exceptions=True)
         links = [link.close() for link in opened if isinstance(link, _Link)]
         await asyncio.gather(*links, *(socket.close() for socket in self._sockets), return_exceptions=True)
         for session in self._sessions.values():
@@ -191,6 +226,8 @@ class Channel:
             raise InvalidRequest(f"a frame between servers is larger than {self._frame_max} bytes")
         try:
             link = await self._link(node)
+            while link.identity is not self._identity:  # it was opened during a change of the secrets
+                link = await self._link(node)
         except (aiohttp.ClientError, TimeoutError, OSError) as exc:
             raise NotLeader(f"{node} cannot be reached") from exc
         try:
@@ -215,21 +252,22 @@ class Channel:
     async def _connect(self, node: str) -> _Link:
         if (address := self._address_of(node)) is None:
             raise NotLeader(f"{node} is not among the known servers")
-        url = f"https://{host_port(*address)}{PATH}"
+        url, identity = f"https://{host_port(*address)}{PATH}", self._identity
         async with asyncio.timeout(_CONNECT_TIMEOUT):
             socket = await self._session(node).ws_connect(
                 url,
+                ssl=self._client_context,
                 timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSING_TIMEOUT),
                 heartbeat=_HEARTBEAT,
                 max_msg_size=self._message_max,
             )
-        return _Link(socket)
+        return _Link(socket, identity)
 
     def _session(self, node: str) -> aiohttp.ClientSession:
         session = self._sessions.get(node)
         if session is None:
             session = self._sessions[node] = aiohttp.ClientSession(
-                connector=_PeerConnector(self._identity, node),
+                connector=_PeerConnector(node),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 auto_decompress=False,
                 trust_env=False,
@@ -239,8 +277,9 @@ class Channel:
 
     async def _handle(self, serve: Serve, request: web.BaseRequest) -> web.StreamResponse:
         transport = request.transport
-        peer = None if transport is None else certified_name(transport.get_extra_info("ssl_object"))
-        if peer is None or self._address_of(peer) is None:
+        connection = None if transport is None else transport.get_extra_info("ssl_object")
+        peer = certified_name(connection) if self._identity.trusts(connection) else None
+        if transport is None or peer is None or self._address_of(peer) is None:
             _log.warning("connection refused: not a server of this cluster", peer=peer)
             if transport is not None:
                 transport.abort()
@@ -253,12 +292,12 @@ class Channel:
         )
         if request.raw_path != PATH or not socket.can_prepare(request):
             return web.Response(status=HTTPStatus.NOT_FOUND)
-        await socket.prepare(request)
-        self._sockets.add(socket)
+        self._sockets[socket] = transport
         try:
+            await socket.prepare(request)
             await self._receive(serve, peer, socket)
         finally:
-            self._sockets.discard(socket)
+            del self._sockets[socket]
         return socket
 
     async def _receive(self, serve: Serve, peer: str, socket: web.WebSocketResponse) -> None:

@@ -157,6 +157,12 @@ class Leadership:
     excluded: str = ""  # why no majority can work with the release of this server
 
     @property
+    def own_keys(self) -> KeyIds:
+        """IDs of the cluster secrets of this server, current first."""
+        report = self.keys.get(self.node)
+        return () if report is None else report.held
+
+    @property
     def servers(self) -> list[str]:
         """Names of all listed servers, sorted."""
         return sorted([*self.peers, self.node] if self.is_listed else self.peers)

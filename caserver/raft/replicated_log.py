@@ -264,7 +264,11 @@ class ReplicatedLog(Generic[Command, State, Result]):
 
     def compact(self) -> None:
         """Begin a snapshot of the applied state, unless the newest one is up to date."""
-        self._act(lambda engine: engine.compaction.compact())
+        self.act(lambda engine: engine.compaction.compact())
+
+    def act(self, act: Callable[[Engine], None]) -> None:
+        """Change the engine or its files between two turns; an exception stops the log."""
+        self._act(act)
         self._request_turn()
 
     # -- driving
@@ -344,7 +348,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
                 _log.info("the list of servers changed", servers=", ".join(leadership.servers))
             engine.vitals.wins += leadership.is_leader and not before.is_leader
             engine.vitals.leader_changes += leadership.leader not in {None, before.leader}
-        if state_changed or leadership != before or leadership.peers != before.peers:
+        if state_changed or leadership != before or (leadership.peers, leadership.keys) != (before.peers, before.keys):
             self._watchers.notify()
             self._on_change()
 

@@ -47,6 +47,11 @@ class StoredKeys(Generic[State]):
                 "until `caserver operator keyring status` says that it may go"
             )
 
+    def hold(self, keyring: Keyring) -> None:
+        """Report other keys from now on. The files must be stored under the first of them."""
+        self._held = keyring.key_ids
+        self.update()
+
     def update(self) -> bool:
         """Renew the report of this server; whether to compact the log, because only old entries use a former key."""
         on_disk = self._on_disk()

@@ -45,6 +45,7 @@ from caserver.raft.replicated_log import ReplicatedLog, Watchers, unconfirmed_co
 from caserver.raft.status import RaftStatus
 from caserver.raft.storage.data_dir import DataDir
 from caserver.raft.storage.disk import MemoryDisk, PosixDisk
+from caserver.raft.storage.journal import Journal
 from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 
 Command = TypeVar("Command")
@@ -57,6 +58,7 @@ _STOPPED = "this Raft server has stopped"
 # After each system call the Raft thread waits for the interpreter, up to this long while the main thread computes. A round
 # of a leader makes half a dozen of them; with the default of 5 ms they would take as long as a heartbeat.
 _SWITCH_SECONDS = 0.0005
+_WRITING_SECONDS = 0.02  # between two looks at a snapshot that is being written
 _GRACE_SECONDS = 1.0  # an answer may arrive so much later than its deadline, because it comes from another loop
 
 _log = structlog.get_logger(__name__)
@@ -119,6 +121,7 @@ class RaftThread(Generic[Command, State, Result]):
         self._calls: Mailbox | None = None  # to the Raft loop
         self._answers: Answers | None = None  # from the Raft loop
         self._streams: Streams | None = None
+        self._rekey: Callable[[], Coroutine[Any, Any, None]] | None = None
         self._address: Address | None = None
         self._quit: asyncio.Event | None = None
         self._notice_sent = False
@@ -243,6 +246,11 @@ class RaftThread(Generic[Command, State, Result]):
             return await self._on_raft_loop(self._log.change_servers(change, deadline=deadline), longest)
         except TimeoutError:
             return OutcomeUnknown("the Raft thread did not answer in time")
+
+    async def rekey(self) -> None:
+        """Follow a change of the keyring: in the files, in the links and in the report of keys. A failure stops the log."""
+        if self._rekey is not None and self._loop is not None and not self._is_over():
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._rekey(), self._loop))
 
     async def status(self) -> RaftStatus:
         """Return figures for operators; Unavailable if the Raft thread has ended or does not answer."""
@@ -374,6 +382,12 @@ class RaftThread(Generic[Command, State, Result]):
             bind_cluster(self._cluster_id(self._machine.state), data, membership, streams)
             bind_level(self._level(self._machine.state), membership, streams)
 
+        async def rekey() -> None:
+            while engine.compaction.writing and not log.failed.done():  # on another thread, with the former key
+                await self._clock.sleep(_WRITING_SECONDS)
+            log.act(lambda _: self._follow_keyring(data, journal, stored))
+
+        self._rekey = rekey
         log.start(engine, network, before_change=bind)
         if log.failed.done():  # its first tick writes the journal anew; no peer may hear of this server if that fails
             log.failed.result()
@@ -393,6 +407,12 @@ class RaftThread(Generic[Command, State, Result]):
             await log.wait_compacted()
             if streams is not None:
                 await streams.wait_closed()
+
+    def _follow_keyring(self, data: DataDir, journal: Journal, stored: StoredKeys[State]) -> None:
+        data.rekey(journal)
+        stored.hold(self._keyring)
+        if self._streams is not None:
+            self._streams.renew(NodeIdentity(self._keyring, self._settings.node))
 
     def _check_blocks(self, servers: tuple[str, ...], *, is_learner: bool) -> None:
         node, blocks = self._settings.node, self._settings.peers

@@ -1,4 +1,4 @@
-"""Checks for a change of the cluster secret: which keys are in use, and which can be removed.
+"""Checks for a change of the cluster secret: which keys are in use, which step is safe, and which is next.
 
 To change the secret: list [old, new] on every server, then [new, old] on every server. The leader then reseals the state
 and every server compacts its log. Then list [new].
@@ -6,14 +6,15 @@ and every server compacts its log. Then list [new].
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
 from caserver.internode.keyring import sealed_key_id
 from caserver.raft.ports import KeyReport, Leadership
+from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState
-from caserver.state.sealing import sealed_values
+from caserver.state.sealing import keys_in_state, sealed_values
 
 
 class KeyVerdict(Struct, frozen=True):
@@ -29,6 +30,32 @@ class KeyringStatus(Struct, frozen=True):
 
     nodes: Mapping[str, KeyReport | None]
     keys: tuple[KeyVerdict, ...]
+
+
+class KeyHistory(Struct, frozen=True):
+    """What one server remembers of its cluster secrets."""
+
+    held: tuple[str, ...] = ()  # in force, current first
+    since: int = 0  # when it got the latest of them
+    former: tuple[str, ...] = ()  # keys that have sealed, and were replaced
+    older_roots: tuple[str, ...] = ()  # IDs of the roots that existed while a former key was in use
+
+    def after(self, held: tuple[str, ...], state: CAState, now: int) -> KeyHistory:
+        """Return the history of a server that starts or reloads with these keys."""
+        replaced = set(self.held[:1] or keys_in_state(state)) - {held[0]}
+        if held[0] in self.former and keys_in_state(state) == {held[0]}:
+            replaced = set()  # a step back from a key that never sealed the state
+        has_ended = any(key in self.former and key not in held for key in self.held)  # other servers used it for longer
+        return KeyHistory(
+            held,
+            since=self.since if set(held) <= set(self.held) else now,
+            former=tuple(sorted({*self.former, *replaced} - {held[0]})),
+            older_roots=tuple(root.id for root in state.roots) if replaced or has_ended else self.older_roots,
+        )
+
+    def is_new(self, key: str) -> bool:
+        """Whether a key has never sealed here."""
+        return key not in (*self.held[:1], *self.former)
 
 
 def reports(leadership: Leadership) -> dict[str, KeyReport | None]:
@@ -64,27 +91,82 @@ def keyring_status(state: CAState, leadership: Leadership) -> KeyringStatus:
     )
 
 
-def steps_for_clients(state: CAState, since: float) -> tuple[str, ...]:
-    """Return the steps that keep clients connected while the CA of HTTPS changes with the secret.
+def change_fault(state: CAState, leadership: Leadership, held: Sequence[str], wanted: Sequence[str]) -> str:
+    """Return why this server cannot go from the keys ``held`` to the keys ``wanted`` now; empty if it can."""
+    nodes = reports(leadership)
+    own = nodes.pop(leadership.node)
+    stored = keys_in_state(state).union(own.stored if own else ())
+    for key in (each for each in held if each not in wanted):
+        users = [name for name, report in nodes.items() if report is not None and report.held[0] == key]
+        if key == held[0] or users:
+            user = "this server" if key == held[0] else users[0]
+            return f"key {key} is missing, but {user} still seals with it; put that secret back"
+        if key in stored:
+            return f"key {key} is missing, but the data of this server is still sealed with it; put that secret back"
+    if wanted[0] != held[0] and (lacking := _without(wanted[0], nodes)):
+        return f"key {wanted[0]} must not be first until every server holds it; {lacking}"
+    return ""
 
-    ``since`` is the start of this server, in epoch seconds. A host learns the present CAs before it logs in.
-    """
-    joined = [each for each in state.acl.hosts.values() if each.expires_at is None]
-    silent = sum(each.proved_at <= since for each in joined)
+
+def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0) -> str:
+    """Return what an operator does next in a change; empty if none is under way. ``hosts`` may lack the new CA of HTTPS."""
+    held = [report.held for report in status.nodes.values() if report is not None]
+    keys = dict.fromkeys(key for each in held for key in each)
+    if len(keys) < 2:  # noqa: PLR2004
+        return ""
+    target = next((key for key in keys if history.is_new(key)), (*history.held, *keys)[0])
+    if lacking := _without(target, status.nodes):
+        return f"Round 1 of 3: {lacking}."
+    firsts = {name: report.held for name, report in status.nodes.items() if report is not None}
+    if behind := [name for name, each in firsts.items() if each[0] != target]:
+        doubt = " If it is a former secret, remove it instead." if len(behind) == len(firsts) else ""
+        return (
+            f"Round 2 of 3: give clients both CAs of HTTPS. Then move the secret of key {target} to the first line on "
+            f"{', '.join(behind)}, and reload.{doubt}"
+        )
+    if needed := [each for each in status.keys if each.key_id != target and each.needed]:
+        return f"Wait a few seconds: key {needed[0].key_id} is still needed, because {needed[0].needed[0]}."
+    wait = f"wait for the hosts that may lack the new CA of HTTPS ({hosts}). Then " if hosts else ""
+    names = ", ".join(name for name, each in firsts.items() if len(each) > 1)
+    return f"Round 3 of 3: {wait}keep only the secret of key {target} on {names}, and reload."
+
+
+def hosts_behind(state: CAState, since: int) -> list[Host]:
+    """Return the joined hosts without a login since this time. A host learns the present CAs of HTTPS before it logs in."""
+    acl = state.acl
+
+    def logged_in(host: Host) -> int:
+        # A token has the time of the leader, but expires. A proof has the time of the host.
+        tokens = acl.tokens_in(acl.group(HOST_METHOD, host.id))
+        return max((each.created_at for each in tokens), default=host.proved_at)
+
+    behind = (each for each in acl.hosts.values() if each.expires_at is None and logged_in(each) < since)
+    return sorted(behind, key=lambda each: each.id)
+
+
+def steps_for_clients(state: CAState, behind: int) -> tuple[str, ...]:
+    """Return the steps that keep clients connected while the CA of HTTPS changes; ``behind`` counts ``hosts_behind``."""
+    joined = sum(each.expires_at is None for each in state.acl.hosts.values())
     files = (
         "Replace every copy of the HTTPS CA now, and again after the removal: caserver operator keyring https-ca -out=FILE. "
         "Copies are in admin.env (CONSUL_CACERT), in ca_file of workload agents and Python programs, and in Prometheus, "
         "proxies and browsers."
     )
-    hosts = (
-        f"Hosts that have not logged in since this server started, and may lack the new CA: {silent} of {len(joined)}."
-    )
-    if silent:
+    hosts = f"Hosts that have not logged in since this server got the new secret, and may lack the new CA: {behind} of {joined}."
+    if behind:
         hosts += (
-            " Wait with the removal: running hosts log in every half hour, see caserver acl host list. "
+            " Wait with the removal: running hosts log in after round 2, those of older releases every half hour. "
             "A host that stays off until the removal needs a new join string."
         )
     return files, hosts
+
+
+def _without(key: str, nodes: Mapping[str, KeyReport | None]) -> str:
+    """Return which servers are not known to hold a key, and the remedy; empty if all hold it."""
+    if lacking := [name for name, report in nodes.items() if report is not None and key not in report.held]:
+        return f"add the secret of key {key} as the last line on {', '.join(lacking)}, and reload there"
+    silent = [name for name, report in nodes.items() if report is None]
+    return f"start or remove {', '.join(silent)}, whose keys are unknown" if silent else ""
 
 
 def _needed(key: str, sealed: Mapping[str, list[str]], nodes: Mapping[str, KeyReport | None]) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ import base64
 import hashlib
 import http.client
 import json
+import re
 import threading
 import time
 from collections.abc import Iterator
@@ -16,10 +17,12 @@ from itertools import pairwise
 from pathlib import Path
 from typing import cast
 
+from caserver.cli import main
 from caserver.internode.keyring import Keyring
+from caserver.text.fields import ROOT_ID_SHOWN
 from tests.testkit.judges.invariants import Witness, check_invariants
 from tests.testkit.judges.leaks import files_in, leaks
-from tests.testkit.processes.cluster import ENDS_WITHIN, Cluster, Node, keygen, run_cli, wait_for
+from tests.testkit.processes.cluster import ENDS_WITHIN, Cluster, Node, keygen, wait_for
 from tests.testkit.programs import openssl
 
 PAUSE_MAX = 15.0  # seconds without a signature on a busy machine; half a second is normal
@@ -103,6 +106,13 @@ def roll(cluster: Cluster, load: Load, *secrets: str) -> None:
         load.away.discard(node.name)
 
 
+def reload(node: Node, *secrets: str) -> str:
+    """Give a running server a list of secrets; return its refusal, if any."""
+    list_secrets(node, *secrets)
+    reply = node.put("/v1/agent/reload")
+    return "" if reply.status == http.client.OK else reply.text
+
+
 def _is_healthy(node: Node) -> bool | None:
     ready = node.try_get("/v1/status/ready")
     if ready is None or ready.status != http.client.OK:
@@ -110,12 +120,8 @@ def _is_healthy(node: Node) -> bool | None:
     return True if ready.json()["Degraded"] == [] else None
 
 
-def removable(node: Node, key: str) -> bool | None:
-    """Return True once a server says that the key can be removed, None until then."""
-    reply = node.try_get("/v1/operator/keyring", timeout=10)
-    if reply is None or reply.status != http.client.OK:
-        return None
-    return next((True for each in reply.json()["Keys"] if each["ID"] == key and each["Removable"]), None)
+def is_next(node: Node, step: str) -> bool | None:
+    return node.get("/v1/operator/keyring").json()["NextStep"].startswith(step) or None
 
 
 def stored(cluster: Cluster) -> dict[str, bytes]:
@@ -135,10 +141,41 @@ def start_and_end(cluster: Cluster, node: Node) -> int:
     return node.process.wait(timeout=ENDS_WITHIN)
 
 
-def test_the_cluster_secret_is_replaced_under_load(tmp_path: Path) -> None:
+def printed(capsys, node: Node, *words: str) -> str:
+    main([*words, f"-http-addr={node.url}"], {})
+    return capsys.readouterr().out
+
+
+def take_the_rounds(cluster: Cluster, old: str, new: str, say) -> None:
+    """Change the secret by reloads, and try each round too early."""
+    n1, n2, _ = cluster.nodes
+    assert "this server still seals with it" in reload(n1, new)
+    assert "must not be first until every server holds it" in reload(n1, new, old)
+    assert [reload(node, old, new) for node in cluster] == [""] * 3
+    for node in cluster:
+        wait_for("the second round", partial(is_next, node, "Round 2"))
+    assert re.search(f"{key_id(new)} +0 +no: it is the new key", say("operator", "keyring", "status"))
+    assert re.search("WARN +secret .* unfinished.*\n.*Round 2", say("connect", "ca", "doctor"))
+
+    assert reload(n1, new, old) == ""
+    assert "still seals with it" in reload(n1, new)
+    assert [reload(node, new, old) for node in cluster] == [""] * 3
+    for node in cluster:
+        wait_for("the third round", partial(is_next, node, "Round 3"))
+    assert re.search(f"{key_id(old)} +0 +yes", say("operator", "keyring", "status"))
+    for name, content in stored(cluster).items():
+        assert sealed_mark(old) not in content, name
+
+    assert [reload(node, new) for node in cluster] == [""] * 3
+    wait_for("the end", lambda: n2.get("/v1/operator/keyring").json()["NextStep"] == "" or None)
+    assert "unfinished" not in say("connect", "ca", "doctor")
+
+
+def test_the_cluster_secret_is_replaced_by_reloads_under_load(tmp_path: Path, capsys) -> None:
     old, new = keygen(), keygen()
     with Cluster(tmp_path, secret=old).start_ready() as cluster:
         n1, n2, n3 = cluster.nodes
+        say = partial(printed, capsys, n2)
         own = openssl.make_root(tmp_path / "own", n1.get("/v1/connect/ca/roots").json()["TrustDomain"])
         body = own.configuration()
         body["Config"] = {**cast("dict[str, object]", body["Config"]), "CSRMaxPerSecond": 0}
@@ -168,22 +205,16 @@ def test_the_cluster_secret_is_replaced_under_load(tmp_path: Path) -> None:
             cluster.wait_ready(n3)
             load.away.discard(n3.name)
 
-            roll(cluster, load, old, new)
-            assert not removable(n1, key_id(old))
-            roll(cluster, load, new, old)
-            for node in cluster:
-                wait_for(f"{node.name} to let the old key be removed", partial(removable, node, key_id(old)))
-            shown = run_cli("operator", "keyring", "status", f"-http-addr={n2.url}")
-            for name, content in stored(cluster).items():
-                assert sealed_mark(old) not in content, name
-            roll(cluster, load, new)
-            witness = Witness()
-            for node in cluster:
-                witness.leaf(node, f"after-{node.name}")
+            take_the_rounds(cluster, old, new, say)
 
-        assert shown.returncode == 0, shown.stderr
-        lines = [line.split() for line in shown.stdout.splitlines()]
-        assert [line[-1] for line in lines if line[:1] == [key_id(old)]] == ["yes"]
+        for node in cluster:  # the reloads have written all files again
+            cluster.kill(node)
+        cluster.start_ready()
+        witness = Witness()
+        for node in cluster:
+            witness.leaf(node, f"after-{node.name}")
+        root = n2.get("/v1/connect/ca/roots").json()["ActiveRootID"][:ROOT_ID_SHOWN]
+        assert re.search(f"older than the secret: root .*{root}", say("operator", "keyring", "status"))
         assert not load.failed
         assert load.longest_pause < PAUSE_MAX
         assert any("stored secrets are sealed with the current key" in node.log for node in cluster)

@@ -160,6 +160,17 @@ async def test_a_peer_that_restarts_at_another_address_is_found_again() -> None:
         assert n1.links == [("n2", True), ("n2", False)] * 2
 
 
+async def test_a_dropped_secret_ends_the_links_that_it_has_authenticated() -> None:
+    async with running(*NAMES) as (_, (n1, n2, n3)):
+        await until(lambda: connected(n1, "n2") and connected(n1, "n3") and connected(n3, "n1"))
+
+        n1.streams.renew(NodeIdentity(FOREIGN, "n1"))
+        n2.streams.renew(NodeIdentity(FOREIGN, "n2"))
+
+        assert not n1.streams.send("n3", VOTE)
+        await until(lambda: connected(n1, "n2") and not connected(n3, "n1"))
+
+
 async def test_the_newest_connection_of_a_peer_ends_its_older_one() -> None:
     async with running("n1") as (_, (n1,)):
         first, first_writer = await linked(n1)

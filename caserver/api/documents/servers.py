@@ -20,7 +20,7 @@ from caserver.internode.releases import UNKNOWN, Release
 from caserver.net.host_port import host_port
 from caserver.operations.cluster import RecentEvent, ServersRead
 from caserver.state.acl import ANONYMOUS_ID, ACLState
-from caserver.state.key_change import KeyringStatus
+from caserver.state.key_change import KeyHistory, KeyringStatus
 from caserver.text.fields import format_go_duration
 
 CONSUL_VERSION = "1.8.7"  # the recorded one; clients enable features by it
@@ -223,15 +223,27 @@ class KeyringKey(Document, frozen=True):
     needed_because: tuple[str, ...]
 
 
+class KeyringHost(Document, frozen=True):
+    """A host that may lack the CA of HTTPS of the new secret."""
+
+    id: str
+    name: str
+    services: tuple[str, ...]
+
+
 class Keyring(Document, frozen=True):
     """Cluster secrets by key ID."""
 
     nodes: tuple[KeyringNode, ...]
     keys: tuple[KeyringKey, ...]
     before_removal: Annotated[tuple[str, ...], Meta(description="Steps for the clients of tls.auto.")] = ()
+    next_step: Annotated[str, Meta(description="Of an unfinished change of the secret.")] = ""
+    new_keys: Annotated[tuple[str, ...], Meta(description="Keys that have never sealed on this server.")] = ()
+    hosts_behind: tuple[KeyringHost, ...] = ()
+    older_roots: Annotated[tuple[str, ...], Meta(description="Trusted roots from before the current secret.")] = ()
 
     @classmethod
-    def of(cls, status: KeyringStatus, before_removal: tuple[str, ...] = ()) -> Keyring:
+    def of(cls, status: KeyringStatus, history: KeyHistory) -> Keyring:
         """Build the document; it never contains a key."""
         nodes = (
             KeyringNode(name, announced=False, keys=(), stored=())
@@ -243,7 +255,8 @@ class Keyring(Document, frozen=True):
             KeyringKey(each.key_id, tuple(each.seals), removable=not each.needed, needed_because=tuple(each.needed))
             for each in status.keys
         )
-        return cls(nodes=tuple(nodes), keys=tuple(keys), before_removal=before_removal)
+        new = (each.key_id for each in status.keys if history.held and history.is_new(each.key_id))
+        return cls(nodes=tuple(nodes), keys=tuple(keys), new_keys=tuple(new))
 
 
 class Member(Document, frozen=True):

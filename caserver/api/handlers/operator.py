@@ -18,6 +18,7 @@ from caserver.api.documents.servers import (
     Autopilot,
     Health,
     Keyring,
+    KeyringHost,
     Live,
     PeerAdded,
     RaftConfiguration,
@@ -27,7 +28,7 @@ from caserver.api.freshness import fresh_state
 from caserver.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
 from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.servers import PORT_MAX, name_fault
-from caserver.environment import epoch_seconds, first
+from caserver.environment import first
 from caserver.errors import CaserverError, InvalidRequest, NoLeader, NotFound
 from caserver.net.host_port import host_port
 from caserver.operations.cluster import (
@@ -40,7 +41,7 @@ from caserver.operations.cluster import (
     ServersRead,
     TransferLeadership,
 )
-from caserver.state.key_change import keyring_status, steps_for_clients
+from caserver.state.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
 from caserver.state.log import is_removed
 
 AUDIT_ENTRIES = 20  # in an answer, by default
@@ -199,11 +200,17 @@ async def get_audit(node: NodeView, call: Call) -> Reply:
 
 
 async def get_keyring(node: NodeView, call: Call) -> Reply:
-    """Return which keys of the cluster secret each server has, and which can be removed."""
+    """Return which keys of the cluster secret each server has, which can be removed, and the next step of a change."""
     call.check_datacenter(node)
     state = await fresh_state(node, call)
-    status = keyring_status(state, node.log.leadership)
-    steps: tuple[str, ...] = ()
-    if node.settings().auto_tls and len(status.keys) > 1:
-        steps = steps_for_clients(state, epoch_seconds(node.clock) - (await node.raft.status()).running_for)
-    return json_reply(node, call, Keyring.of(status, steps))
+    status, history = keyring_status(state, node.log.leadership), node.key_history()
+    changes_ca = node.settings().auto_tls and len(status.keys) > 1
+    behind = hosts_behind(state, history.since) if changes_ca else []
+    document = replace(
+        Keyring.of(status, history),
+        before_removal=steps_for_clients(state, len(behind)) if changes_ca else (),
+        next_step=next_step(status, history, len(behind)),
+        hosts_behind=tuple(KeyringHost(each.id, each.name or "", each.services) for each in behind),
+        older_roots=tuple(root.id for root in state.roots if root.id in history.older_roots),
+    )
+    return json_reply(node, call, document)

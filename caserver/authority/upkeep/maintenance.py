@@ -54,17 +54,18 @@ _ENDS_WITH_ROOT = 3600  # seconds; a provider may shorten an intermediate so tha
 
 _log = structlog.get_logger("caserver.authority.maintenance")
 
-_Agenda = tuple[Index, tuple[PendingCleanup, ...], str | None, str | None]
+_Agenda = tuple[Index, tuple[PendingCleanup, ...], str | None, str | None, tuple[str, ...]]
 
 
-def agenda(state: CAState, _leadership: Leadership) -> _Agenda:
-    """Select the parts of the state that can make another step due at once."""
+def agenda(state: CAState, leadership: Leadership) -> _Agenda:
+    """Select the facts that can make another step due at once."""
     change, restoring = state.change, state.restoring
     return (
         state.roots_index,
         state.cleanups,
         None if change is None else change.request_id,
         None if restoring is None else restoring.request_id,
+        tuple(report.held[0] for report in leadership.keys.values()),
     )
 
 

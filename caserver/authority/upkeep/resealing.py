@@ -31,8 +31,11 @@ class Resealing:
         self._keyring = keyring
         self._clock = clock
         self._entropy = entropy
-        self._current = keyring.key_ids[0]
         self._logged: str | None = None  # the latest obstacle
+
+    @property
+    def _current(self) -> str:
+        return self._keyring.key_ids[0]
 
     def is_due(self, state: CAState) -> bool:
         """Return whether another key than the current one sealed a stored secret."""

@@ -103,6 +103,7 @@ def _check_cluster(api: API) -> list[Check]:
         *(ca_health.check_problems("CA", known) if is_led else ()),
         *ca_health.check_problems("this server", problems),
         *ca_health.check_expiry(forecast),
+        *ca_health.check_secret(_keyring(api)),
         *check_service_names(_services(api)),
         *ca_health.check_production(health, _settings(api)),
     ]
@@ -113,6 +114,13 @@ def _settings(api: API) -> Any:
     with contextlib.suppress(CommandFailed):
         answer = api.call("", "GET", "/v1/agent/self")
         return answer.json().get("DebugConfig", {}) | {"Backups": answer.headers.get("X-Caserver-Backups")}
+    return {}
+
+
+def _keyring(api: API) -> Any:
+    """Return the keys of the cluster secret; none if the server cannot show them."""
+    with contextlib.suppress(CommandFailed):
+        return api.get("", "/v1/operator/keyring", stale="")
     return {}
 
 

@@ -115,8 +115,6 @@ class Streams:
         self._membership = membership
         self._receive = receive
         self._on_link, self._on_read, self._on_defect = on_link, on_read, on_defect
-        self._server_context = identity.server_context()
-        self._client_context = identity.client_context()
         self._acceptor: Acceptor | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._unauthenticated: dict[asyncio.Task[None], None] = {}  # in the order of their arrival
@@ -125,6 +123,15 @@ class Streams:
         self._framed: tuple[Message, bytes] = (Heartbeat(0), b"")  # the last message sent
         self._throttle = Throttle()
         self.counts: Counter[str] = Counter()  # refusals and failures by kind
+        self.renew(identity)
+
+    def renew(self, identity: NodeIdentity) -> None:
+        """Use this identity for new links, and end the links of peers that it does not trust."""
+        self._identity = identity
+        self._server_context, self._client_context = identity.server_context(), identity.client_context()
+        for link in [*self._outbound.values(), *self._inbound.values()]:
+            if not identity.trusts(link.transport.get_extra_info("ssl_object")):
+                self._unlink(link)
 
     async def start(self) -> None:
         """Listen and begin to dial; OSError if the address cannot be bound."""
@@ -331,9 +338,12 @@ class Streams:
         hello = Hello.decode(await _first_frame(frames))
         if dialled is None:
             transport.write(self._hello(hello.node))
-        peer = certified_name(transport.get_extra_info("ssl_object"))
+        connection = transport.get_extra_info("ssl_object")
+        peer = certified_name(connection)
         if peer is None:
             raise _Refused(hello.node, "its certificate names no server")
+        if not self._identity.trusts(connection):  # its secret was dropped after the handshake began
+            raise ConnectionError(_DISTRUST)
         if dialled not in {None, peer}:
             raise _Refused(peer, f"server {peer} answers there: correct the name or the address")
         reason = self._mistake(hello, peer)

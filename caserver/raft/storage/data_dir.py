@@ -5,7 +5,7 @@ and acknowledged entries. So ``DataDir.open`` refuses every combination of files
 The operator then moves the files away and starts the server with ``-rejoin``: as a learner, without a vote until the
 others promote it. The flag never touches the directory of a voter.
 
-All files are authenticated with the cluster secret. A server that starts writes them again under its current key.
+All files are authenticated with the cluster secret. A start or a reload writes them again under the current key.
 """
 
 from __future__ import annotations
@@ -198,6 +198,14 @@ class DataDir:
                 raise Corrupt(f"{exc.problem}; {_REMEDY_SINGLE}") from exc
             raise
         return journal, snapshot
+
+    def rekey(self, journal: Journal) -> None:
+        """Store all files under the key that is now the current one of the keyring, durable on return. OSError."""
+        former, self._marker_keys = self._marker_keys, self._keyring.file_keys(MARKER_FILE)
+        if former.current != self._marker_keys.current:
+            self._disk.replace(MARKER_FILE, self.marker.encode(self._marker_keys))
+        self.snapshots.rekey(self._keyring)
+        journal.rekey(self._keyring)
 
     @property
     def initialised(self) -> bool:

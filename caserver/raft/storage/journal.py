@@ -301,6 +301,13 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
         if self._failure is not None:
             raise JournalFailed(f"the journal stopped: {self._failure}") from self._failure
 
+    def rekey(self, keyring: Keyring) -> None:
+        """Write the file again if the current key is another one, atomically and durably."""
+        self._require_working()
+        if (key := keyring.file_keys(JOURNAL_FILE).current) != self._key:
+            self._key = key
+            self._attempt(self._replace)
+
     def rewrite(self, entries: Sequence[Entry]) -> None:
         """Make ``entries`` the whole log, atomically and durably; term, vote and commit index stay."""
         self._require_working()

@@ -78,6 +78,14 @@ class SnapshotFile:
         """Store the bytes from ``encode``, durable on return. OSError leaves the former file unchanged."""
         self._disk.replace(SNAPSHOT_FILE, b"".join((SNAPSHOT_MAGIC, self._keys.tag(self._covered(content)), content)))
 
+    def rekey(self, keyring: Keyring) -> None:
+        """Use other keys, and store the file again if the current one changes. No other thread may write meanwhile."""
+        keys = keyring.file_keys(SNAPSHOT_FILE)
+        content = None if keys.current == self._keys.current else self.content()
+        self._keys = keys
+        if content is not None:
+            self.write(content)
+
     def content(self) -> bytes | None:
         """Return the stored bytes, None if there is no file; Damaged if it was altered, Unreadable if its key is not held."""
         return self._read()[0]

@@ -87,6 +87,27 @@ def test_keyring_status_shows_holders_and_removable_keys(capsys: pytest.CaptureF
     assert server.asked[0].target == "/v1/operator/keyring"
 
 
+def test_keyring_status_keeps_the_new_key_and_names_hosts_roots_and_the_next_step(capsys):
+    hosts = [{"ID": "1", "Name": f"host-{at}", "Services": ["web\x1b[2J"]} for at in range(22)]
+    more = {"NewKeys": ["aa"], "HostsBehind": hosts, "OlderRoots": ["12:34"], "NextStep": "Round 2 of 3"}
+    with scripted_server() as server:
+        server.answers(json.dumps(KEYRING | more))
+
+        assert main(["operator", "keyring", "status", f"-http-addr={server.address}"], {}) == 0
+
+    out = capsys.readouterr().out
+    for text in (
+        "aa   0      no: it is the new key",
+        "host-19 (web",
+        "and 2 more",
+        "older than the secret: root 12:34",
+    ):
+        assert text in out
+    assert out.endswith("Next: Round 2 of 3\n")
+    assert "removable key" not in out
+    assert "\x1b" not in out
+
+
 def test_keyring_status_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     with scripted_server() as server:
         server.answers(json.dumps(KEYRING))

@@ -156,6 +156,32 @@ async def test_an_error_from_the_peer_keeps_its_class(outcome: BaseException, ra
     assert type(caught.value) is raised
 
 
+async def test_a_dropped_secret_ends_open_connections_but_a_new_one_loses_no_answer() -> None:
+    authority, others, frame = Authority(), dict.fromkeys(NODES, ("127.0.0.1", 1)), encode_request(CALLER, ReadIndex())
+    old, new = b"o" * 32, b"t" * 32
+    async with (
+        channel("n2", others, authority, keyring=Keyring([old, new])) as serving,
+        channel("n1", others | {"n2": serving.address}, Authority()) as honest,
+        channel("n3", others | {"n2": serving.address}, Authority()) as stolen,
+    ):
+        await stolen.send("n2", frame, TIMEOUT)
+        authority.gate.clear()
+        under_way = asyncio.ensure_future(honest.send("n2", frame, TIMEOUT))
+        while len(authority.seen) < 2:  # noqa: ASYNC110 - the fake has no event for it
+            await asyncio.sleep(0.002)
+        honest.renew(NodeIdentity(Keyring([new, old]), "n1"))
+        authority.gate.set()
+        assert decode_answer(await under_way) == ReadAt(7)
+
+        serving.renew(NodeIdentity(THEIRS, "n2"))
+
+        assert decode_answer(await honest.send("n2", frame, TIMEOUT)) == ReadAt(7)
+        for _ in range(2):  # on its open connection, and on a new one
+            with pytest.raises((NotLeader, CommitUnknown)):
+                await stolen.send("n2", frame, TIMEOUT)
+        assert len(authority.seen) == 3
+
+
 async def test_a_refused_connection_means_not_delivered() -> None:
     async with channel("n1", {"n2": ("127.0.0.1", 1)}, Authority()) as client:
         with pytest.raises(NotLeader, match="n2 cannot be reached"):
@@ -347,7 +373,7 @@ async def test_a_ping_on_a_lost_connection_ends_the_link_without_an_error():
         async def close(self):
             pass
 
-    link = _Link(Socket())
+    link = _Link(Socket(), NodeIdentity(OURS, "n1"))
     await link.close()
 
     assert not link.is_open

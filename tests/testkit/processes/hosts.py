@@ -81,7 +81,7 @@ mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 pivot_root . run/machine
 umount --lazy /run/machine
-mount --make-rshared /  # for LoadCredential=; the machine has no part in these mounts any more
+mount --make-rshared /  # as systemd expects; the machine has no part in these mounts any more
 exec {" ".join(_CONFINED)} container=caserver-test {SYSTEMD} --unit=multi-user.target
 """
 

@@ -132,7 +132,7 @@ class Installed(Cluster):
         file = Path(terminal.adapt(UNIT["EnvironmentFile"].removeprefix("-")))
         variables = dict(each.split("=", 1) for each in shlex.split(file.read_text())) if file.exists() else {}
         line = re.sub(r"\$(\w+)", lambda name: variables.get(name[1], ""), terminal.adapt(UNIT["ExecStart"]))
-        secret = terminal.adapt(UNIT["Environment"].replace("/run/credentials/%n", "/etc/caserver"))
+        secret = terminal.adapt(UNIT["Environment"].replace("/run/caserver-secret", "/etc/caserver"))
         return dies_with_us(["env", secret, *line.split()])
 
     def _install(self, node: Node) -> None:

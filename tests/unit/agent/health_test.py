@@ -35,7 +35,7 @@ class Rig:
             self.log,
             self.raft,
             clock=self.clock,
-            key_ids=KEYRING.key_ids,
+            keyring=KEYRING,
             certificate=lambda: certificate,
             problems=lambda: [("ClockSkew", "the clock is wrong")],
             expiries=lambda: self.expiries,

@@ -9,7 +9,15 @@ from msgspec.structs import replace
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.raft.ports import KeyReport, Leadership
 from caserver.state.acl import ACLState
-from caserver.state.key_change import keyring_status, resealing_obstacle, steps_for_clients
+from caserver.state.key_change import (
+    KeyHistory,
+    change_fault,
+    hosts_behind,
+    keyring_status,
+    next_step,
+    resealing_obstacle,
+    steps_for_clients,
+)
 from caserver.state.login import Host
 from caserver.state.model import CAState
 
@@ -97,10 +105,80 @@ def test_a_key_that_no_server_holds_is_listed() -> None:
 
 
 @pytest.mark.parametrize(("since", "counted", "waits"), [(99, "0 of 2", False), (150, "1 of 2", True)])
-def test_hosts_without_a_login_since_the_restart_are_counted(since, counted, waits):
+def test_hosts_without_a_login_since_the_new_secret_are_counted(since, counted, waits):
     times = (None, 100), (None, 200), (900, 0)  # the last one has not joined
     hosts = {bytes([at]): Host(str(at), "", ("web",), bytes([at]), 0, end, at) for end, at in times}
 
-    _, step = steps_for_clients(CAState(acl=ACLState(hosts=Map(hosts))), since)
+    state = CAState(acl=ACLState(hosts=Map(hosts)))
 
+    behind = hosts_behind(state, since)
+    _, step = steps_for_clients(state, len(behind))
+
+    assert [each.id for each in behind] == ["100"] * waits
     assert (counted in step, "Wait with the removal" in step) == (True, waits)
+
+
+def servers(*held):
+    """Return the view of n1; a server with None is silent."""
+    return leadership(**{f"n{at}": report(*keys) for at, keys in enumerate(held, 1) if keys})
+
+
+def sealed_by(keyring):
+    return replace(CAState(), sealed_hmac_key=sealed(keyring))
+
+
+def history(*lists):
+    found = KeyHistory()
+    for now, held in enumerate(lists):
+        found = found.after(held, sealed_by(OLD), now)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("held", "keyring", "step"),
+    [
+        (((A,), (A,), (A,)), OLD, ""),
+        (((A,), (A, B), (A,)), OLD, f"Round 1 of 3: add the secret of key {B} as the last line on n1, n3,"),
+        (((A, B), (A, B), None), OLD, "Round 1 of 3: start or remove n3,"),
+        (((A, B), (B, A), (A, B)), OLD, f"the secret of key {B} to the first line on n1, n3,"),
+        (((B, A), (A, B), (B, A)), OLD, f"the secret of key {B} to the first line on n2,"),
+        (((B, A), (B, A), (B, A)), OLD, f"Wait a few seconds: key {A} is still needed"),
+        (((B, A), (B,), (B, A)), NEW, f"Round 3 of 3: keep only the secret of key {B} on n1, n3,"),
+        (((B,), (B,), (B, A)), NEW, f"Round 3 of 3: keep only the secret of key {B} on n3,"),
+        (((B,), (B,), (B,)), NEW, ""),
+    ],
+)
+def test_the_next_step_names_the_round_and_the_servers_that_lack_it(held, keyring, step):
+    found = next_step(keyring_status(sealed_by(keyring), servers(*held)), history((A,), held[0]))
+
+    assert step in found
+    assert bool(found) == bool(step)
+
+
+def test_the_history_knows_since_when_a_key_is_held_and_whether_it_is_new():
+    learned, done = history((A,), (A, B), (A, B)), history((A,), (A, B), (B, A), (B,))
+
+    assert (learned.since, learned.is_new(A), learned.is_new(B)) == (1, False, True)
+    assert (done.since, done.is_new(A), done.is_new(B)) == (1, False, False)
+    assert history((A,), (B, A), (A, B)).is_new(B), "a round that came too early was taken back"
+
+
+@pytest.mark.parametrize(
+    ("held", "keyring", "wanted", "fault"),
+    [
+        (((A,), (A,), None), OLD, (A, B), ""),
+        (((A, B), (A,), (A, B)), OLD, (A,), ""),
+        (((A,), (A,), (A,)), OLD, (B,), "this server still seals with it"),
+        (((A, B), (A,), (A, B)), OLD, (B, A), "as the last line on n2"),
+        (((A, B), (A, B), None), OLD, (B, A), "start or remove n3"),
+        (((A, B), (A, B), (A, B)), OLD, (B, A), ""),
+        (((B, A), (B, A), (A, B)), OLD, (B,), "n3 still seals with it"),
+        (((B, A), (B, A), (B, A)), OLD, (B,), "the data of this server is still sealed with it"),
+        (((B, A), (B, A), (B, A)), NEW, (B,), ""),
+    ],
+)
+def test_a_reload_that_would_lose_data_or_a_peer_is_refused(held, keyring, wanted, fault):
+    found = change_fault(sealed_by(keyring), servers(*held), held[0], wanted)
+
+    assert fault in found
+    assert bool(found) == bool(fault)

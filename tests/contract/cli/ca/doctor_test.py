@@ -84,7 +84,12 @@ def test_unknown_is_neither_fine_nor_lacking(capsys, own, line):
     server_state = {"Leader": True, "SerfStatus": "alive", "Healthy": True, "Voter": True, "LastContact": "0s"}
     health = {"FailureTolerance": 1, "Servers": [{"Name": f"ca{number}", **server_state} for number in (1, 2, 3)]}
     answers = [{"Degraded": []}, health, {"Events": [], "UncheckedServers": []}]
-    answers += [{"Servers": [], "Level": 2, "Hint": ""}, {"Leaves": []}, *([{"DebugConfig": own}] if own else [])]
+    answers += [
+        {"Servers": [], "Level": 2, "Hint": ""},
+        {"Keys": []},
+        {"Leaves": []},
+        *([{"DebugConfig": own}] if own else []),
+    ]
     with scripted_server() as server:
         server.answers_in_turn(NO_ROOTS, *map(json.dumps, answers))
         server.answers("Permission denied", 403)
