@@ -22,7 +22,7 @@ from caserver.cli.completion import candidates
         ("connect ca cleanup ", ["forget", "list"]),
         ("snapshot ", ["inspect", "restore", "save"]),
         ("connect ca se", ["set-config"]),
-        ("operator ", ["autopilot", "keyring", "migrate", "raft", "recover", "upgrade"]),
+        ("operator ", ["autopilot", "keyring", "migrate", "raft", "recover", "review", "upgrade"]),
         ("snapshot r", ["restore"]),
         ("snapshot save -st", ["-stale"]),
         ("snapshot save --st", ["--stale"]),

@@ -1,0 +1,319 @@
+"""``caserver operator keyring change``: replace the cluster secret on all servers, and ``keyring set``, its part on each.
+
+The new secret travels only over SSH, to the machines that the operator names. The API may be in the hands of somebody who
+has the old secret, so it only says when to go on. Every round can be repeated, and none undoes a later one.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from caserver.cli import places
+from caserver.cli.agent import SOURCES, load
+from caserver.cli.api import API, api_flags
+from caserver.cli.ca.status import pause
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.machine import execute
+from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
+from caserver.cli.output import complain, say
+from caserver.client import ConnectionFailed, UnexpectedResponse
+from caserver.client.files import replacing
+from caserver.text.fields import go_duration
+from caserver.text.quoting import printable
+from caserver.text.text_files import read_text
+
+if TYPE_CHECKING:
+    from caserver.internode.keyring import Keyring
+
+NEXT, FORMER = "next.secret", "former.secrets"  # in the folder of `init`
+_POLL = 0.2  # seconds
+_SLOW_POLL = 2.0  # seconds, while the answer lists many hosts
+_MANY_HOSTS = 100
+_RELOAD_SECONDS = 15.0
+_ROUNDS = ("the servers learn the new secret", "the servers use the new secret", "the servers drop the old secret")
+_AGAIN = "Then run this command again: it continues with the same secret."
+
+
+def after_round(lines: Sequence[str], secret: str, number: int) -> list[str]:
+    """Return the lines of a file of secrets after a round of the change to ``secret``."""
+    others = [each for each in lines if each != secret]
+    return [[*lines] if secret in lines else [*lines, secret], [secret, *others], [secret]][number - 1]
+
+
+def _keyring(lines: Sequence[str], source: object) -> Keyring:
+    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
+
+    try:
+        return Keyring([decode_secret(each) for each in lines])
+    except ValueError as exc:
+        raise CommandFailed(f"{source}: {exc}") from exc
+
+
+def _write(path: Path, lines: Sequence[str]) -> None:
+    """Replace a file of secrets; it keeps its owner and mode."""
+    path = path.resolve()
+    former = path.stat() if path.exists() else None
+    with replacing(path, mode=former.st_mode & 0o777 if former else 0o600) as file:
+        if former:
+            os.fchown(file.fileno(), former.st_uid, former.st_gid)
+            os.fchmod(file.fileno(), former.st_mode & 0o777)
+        file.write("".join(f"{each}\n" for each in lines).encode())
+
+
+def _seconds(parsed: Parsed, default: float) -> float:
+    given = parsed.text("timeout")
+    try:
+        return go_duration(given) if given else default
+    except ValueError as exc:
+        raise UsageError(f'invalid value "{given}" for -timeout: use a duration, such as 90s or 10m') from exc
+
+
+def _now() -> float:
+    from caserver.environment import SystemClock  # noqa: PLC0415 - loads asyncio
+
+    return SystemClock().monotonic()
+
+
+# On one server
+
+
+def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    from caserver.agent.secret_change import read_history  # noqa: PLC0415 - loads the certificate library
+
+    if parsed.text("round") not in ("1", "2", "3"):
+        raise UsageError("give -round=1, -round=2 or -round=3")
+    number, timeout = int(parsed.text("round")), _seconds(parsed, _RELOAD_SECONDS)
+    path = Path(environ.get("CASERVER_CLUSTER_SECRET_FILE") or places.SECRET)
+    try:
+        secret, lines = read_text(None).strip(), read_text(path).split()
+        _keyring([secret], "standard input")
+        _check_round(parsed, lines, secret, path)
+        sources = [] if parsed.texts("config-file") else [places.CONFIGS]
+        config = load(parsed, {**environ, "CASERVER_CLUSTER_SECRET_FILE": str(path)}, sources, initialized=True)
+        wanted, data_dir = after_round(lines, secret, number), config.data_dir or Path(places.DATA)
+        key_ids = _keyring(wanted, path).key_ids
+        _write(path, wanted)
+        if fault := _reload(lambda: read_history(data_dir).held == key_ids, timeout):
+            _write(path, lines)  # otherwise the next start would use what the reload has refused
+            _reload(lambda: True, timeout)
+            raise CommandFailed(f"{config.node_name} did not take the secret, and {path} is as before: {fault}")
+    except OSError as exc:
+        raise CommandFailed(f"Cannot set the secret: {exc}") from exc
+    say(f"{config.node_name} has the keys {', '.join(key_ids)}")
+
+
+def _check_round(parsed: Parsed, lines: Sequence[str], secret: str, path: Path) -> None:
+    key, number = parsed.text("beside"), int(parsed.text("round"))
+    if key and secret not in lines and key not in _keyring(lines, path).key_ids:
+        raise CommandFailed(f"{path} lacks key {printable(key)}, so this machine belongs to another cluster")
+    if (number > 1 and secret not in lines) or (number == len(_ROUNDS) and secret != lines[0]):
+        raise CommandFailed(f"{path} has not had round {number - 1} with this secret; begin with that on every server")
+
+
+def _reload(is_done: Callable[[], bool], timeout: float) -> str:
+    """Reload the server and wait for the effect; return why there is none."""
+    try:
+        code, output = execute(["systemctl", "reload", "caserver"])
+    except OSError as exc:
+        code, output = 1, str(exc)
+    if code:
+        return f"`systemctl reload caserver` failed: {output}"
+    deadline = _now() + timeout
+    while not is_done():
+        if _now() > deadline:
+            return (
+                "`journalctl -u caserver` has the reason. After an upgrade, first run "
+                f"`caserver install {places.SETTINGS}` and restart the server"
+            )
+        pause(_POLL / 4)
+    return ""
+
+
+# On the machine with the folder
+
+
+class _Change:
+    """One run of the three rounds."""
+
+    def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
+        self._parsed, self._environ = parsed, environ
+        self._folder, self._timeout = Path(parsed.text("dir")), _seconds(parsed, 120.0)
+        self._files = sorted(self._folder.glob("*/cluster_secret"))
+        self._api = following(parsed, environ)
+        self._secret = self._key = self._beside = ""
+        self._held: set[str] = set()  # keys of the servers at the start of this run
+
+    def run(self) -> None:
+        self._begin()
+        self._note(1)
+        self._send(1)
+        self._wait("every server to hold the new secret", lambda keyring: self._all(keyring, slice(None)))
+        if self._parsed.switch("prepare"):
+            say(f"Copy {self._folder}/https-ca.pem to the clients that have one. Then run this without -prepare.")
+            return
+        self._send(2)
+        self._note(2)
+        self._wait("the servers to seal their data with the new secret", self._is_sealed)
+        if not self._parsed.switch("force"):
+            self._wait("the hosts to learn the new CA of HTTPS", lambda keyring: not keyring.get("HostsBehind"))
+        self._send(3)
+        self._note(3)
+        keyring = self._wait("every server to drop the old secret", lambda keyring: len(keyring["Keys"]) == 1)
+        (self._folder / NEXT).unlink()
+        say(f"The cluster has only key {self._key}. Copy {self._folder}/https-ca.pem to the clients that have one.")
+        say(f"Old backups and audit trails need {self._folder / FORMER}. Delete it together with them.")
+        say(older_roots_text(keyring).rstrip())
+
+    def _begin(self) -> None:
+        """Check the arguments against the cluster, and make the secret unless an earlier run has."""
+        from caserver.environment import SystemEntropy  # noqa: PLC0415 - loads the certificate library
+        from caserver.internode.keyring import generate_secret  # noqa: PLC0415
+
+        if not self._files:
+            raise CommandFailed(
+                f"-dir: {self._folder} has no folder of a server; give the directory of `caserver init`"
+            )
+        nodes = self._status()["Nodes"]
+        if len(nodes) != len(self._parsed.arguments):
+            names = printable(", ".join(each["Node"] for each in nodes))
+            raise CommandFailed(
+                f"The servers are {names}; give one SSH destination for each. Remove a stolen, lost or unknown server "
+                "first: caserver operator raft remove-peer -id=NAME"
+            )
+        self._held = {key for node in nodes for key in node["Keys"]}
+        known = {key for file in self._files for key in _keyring(read_text(file).split(), file).key_ids}
+        self._beside = next((key for node in nodes for key in node["Keys"] if key in known), "")
+        if not self._beside:
+            raise CommandFailed(
+                f"-dir: {self._folder} has no secret of this cluster; give its folder, or copy {places.SECRET} of a "
+                "server over each cluster_secret there"
+            )
+        path = self._folder / NEXT
+        if not path.exists():
+            _write(path, [generate_secret(SystemEntropy())])
+        self._secret = read_text(path).strip()
+        self._key = _keyring([self._secret], path).key_ids[0]
+
+    def _note(self, number: int) -> None:
+        """Bring the folder to the end of a round, and trust its CAs of HTTPS from now on."""
+        from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
+
+        found = {file: read_text(file).split() for file in self._files}
+        every = list(dict.fromkeys(line for lines in found.values() for line in lines))
+        if number == len(_ROUNDS):
+            former = self._folder / FORMER
+            kept = read_text(former, may_be_empty=True).split() if former.exists() else []
+            _write(former, list(dict.fromkeys([self._secret, *every, *kept])))
+        for file, lines in found.items():
+            _write(file, after_round(lines, self._secret, number))
+        # A folder may have a secret from before an earlier change, which must not return to the clients.
+        listed = [each for each in every if _keyring([each], self._folder).key_ids[0] in self._held]
+        pems = HttpsCA(_keyring(after_round(listed, self._secret, number), self._folder)).pems
+        if (authorities := self._folder / "https-ca.pem").exists():
+            save_https_ca(str(authorities), pems)
+        self._api = API(self._parsed, self._environ, cas_of=lambda _: pems)
+
+    def _send(self, number: int) -> None:
+        import subprocess  # noqa: PLC0415 - every command loads this module
+
+        say(f"Round {number} of {len(_ROUNDS)}: {_ROUNDS[number - 1]}")
+        remote = ["sudo"] * self._parsed.switch("sudo") + ["caserver", "operator", "keyring", "set"]
+        for destination in self._parsed.arguments:
+            command = ["ssh", "--", destination, *remote, f"-round={number}", f"-beside={self._beside}"]
+            sys.stdout.flush()
+            secret = f"{self._secret}\n".encode()
+            if subprocess.run(command, input=secret, env=self._environ, check=False).returncode:  # noqa: S603
+                raise CommandFailed(f"`{shlex.join(command)}` failed; correct that. {_AGAIN}")
+
+    def _status(self) -> Any:
+        return self._api.get("Error reading the keyring", "/v1/operator/keyring")
+
+    def _all(self, keyring: Any, lines: slice) -> bool:
+        return all(self._key in node["Keys"][lines] for node in keyring["Nodes"])
+
+    def _is_sealed(self, keyring: Any) -> bool:
+        return self._all(keyring, slice(1)) and all(
+            key["Removable"] for key in keyring["Keys"] if key["ID"] != self._key
+        )
+
+    def _wait(self, event: str, has_happened: Callable[[Any], bool]) -> Any:
+        """Return the keyring once it shows the event. Outages of the servers only delay that."""
+        from caserver.client.servers import is_outage  # noqa: PLC0415 - loads the certificate library
+
+        began, is_told = _now(), False
+        while True:
+            keyring, problem = {}, ""
+            try:
+                if has_happened(keyring := self._status()):
+                    return keyring
+            except CommandFailed as exc:
+                cause = exc.__cause__
+                if not (isinstance(cause, ConnectionFailed | UnexpectedResponse) and is_outage(cause)):
+                    raise
+                problem = str(exc)
+            waited = _now() - began
+            if waited > self._timeout:
+                raise CommandFailed(f"Gave up waiting for {event}.\n{problem or _obstacle(keyring)}\n{_AGAIN}")
+            if waited > _SLOW_POLL and not is_told:
+                is_told = True
+                complain(f"Waiting for {event}")
+            pause(_SLOW_POLL if len(keyring.get("HostsBehind", ())) > _MANY_HOSTS else _POLL)
+
+
+def _obstacle(keyring: Any) -> str:
+    if not str(step := keyring.get("NextStep", "")).startswith("Round 3") or not keyring.get("HostsBehind"):
+        return printable(step)
+    return (
+        f"These hosts may lack it:\n{hosts_text(keyring)}Start or reload their agents, or delete them. With -force, the "
+        "change goes on, and those that are off need a new join string."
+    )
+
+
+def _change(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    destinations = parsed.arguments
+    if not (parsed.text("dir") and destinations and all(destinations)) or len({*destinations}) < len(destinations):
+        raise UsageError("give -dir, and the SSH destination of each server once, such as root@10.0.0.1")
+    try:
+        _Change(parsed, environ).run()
+    except OSError as exc:
+        raise CommandFailed(f"Cannot change the secret: {exc}; correct that. {_AGAIN}") from exc
+
+
+COMMANDS = (
+    Command(
+        words="operator keyring change",
+        usage="-dir=DIR [options] SSH_DESTINATION...",
+        description="Replace the cluster secret without a restart. The command makes a secret, and takes it through three "
+        "rounds with `keyring set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
+        "https-ca.pem in the folder of `caserver init`. After an interruption, run it again.\n\n"
+        "Name only machines that you trust: each gets the new secret.",
+        example="caserver operator keyring change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
+        flags=api_flags(
+            Flag("dir", "Folder that `caserver init` wrote.", placeholder="path"),
+            Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
+            Flag("force", "Do not wait for hosts. Those that are off need a new join string.", takes=Takes.NOTHING),
+            Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),
+            Flag("timeout", "How long to wait for each step. The default is 2m.", placeholder="duration"),
+        ),
+        run=_change,
+    ),
+    Command(
+        words="operator keyring set",
+        usage="-round=N [options] < FILE",
+        description="Take one round of a change of the secret on an installed server, as root. Standard input has the new "
+        f"secret. The command edits {places.SECRET}, and reloads the server. If that refuses, the file is put back.",
+        example="caserver operator keyring set -round=1 < new.secret",
+        flags=options(
+            Flag("round", "1 adds the secret, 2 makes it the first, 3 drops all others.", placeholder="number"),
+            Flag("beside", "Refuse a server that lacks the key with this ID.", placeholder="key"),
+            Flag("timeout", "How long to wait for the reload. The default is 15s.", placeholder="duration"),
+            *SOURCES[:2],
+        ),
+        run=_set,
+    ),
+)

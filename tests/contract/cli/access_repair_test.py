@@ -1,0 +1,56 @@
+"""``acl token replace``: no interruption loses the only token that works."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from caserver.cli import main
+from tests.testkit.doubles.scripted import scripted_server
+
+OLD, NEW = (json.dumps({"AccessorID": name, "SecretID": f"{name}-secret"}) for name in ("old", "new"))
+UNKNOWN, DENIED, DELETED = ("ACL not found", 403), ("Permission denied", 403), ("true", 200)
+
+
+def replace(file, *answers):
+    """Return the exit code, and each write with its token."""
+    with scripted_server() as server:
+        server.first = [each if isinstance(each, tuple) else (each, 200) for each in answers]
+        code = main(["acl", "token", "replace", f"-http-addr={server.address}", f"-token-file={file}"], {})
+    return code, [(each.target, each.headers["X-Consul-Token"]) for each in server.asked if each.method != "GET"]
+
+
+def tokens(file):
+    return {each.name: each.read_text().strip() for each in file.parent.iterdir()}
+
+
+@pytest.fixture
+def file(tmp_path):
+    (tmp_path / "token").write_text("old-secret\n")
+    return tmp_path / "token"
+
+
+def test_the_new_token_deletes_the_old_one_and_takes_its_file(file, capsys):
+    writes = [("/v1/acl/token/old/clone", "old-secret"), ("/v1/acl/token/old", "new-secret")]
+
+    assert replace(file, OLD, NEW, DELETED) == (0, writes)
+    assert (tokens(file), file.stat().st_mode & 0o777) == ({"token": "new-secret"}, 0o600)
+    assert "-secret" not in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize(("old", "writes"), [(OLD, [("/v1/acl/token/old", "new-secret")]), (UNKNOWN, [])])
+def test_a_repetition_continues_whether_or_not_the_deletion_took_effect(file, old, writes):
+    assert replace(file, OLD, NEW, ("No cluster leader", 500))[0] == 1
+    assert tokens(file) == {"token": "old-secret", "token.next": "new-secret"}
+
+    assert replace(file, old, NEW, DELETED) == (0, writes)
+    assert tokens(file) == {"token": "new-secret"}
+
+
+@pytest.mark.parametrize(("answers", "says"), [([UNKNOWN], "help lost-token"), ([OLD, DENIED], "Permission denied")])
+def test_a_refusal_leaves_the_file_as_it_is(file, answers, says, capsys):
+    assert replace(file, *answers)[0] == 1
+
+    assert says in capsys.readouterr().err
+    assert tokens(file) == {"token": "old-secret"}

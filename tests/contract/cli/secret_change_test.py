@@ -1,0 +1,90 @@
+"""``keyring change`` and ``keyring set`` change nothing on wrong input. ``tests/fault/stolen_server_test.py`` runs them whole."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+
+import pytest
+
+from caserver.cli import main
+from caserver.internode.keyring import Keyring, decode_secret
+from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.processes.cluster import keygen
+
+OLD, NEW = keygen(), keygen()
+KEY = Keyring([decode_secret(OLD)]).key_ids[0]
+
+
+@pytest.fixture
+def file(tmp_path, monkeypatch):
+    """The secret of a server on a machine where ``systemctl`` and ``ssh`` fail."""
+    for name in ("systemctl", "ssh"):
+        (tmp_path / name).write_text("#!/bin/sh\necho it is down; exit 1\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    (tmp_path / "agent.hcl").write_text(f'node_name = "ca1"\ndata_dir = "{tmp_path}/data"\n')
+    (tmp_path / "ca1").mkdir()
+    (tmp_path / "ca1/cluster_secret").touch(0o600)
+    (tmp_path / "ca1/cluster_secret").write_text(f"{OLD}\n")
+    return tmp_path / "ca1/cluster_secret"
+
+
+@pytest.mark.parametrize(
+    ("given", "flags", "says"),
+    [
+        (NEW, ["-round=4"], "give -round=1"),
+        (NEW[:-4], ["-round=1"], "standard input"),
+        (f"{NEW}\n{OLD}", ["-round=1"], "standard input"),
+        (NEW, ["-round=2"], "has not had round 1"),
+        (NEW, ["-round=3"], "has not had round 2"),
+        (NEW, ["-round=1", "-beside=abcd"], "belongs to another cluster"),
+        (NEW, ["-round=1", f"-beside={KEY}"], "is as before: `systemctl reload caserver` failed: it is down"),
+    ],
+    ids=range(7),
+)
+def test_a_refused_round_leaves_the_secrets_of_a_server(file, tmp_path, monkeypatch, capsys, given, flags, says):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given.encode())))
+    command = ["operator", "keyring", "set", f"-config-file={tmp_path}/agent.hcl", *flags]
+
+    assert main(command, {"CASERVER_CLUSTER_SECRET_FILE": str(file)}) == 1
+
+    err = capsys.readouterr().err
+    assert says in err
+    assert NEW[:20] not in err
+    assert (file.read_text(), file.stat().st_mode & 0o777) == (f"{OLD}\n", 0o600)
+
+
+def change(folder, key, *destinations):
+    with scripted_server() as server:
+        server.answers(json.dumps({"Nodes": [{"Node": name, "Keys": [key]} for name in ("ca1", "ca2")]}))
+        flags = [f"-http-addr={server.address}", f"-dir={folder}"]
+        return main(["operator", "keyring", "change", *flags, *destinations], {"PATH": os.environ["PATH"]})
+
+
+@pytest.mark.parametrize(
+    ("key", "destinations", "says"),
+    [
+        (KEY, [], "the SSH destination of each server once"),
+        (KEY, ["a", "a"], "the SSH destination of each server once"),
+        (KEY, ["a", ""], "the SSH destination of each server once"),
+        (KEY, ["a"], "The servers are ca1, ca2;"),
+        ("abcd", ["a", "b"], "has no secret of this cluster"),
+    ],
+    ids=range(5),
+)
+def test_no_change_begins_without_all_servers_and_their_folder(file, tmp_path, capsys, key, destinations, says):
+    assert change(tmp_path, key, *destinations) == 1
+
+    assert says in capsys.readouterr().err
+    assert (file.read_text(), (tmp_path / "next.secret").exists()) == (f"{OLD}\n", False)
+
+
+def test_a_repeated_change_keeps_its_secret(file, tmp_path, capsys):
+    assert change(tmp_path, KEY, "a", "b") == 1
+    new = (tmp_path / "next.secret").read_text()
+    assert change(tmp_path, KEY, "a", "b") == 1
+
+    assert file.read_text() == f"{OLD}\n{new}"
+    assert new.strip() not in "".join(capsys.readouterr())
