@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import socket
 
 from caserver.config.interfaces import expand, local_interfaces
 from caserver.net.unix_socket import SCHEME
 from caserver.text.fields import Fields
 
+ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104
 _HOST = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_-]{1,63})*\.?")
 
 
@@ -47,6 +49,24 @@ def is_host(text: str) -> bool:
     except ValueError:
         # Digits and dots alone are a mistyped IP address, not a name.
         return bool(_HOST.fullmatch(text)) and not re.fullmatch(r"[0-9.]+", text)
+    return True
+
+
+def is_ip(text: str) -> bool:
+    """Return whether ``text`` is an IP address."""
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def has_ipv6() -> bool:
+    """Return whether the kernel has IPv6. Without it, no socket opens on ``ANY_IPV6``."""
+    try:
+        socket.socket(socket.AF_INET6).close()
+    except OSError:
+        return False
     return True
 
 

@@ -15,7 +15,7 @@ import msgspec
 
 from caserver.config import sources
 from caserver.config.acl_settings import ACLSettings, read_acl
-from caserver.config.addresses import is_loopback, is_wildcard, read_address
+from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6, is_loopback, is_wildcard, read_address
 from caserver.config.audit_settings import AuditSettings, read_audit
 from caserver.config.consul_keys import JOIN_KEYS
 from caserver.config.former_keys import RENAMED, without_sources
@@ -258,7 +258,7 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
         dev=reader.dev,
         rejoin=rejoin,
         join_existing=join_existing,
-        bind_addr=bind_addr,
+        bind_addr=ANY_IPV4 if bind_addr == ANY_IPV6 and not has_ipv6() else bind_addr,  # "::" includes IPv4
         own_address=read_own_address(reader, top, peers.get(node_name), bind_addr=bind_addr),
         listen=read_listen_on(reader, top),
         ports=read_ports(reader, top.mapping("ports"), peers.get(node_name), has_tls=tls is not None),

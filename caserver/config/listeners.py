@@ -10,7 +10,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from caserver.config.addresses import is_loopback, read_hosts
+from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6, is_loopback, read_hosts
 from caserver.config.ownership import read_group, read_mode, read_user
 from caserver.config.reader import ConfigReader
 from caserver.config.servers import FORWARD_PORT, PORT_MAX, SERVER_PORT, Peer
@@ -97,7 +97,10 @@ def _http_addresses(
 ) -> tuple[HTTPAddress, ...]:
     """Return the addresses and sockets under ``key``, which spaces separate."""
     found: list[HTTPAddress] = []
-    for each in read_hosts(fields, key):
+    given = read_hosts(fields, key)
+    for each in given:
+        if each == ANY_IPV6 and ANY_IPV4 in given and not has_ipv6():
+            continue
         if not each.startswith(SCHEME):
             found.append(each)
             continue
