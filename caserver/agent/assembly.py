@@ -17,6 +17,7 @@ from caserver.acl.gate import Gate, TokenHasher
 from caserver.acl.permissions import Caller
 from caserver.acl.refusals import Refusal, Refusals, log_refusal
 from caserver.agent.acl_upkeep import ACLUpkeep
+from caserver.agent.backup_guard import BackupGuard, OwnBackups
 from caserver.agent.backup_schedule import BackupSchedule
 from caserver.agent.health import Health, Problem, Validity, trust_problems
 from caserver.api.call import BlockedQueries, LocalIndex, NodeView
@@ -69,6 +70,7 @@ class Server(Struct, frozen=True):
     execute: Execute  # runs requests of other servers while this one leads
     background: Mapping[str, Callable[[], Awaitable[None]]]  # must run as long as the server does, by name
     backup_schedule: BackupSchedule
+    backup_guard: BackupGuard  # with ``own_backups``, the CA starts after its verdict
 
 
 def assemble(
@@ -91,6 +93,7 @@ def assemble(
     key_history: Callable[[], KeyHistory] = KeyHistory,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
+    own_backups: OwnBackups | None = None,
     checker: Checker | None = None,
     leader_type: type[LeaderClient] = LeaderClient,
     snapshot_piece: int = PIECE,
@@ -124,10 +127,15 @@ def assemble(
 
     async def confirmed_snapshot() -> list[bytes]:
         await confirm(node, consistent=True)
+        guard.require()
         return await backups.save(log.state)
 
-    disk = backup_disk or workers
-    schedule = BackupSchedule(log, confirmed_snapshot, keyring=keyring, clock=clock, disk=disk, trail=trail)
+    guard = BackupGuard(
+        log, own_backups or {}, confirm=lambda: confirm(node, consistent=True), keyring=keyring, clock=clock
+    )
+    schedule = BackupSchedule(
+        log, confirmed_snapshot, keyring=keyring, clock=clock, disk=backup_disk or workers, trail=trail
+    )
     hasher = TokenHasher(keyring)
     refusals = Refusals(clock, report)
     gate = Gate(
@@ -192,7 +200,7 @@ def assemble(
         **schedule.handlers,
     }
     dispatcher = Dispatcher(log, handlers=handlers, gate=gate)
-    execute = audit.of_leader(dispatcher.execute)
+    execute = guard.of_leader(audit.of_leader(dispatcher.execute))
     leader = leader_type(
         log,
         execute=execute,
@@ -300,7 +308,7 @@ def assemble(
         requests=requests,
     )
     background = {
-        "authority": authority.run,
+        "authority": guard.before(authority.run),
         "ACL upkeep": upkeep.run,
         "leaf cache": leaf_cache.run,
         "receipts": receipts.run,
@@ -313,9 +321,8 @@ def assemble(
         "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
         "audit watch": lambda: audit.watch(log, clock, raft.transfer_leadership),
     }
-    return Server(
-        node, gate, tokens, authority, dispatcher, partial(_for_peer, execute, log, raft), background, schedule
-    )
+    for_peer = partial(_for_peer, execute, log, raft)
+    return Server(node, gate, tokens, authority, dispatcher, for_peer, background, schedule, guard)
 
 
 async def _for_peer(execute: Execute, log: Log, raft: Raft, caller: Caller, request: Request[Any]) -> Answer:

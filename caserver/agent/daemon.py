@@ -20,9 +20,10 @@ import structlog
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.agent.acl_upkeep import ResetFile
 from caserver.agent.assembly import Server, assemble
+from caserver.agent.backup_guard import Contradicted, own_backups, since_beginning
 from caserver.agent.check_process import CheckProcess
 from caserver.agent.endpoints import Endpoints
-from caserver.agent.from_snapshot import begin_from_snapshot
+from caserver.agent.from_snapshot import begin_from_folder, begin_from_snapshot
 from caserver.agent.machine import (
     RaftLog,
     channel_to_peers,
@@ -38,7 +39,15 @@ from caserver.agent.supervision import Supervisor
 from caserver.api.serving.server import ApiServer
 from caserver.config.agent_config import AgentConfig
 from caserver.config.listener_tls import check_files
-from caserver.environment import DetachedWorkers, SystemClock, SystemEntropy, ThreadWorkers, first, shielded
+from caserver.environment import (
+    DetachedWorkers,
+    SystemClock,
+    SystemEntropy,
+    ThreadWorkers,
+    first,
+    shielded,
+    wait_at_most,
+)
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.net.descriptors import Shares, raise_limit
 from caserver.net.service_manager import notify, release_reloads
@@ -53,7 +62,8 @@ if TYPE_CHECKING:
     from caserver.node.channel import Channel
 
 EXIT_OK = 0
-EXIT_REMOVED = 78  # EX_CONFIG; the unit of systemd does not start the server again
+EXIT_REFUSED = 78  # EX_CONFIG; the unit of systemd does not start the server again
+ALONE_LEADS_WITHIN = 10.0  # seconds
 GRACE_AFTER_FAILURE = 0.5  # seconds for requests in progress when the agent cannot continue
 WORKERS = 4  # threads for key generation and slow signatures
 
@@ -63,7 +73,8 @@ _log = structlog.get_logger("caserver.agent")
 def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, restore: Path | None = None) -> int:
     """Run one server until a signal or its removal; return 0 after an orderly stop, otherwise log the failure.
 
-    The code of a failure is 1, or ``EXIT_REMOVED`` if the server was removed before this start.
+    The code of a failure is 1, or ``EXIT_REFUSED`` if the server was removed before this start, or its backups
+    contradict its data.
 
     ``read`` reads all settings again for a reload; InvalidConfig if they are invalid. Without it, a reload only reads the
     files again that ``config`` names. ``restore`` is a snapshot with which an empty data directory begins.
@@ -75,7 +86,7 @@ def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, r
         return asyncio.run(_serve(config, read or (lambda: config), restore))
     except (CaserverError, Corrupt, JournalFailed, OSError, ValueError) as exc:
         _log.error("the agent cannot run", reason=explain(exc))
-        return EXIT_REMOVED if isinstance(exc, Removed) else EXIT_FAILED
+        return EXIT_REFUSED if isinstance(exc, Removed | Contradicted) else EXIT_FAILED
 
 
 async def _serve(config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> int:
@@ -105,16 +116,16 @@ class _Agent:
         loop.add_signal_handler(signal.SIGHUP, self._start_reload)
         release_reloads()
         async with AsyncExitStack() as stack:
-            log = await self._start(stack)
+            log, server = await self._start(stack)
             notify(os.environ, "READY=1")  # without a leader, too: the other servers may start later
             collect_garbage_rarely()
             try:
-                ends = (self._stopping.wait(), log.changed(is_removed, seen=False))
+                ends = (self._stopping.wait(), log.changed(is_removed, seen=False), server.backup_guard.watch())
                 await first(*ends, shielded(log.fatal), shielded(self._supervisor.failed))
             except Exception as exc:  # noqa: BLE001 - any failure of the log or of background work ends the agent
                 self._failed = True
                 _log.error("the agent stops, it cannot continue", reason=explain(exc))
-                return EXIT_FAILED
+                return EXIT_REFUSED if isinstance(exc, Contradicted) else EXIT_FAILED
             notify(os.environ, "STOPPING=1")
             if log.leadership.is_removed:
                 _log.warning("the agent stops", reason=REMOVED)
@@ -123,13 +134,16 @@ class _Agent:
         _log.info("stopped")
         return EXIT_OK
 
-    async def _start(self, stack: AsyncExitStack) -> RaftLog:
+    async def _start(self, stack: AsyncExitStack) -> tuple[RaftLog, Server]:
         config, clock, entropy, workers = self._first_config, self._clock, self._entropy, self._workers
         stack.callback(workers.close)
         if config.tls is not None:  # first: a server with unusable files must neither write data nor win an election
             check_files(config.tls)
         restored = None if self._restore is None else begin_from_snapshot(config, self._restore, entropy)
         keyring = keyring_of(config, entropy)
+        backups = await own_backups(config, keyring, clock=clock, disk=DetachedWorkers())
+        restored = begin_from_folder(config, backups, entropy) or restored
+        backups = since_beginning(config.data_dir, backups)
         self._settings = Reloading(
             config, read=self._read, keyring=keyring, clock=clock, workers=workers, check_connect=_initial_configuration
         )
@@ -163,8 +177,11 @@ class _Agent:
             key_history=lambda: secrets.history,
             trail=trail,
             backup_disk=DetachedWorkers(),
+            own_backups=backups,
             checker=checker if len(os.sched_getaffinity(0)) > 1 else None,
         )
+        if len(log.leadership.servers) == 1:  # it needs no other server for the verdict, so no client comes before
+            await wait_at_most(clock, ALONE_LEADS_WITHIN, server.backup_guard.verdict())
         if channel is not None:
             await channel.start(server.execute)
             stack.push_async_callback(self._close, channel)
@@ -173,7 +190,7 @@ class _Agent:
         for name, work in {"check process": checker.run, **server.background, **https}.items():
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)
-        return log
+        return log, server
 
     async def _listen(self, stack: AsyncExitStack, server: Server, *, connections: int) -> None:
         config, endpoints = self._settings.config, self._settings.endpoints

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import structlog
 
+from caserver.agent.backup_guard import OwnBackups, refuse_used_folder
 from caserver.agent.own_secret import SECRET_FILE, keyring_of, known_keyring
 from caserver.config.agent_config import AgentConfig
 from caserver.consul_snapshot.records import Records
@@ -28,6 +29,7 @@ from caserver.node.snapshots import verified
 from caserver.pki.certificates import format_time
 from caserver.providers.registry import config_formats
 from caserver.raft.storage import recovery
+from caserver.raft.storage.data_dir import FIRST_STATE
 from caserver.raft.storage.disk import PosixDisk
 from caserver.state.codec import encode_state
 from caserver.state.model import CAState
@@ -40,10 +42,24 @@ _UNKNOWN_AT_CONSUL = "this cluster does not know Consul's leaves, nor any change
 _log = structlog.get_logger("caserver.agent")
 
 
-def begin_from_snapshot(config: AgentConfig, file: Path, entropy: Entropy) -> dict[str, object] | None:
+def begin_from_folder(config: AgentConfig, backups: OwnBackups, entropy: Entropy) -> dict[str, object] | None:
+    """Like ``begin_from_snapshot``, for the backup that ``init -restore`` has put into the data directory.
+
+    The file is removed, so that it serves only one start.
+    """
+    if config.data_dir is None or not (file := config.data_dir / FIRST_STATE).exists():
+        return None
+    fields = begin_from_snapshot(config, file, entropy, backups)
+    file.unlink()
+    return fields
+
+
+def begin_from_snapshot(
+    config: AgentConfig, file: Path, entropy: Entropy, backups: OwnBackups | None = None
+) -> dict[str, object] | None:
     """Write the state in ``file`` into the data directory, unless that has data; then the file is not even read.
 
-    Return the fields for the audit trail; None if nothing was restored.
+    Return the fields for the audit trail; None if nothing was restored. Contradicted if one of ``backups`` continues it.
     """
     if config.data_dir is None or config.dev:
         raise InvalidConfig("-restore needs a server with a data_dir; remove -dev")
@@ -54,11 +70,12 @@ def begin_from_snapshot(config: AgentConfig, file: Path, entropy: Entropy) -> di
     with closing(PosixDisk(config.data_dir)) as disk:
         if config.rejoin or not recovery.is_new(disk, keyring):
             reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
-            _log.warning("ignored -restore", reason=f"{reason}; remove the flag")
+            _log.warning("ignored -restore", reason=f"{reason}; remove the flag" if backups is None else reason)
             return None
         meta, saved = snapshot or _read(file, config, keyring)
         # No clock and no name of a file: all servers must compute the same bytes.
         state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved(keyring), 0)
+        refuse_used_folder(state, backups or {}, keyring)
         names = {config.node_name, *config.peers}
         recovery.begin(disk, encode_state(state), state.cluster_id, keyring=keyring, node=config.node_name, names=names)
     fields: dict[str, object] = {

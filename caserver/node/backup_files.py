@@ -15,11 +15,13 @@ from typing import BinaryIO
 import structlog
 from msgspec import Struct
 
+from caserver.acl.gate import TokenHasher
 from caserver.client.files import DRAFT, replacing
 from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Keyring, sealed_key_id
 from caserver.node import archive
 from caserver.node.snapshots import verify
+from caserver.state.decisions import AccessSum, Decisions, decisions
 from caserver.state.model import CAState
 
 RESERVE = 2 * archive.STATE_MAX  # bytes that stay free, because the journal or the audit trail may use the same disk
@@ -33,15 +35,36 @@ def essentials(state: CAState, key_id: str) -> tuple[object, ...]:
     return state.roots_index, distrusted, state.restored_index, state.acl.bootstrap_index, state.sealed_hmac_key, key_id
 
 
+def ca_name(hasher: TokenHasher, state: CAState) -> str:
+    """Return the part of a file's name that tells CAs apart; Unavailable without the key of the state."""
+    return hasher.origin(state)[:8]
+
+
+def series_in(directory: Path, server: str) -> set[str]:
+    """Return the ``ca_name`` of each CA of which a server has backups; OSError if the directory cannot be read."""
+    name = re.compile(rf"\d{{8}}T\d{{6}}Z-{re.escape(server)}-([0-9a-f]{{8}})-\d+\.snap")
+    try:
+        return {match[1] for path in directory.iterdir() if (match := name.fullmatch(path.name))}
+    except FileNotFoundError:
+        return set()
+
+
 class Backup(Struct, frozen=True):
     """A file that a restore accepts."""
 
     path: Path
     at: datetime
     essentials: tuple[object, ...]
+    decisions: Decisions
     fullness: float  # share of the largest size that a restore accepts
     index: int
     restored_index: int
+    first_cluster_id: str | None
+
+    def is_ahead_of(self, state: CAState) -> bool:
+        """Whether a state of the same CA lacks changes of this backup, and no later restore explains that."""
+        is_same_log = self.first_cluster_id == state.first_cluster_id and self.restored_index >= state.restored_index
+        return is_same_log and self.index > state.index
 
     def continues(self, earlier: Backup) -> bool:
         """Whether no restore lies between an earlier backup and this one."""
@@ -55,17 +78,20 @@ class BackupFiles(Struct, frozen=True):
     series: str  # names the server and the CA
     keyring: Keyring
 
-    def newest(self) -> Backup | None:
-        """Return the newest backup that a restore accepts; OSError if the directory cannot be read."""
-        for _, path in reversed(self._numbered(".snap")):
+    def newest(self, among: int | None = None) -> Backup | None:
+        """Return the newest backup that a restore accepts, ``among`` the last files; OSError if the directory fails."""
+        for _, path in self._numbered(".snap")[::-1][:among]:
             with suppress(InvalidArchive, OSError, ValueError), path.open("rb") as file:
                 return self._verified(path, file)
         return None
 
-    def add(self, pieces: Sequence[bytes], at: datetime, retain: int, last: Backup | None = None) -> Backup:
+    def add(
+        self, pieces: Sequence[bytes], at: datetime, retain: int, last: Backup | None = None, *, replaces: bool = False
+    ) -> Backup:
         """Write and verify a backup; only then remove all but ``retain``. OSError or InvalidArchive.
 
-        After a restore, the ``last`` backup gets a name that keeps it: the restored file may be the wrong one.
+        After a restore, the ``last`` backup gets a name that keeps it: the restored file may be the wrong one. Otherwise,
+        with ``replaces``, it is removed instead of an older one.
         """
         former = self._numbered(".snap")
         for _, draft in self._numbered(f".snap{DRAFT}"):  # left by a crash
@@ -86,8 +112,11 @@ class BackupFiles(Struct, frozen=True):
                 backup = self._verified(path, stored)
         if last is not None and not backup.continues(last):
             with suppress(FileNotFoundError):
-                last.path.rename(last.path.with_stem(f"{last.path.stem}-before-restore"))
-        for _, old in former[::-1][retain - 1 :]:
+                kept = last.path.rename(last.path.with_stem(f"{last.path.stem}-before-restore"))
+                _log.warning("kept the last backup from before a restore", file=str(kept))
+        replaced = [last.path] if last is not None and replaces else []
+        others = [each for _, each in reversed(former) if each not in replaced]
+        for old in (*replaced, *others[retain - 1 :]):
             try:
                 old.unlink(missing_ok=True)
             except OSError as exc:
@@ -108,12 +137,15 @@ class BackupFiles(Struct, frozen=True):
             raise InvalidArchive(
                 f"a restore accepts only {archive.ARCHIVE_MAX >> 20} MiB; delete unused hosts and tokens"
             )
-        snapshot = verify(data, self.keyring)
+        access = AccessSum()
+        snapshot = verify(data, self.keyring, access.add)
         return Backup(
             path,
             at=datetime.fromisoformat(path.name.partition("-")[0]),
             essentials=essentials(snapshot.state, sealed_key_id(snapshot.meta.seal)),
+            decisions=decisions(snapshot.state, access.value),
             fullness=snapshot.meta.size / archive.STATE_MAX,
             index=snapshot.state.index,
             restored_index=snapshot.state.restored_index,
+            first_cluster_id=snapshot.state.first_cluster_id,
         )

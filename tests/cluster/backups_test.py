@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from tests.testkit.processes.cluster import Cluster, run_cli, wait_for
+from tests.testkit.processes.cluster import Cluster, keygen, run_cli, wait_for
 
 
 def back_up(node, directory):
@@ -57,6 +57,35 @@ def test_a_hanging_disk_stops_neither_signing_nor_shutdown(tmp_path):
         with file.open("wb"):  # returns when the server reads; it never gets a byte
             assert node.get("/v1/agent/connect/ca/leaf/web").status == 200
             assert cluster.stop(node) == 0
+
+
+def test_a_server_stops_beside_backups_that_contradict_it_until_one_is_restored(tmp_path):
+    backups, old = tmp_path / "backups", tmp_path / "old"
+    settings = {"snapshot": {"dir": str(backups)}, "cluster_secret": keygen()}
+    with Cluster(tmp_path, ["n1"], settings=settings).start_ready() as cluster:
+        node = cluster.wait_for_log("backup written")
+        first = shutil.copy(*backups.glob("*.snap"), tmp_path / "first.snap")
+        cluster.stop(node)
+        shutil.copytree(node.data_dir, old)
+        cluster.start_ready()
+        assert node.put("/v1/connect/ca/rotate").status == 200
+        wait_for("the next backup", lambda: next(backups.glob("*2.snap"), None))
+        cluster.stop(node)
+        before = sorted(backups.iterdir())
+
+        for data, said in ((None, "would create a second CA"), (old, "data_dir is an older copy")):
+            shutil.rmtree(node.data_dir, ignore_errors=True)
+            if data:
+                shutil.copytree(data, node.data_dir)
+            ended = run_cli("agent", f"-config-file={node.config_file}")
+            printed = ended.stdout + ended.stderr
+            assert (ended.returncode, said in printed, "agent started" in printed) == (78, True, False)
+        assert sorted(backups.iterdir()) == before
+
+        node.wipe()
+        node.extra = (f"-restore={first}",)
+        cluster.start_ready()
+        assert len(node.get("/v1/connect/ca/roots").json()["Roots"]) == 1
 
 
 @pytest.fixture

@@ -36,6 +36,7 @@ from caserver.raft.storage.journal import (
 from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE, SNAPSHOT_MAGIC, Snapshot, SnapshotFile
 
 MARKER_FILE = "node.json"
+FIRST_STATE = "restore.snap"  # a backup from `init -restore`, until the first start
 FORMAT = 3
 CHANGED_FORMAT = 4  # with ``since`` or ``removed``, which release 0.1.0 would drop before it refuses the log
 MIGRATED = "-migrated"  # ends a generation that `operator migrate` began
@@ -349,15 +350,21 @@ def _require_own(stored: Marker, fresh: Marker) -> None:
         )
 
 
-def cluster_of(directory: Path) -> str | None:
-    """Return the cluster ID in the marker, or None if it is missing or unreadable.
+def marker_hint(directory: Path) -> dict[str, object]:
+    """Return the fields of the marker; none if it is missing or unreadable.
 
     A hint: the file is verified when the directory is opened.
     """
     try:
-        cluster_id = json.loads((directory / MARKER_FILE).read_bytes())["cluster_id"]
-    except (OSError, ValueError, KeyError, TypeError):  # ``DataDir.open`` reports the fault
-        return None
+        fields = json.loads((directory / MARKER_FILE).read_bytes())
+    except (OSError, ValueError):  # ``DataDir.open`` reports the fault
+        return {}
+    return fields if isinstance(fields, dict) else {}
+
+
+def cluster_of(directory: Path) -> str | None:
+    """Return the cluster ID in ``marker_hint``."""
+    cluster_id = marker_hint(directory).get("cluster_id")
     return cluster_id if isinstance(cluster_id, str) else None
 
 

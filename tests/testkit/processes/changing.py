@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from http import HTTPStatus
 
-from caserver.agent.daemon import EXIT_REMOVED
+from caserver.agent.daemon import EXIT_REFUSED
 from tests.testkit.processes.cluster import Cluster, Node
 from tests.testkit.trials.torture_load import TortureLoad
 from tests.testkit.trials.torture_verdict import judge
@@ -69,7 +69,7 @@ def check_load(cluster: Cluster, load: TortureLoad) -> None:
 
 def check_removed(cluster: Cluster, node: Node, *, may_know: bool = False) -> None:
     """A removed server ends in order, and refuses the next start. With ``may_know``, this start may be the next one."""
-    for codes in ({0, EXIT_REMOVED} if may_know else {0}, {EXIT_REMOVED}):
+    for codes in ({0, EXIT_REFUSED} if may_know else {0}, {EXIT_REFUSED}):
         code = node.exit_code()
         said = node.log.rpartition("agent started")[2] if code == 0 else node.log.splitlines()[-1]
         assert code in codes, f"the removed server {node.name} ended with {code}"

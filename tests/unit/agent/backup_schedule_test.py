@@ -21,11 +21,14 @@ from caserver.internode.keyring import Keyring
 from caserver.node import archive
 from caserver.node.backup_files import BackupFiles
 from caserver.node.snapshots import verify
-from caserver.operations.ca import DistrustRoot, RotateRoot, WithdrawRoot
+from caserver.operations.ca import ChangeDenial, DistrustRoot, MakeCSR, RotateRoot, SignLeaves, WithdrawRoot
+from caserver.state.acl import Token
 from caserver.state.codec import decode_state
+from caserver.state.commands import Applied, DeleteHost, DeleteToken, SetHost, SetToken
+from caserver.state.login import HOST_METHOD, Host
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.rigs.assembled import agent_settings, assembled
-from tests.testkit.rigs.nodes import DAY, KEYRING, WithoutHandshakes, initial_configuration
+from tests.testkit.rigs.nodes import DAY, KEYRING, WithoutHandshakes, csr_for, initial_configuration
 
 INTERVAL = 20
 
@@ -60,7 +63,9 @@ class Rig:
 
 
 @contextlib.asynccontextmanager
-async def started(directory, *, log=None, clock=None, seed=1, keyring=KEYRING, connect=True, **settings):
+async def started(
+    directory, *, log=None, clock=None, seed=1, keyring=KEYRING, connect=True, own_backups=None, **settings
+):
     log, clock, disk = log or FakeLog(), clock or ManualClock(), Disk()
     server = assembled(
         log,
@@ -71,6 +76,7 @@ async def started(directory, *, log=None, clock=None, seed=1, keyring=KEYRING, c
         workers=WithoutHandshakes(),
         initial=initial_configuration() if connect else None,
         backup_disk=disk,
+        own_backups=own_backups,
     )
     server.backup_schedule.configure(SnapshotSettings(directory, INTERVAL, retain=2))
     async with contextlib.AsyncExitStack() as stack:
@@ -128,6 +134,72 @@ async def test_each_change_of_the_roots_is_saved_at_once(tmp_path):
 
             saved = decode_state(archive.read(io.BytesIO(newest(tmp_path).read_bytes()))[1])
             assert saved.roots == rig.log.state.roots != before
+
+
+def saved_state(directory):
+    return decode_state(archive.read(io.BytesIO(newest(directory).read_bytes()))[1])
+
+
+def commit(log, kind, *members, **named):
+    assert isinstance(log.commit(kind(f"request {log.state.index}", 0, *members, **named)), Applied)
+
+
+def token(name, method=""):
+    return Token(name, name.encode(), "", (), (), local=False, created_at=0, expires_at=None, auth_method=method)
+
+
+HOST = Host("h", "", ("web",), b"key", created_at=0, expires_at=None)
+
+
+async def test_each_decision_is_saved_soon(tmp_path):
+    async with started(tmp_path) as rig:
+        rig.server.backup_schedule.configure(SnapshotSettings(tmp_path))
+        for request in (ChangeDenial("web", denied=True), MakeCSR()):
+            await rig.change(request)
+            assert saved_state(tmp_path).index == rig.log.state.index
+        for kind, members in (
+            (SetToken, {"token": token("t"), "expect": 0}),
+            (SetHost, {"host": HOST, "former": b"", "expect": 0}),
+            (DeleteToken, {"accessor_id": "t"}),
+            (DeleteHost, {"host_id": "h"}),
+        ):
+            commit(rig.log, kind, **members)
+            await rig.clock.advance(1)
+            assert saved_state(tmp_path).index == rig.log.state.index
+
+
+async def test_leaves_proofs_logins_and_a_restart_cause_no_backup(tmp_path):
+    async with started(tmp_path) as rig:
+        commit(rig.log, SetToken, token=token("t"), expect=0)
+        commit(rig.log, SetHost, host=HOST, former=b"", expect=0)
+        await rig.clock.advance(1)
+        before = files(tmp_path)
+
+        await rig.server.node.leader.execute(Caller(), SignLeaves((csr_for("web"),)))
+        known, login = rig.log.state.acl.host("h"), token("login", HOST_METHOD)
+        commit(rig.log, SetHost, host=replace(HOST, proved_at=9), former=b"key", expect=known.modify_index, token=login)
+        await rig.clock.advance(1)
+        commit(rig.log, DeleteToken, accessor_id="login")
+        await rig.clock.advance(1)
+    async with started(tmp_path, log=rig.log, clock=rig.clock):
+        await rig.clock.advance(1)
+
+    assert (rig.log.state.ledger.leaf_count, files(tmp_path)) == (1, before)
+
+
+async def test_a_loop_of_changes_causes_few_backups_and_pushes_out_no_history(tmp_path):
+    async with started(tmp_path) as rig:
+        rig.server.backup_schedule.configure(SnapshotSettings(tmp_path, interval=100, retain=4))
+        for number in range(125):
+            commit(rig.log, SetToken, token=token(f"t{number}"), expect=0)
+            await rig.clock.advance(2)
+        await rig.clock.advance(45)
+
+        *history, last = files(tmp_path).items()
+        assert [path.name[9:15] for _, path in history] == ["120000", "120140", "120320"]
+        assert last[0] <= 3 + 6 + 295 // 60
+        await rig.clock.advance(15)
+        assert saved_state(tmp_path).index == rig.log.state.index
 
 
 async def test_an_empty_cluster_with_the_same_id_removes_nothing_and_a_restored_one_continues(tmp_path):

@@ -1,0 +1,47 @@
+"""The decisions in a state: everything except the traces of traffic, and the leader's work in progress.
+
+A new member of the state counts as a decision, unless it is named here.
+"""
+
+from __future__ import annotations
+
+from immutables import Map
+from msgspec.structs import replace
+
+from caserver.state.acl import ACLState, Token
+from caserver.state.login import Host
+from caserver.state.model import CAState, Index, Ledger
+
+Decisions = tuple[CAState, int]  # comparable within one process
+
+
+class AccessSum:
+    """A checksum of tokens and hosts in any order, without logins and proofs."""
+
+    def __init__(self) -> None:
+        self.value = 0
+
+    def add(self, item: Token | Host) -> bool:
+        """Count an item. Returns False, so that ``decode_state`` does not keep it."""
+        if isinstance(item, Host):
+            self.value ^= hash(replace(item, proved_at=0, modify_index=0))
+        elif not item.auth_method:
+            self.value ^= hash(item)
+        return False
+
+
+def access_sum(acl: ACLState) -> int:
+    """Return the ``AccessSum`` of all tokens and hosts."""
+    total = AccessSum()
+    for items in (acl.tokens.values(), acl.hosts.values()):
+        for item in items:
+            total.add(item)
+    return total.value
+
+
+def decisions(state: CAState, access: int) -> Decisions:
+    """Return the decisions in a state; ``access`` stands for its tokens and hosts."""
+    acl = replace(state.acl, tokens=Map(), hosts=Map(), by_hash=Map(), next_expiry=None, index=0, derived=None)
+    roots = tuple(replace(root, leaf_not_after_max=0, live_by_hour=Map()) for root in state.roots)
+    idle = replace(state, index=Index(0), leaves_index=Index(0), ledger=Ledger(), requests=Map(), restoring=None)
+    return replace(idle, acl=acl, roots=roots, change=None, epoch_given=0, cleanups=()), access
