@@ -1,7 +1,8 @@
-"""The verb ``init``: write the files of a new cluster, one folder for each server, or the folders of further servers."""
+"""The verb ``init``: write the files of a new cluster, one folder for each server; also from a backup, or for further servers."""
 
 from __future__ import annotations
 
+import io
 import ipaddress
 import json
 import os
@@ -17,8 +18,8 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, Usag
 from caserver.cli.output import complain, say, warn_of_even_servers
 from caserver.client.files import replacing
 from caserver.config.acl_settings import token_sha256
-from caserver.config.addresses import is_host, is_loopback
-from caserver.errors import InvalidConfig
+from caserver.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
+from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.internode.addresses import ServerAddress, add_peer_command
 from caserver.text.fields import Secret
 from caserver.text.quoting import printable
@@ -27,6 +28,8 @@ from caserver.text.text_files import read_text
 if TYPE_CHECKING:
     from caserver.config.agent_config import AgentConfig
     from caserver.config.servers import Peer
+    from caserver.internode.keyring import Keyring
+    from caserver.node.snapshots import Verified
 
 _ENV, _CA, _TOKEN = "admin.env", "https-ca.pem", "management.token"
 _SETTINGS = (
@@ -37,6 +40,10 @@ _SETTINGS = (
     Flag("server-port", "Port for Raft. The default is 8300.", placeholder="port", key="ports.server"),
     Flag("forward-port", "Port for forwarded requests. The default is 8303.", placeholder="port", key="ports.forward"),
 )
+_SECRET_FILE = Flag(
+    "secret-file", "File with the secret of the lost cluster.", placeholder="path", key="cluster_secret_file"
+)
+_RESTORE = Flag("restore", "Backup from which the servers begin.", placeholder="path")
 _AGENT = """\
 # Server {name}. `caserver help configuration` explains all settings.
 node_name           = "{name}"
@@ -47,9 +54,10 @@ cluster_secret_file = "${{dir}}/cluster_secret"
 # The first servers of a new cluster. Later they are only first contacts: the cluster keeps the list of its servers.
 {peers}
 
-# Other servers connect to bind_addr, and clients to HTTPS. "0.0.0.0" is all of IPv4, "::" all of IPv6.
-bind_addr = "{listen}"
-addresses {{ https = "{listen}", http = "{local}" }}
+# Other servers connect to bind_addr, and clients to HTTPS. "0.0.0.0" is all of IPv4. "::" is all of IPv6; for
+# bind_addr, it includes IPv4.
+bind_addr = "{listen[0]}"
+addresses {{ https = "{https}", http = "{local}" }}
 ports     {{ https = {config.ports.https}, http = {http} }}
 
 # The server issues and renews its HTTPS certificate. Add the names of a load balancer.
@@ -66,6 +74,15 @@ audit   {{ file = "${{dir}}/audit.log" }}
 
 # Hourly backups. Copy them to another machine, and keep the cluster secret in a third place.
 snapshot {{ dir = "${{dir}}/backups" }}
+"""
+_FOLLOW = """
+# The paths follow a move of this folder. That needs bash or zsh; for another shell, correct them above.
+caserver_env=${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}
+if [ -n "$caserver_env" ] && caserver_env=$(dirname -- "$(realpath -- "$caserver_env")"); then
+  if [ -f "$caserver_env/{ca}" ]; then export CONSUL_CACERT="$caserver_env/{ca}"; fi
+  if [ -f "$caserver_env/{token}" ]; then export CONSUL_HTTP_TOKEN_FILE="$caserver_env/{token}"; fi
+fi
+unset caserver_env
 """
 _JOIN = "\n\n# With an empty data_dir, join the running cluster instead of beginning one.\njoin_existing = true"
 
@@ -98,8 +115,8 @@ def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
     return servers
 
 
-def _checked(parsed: Parsed, secret: str) -> AgentConfig:
-    """Return the settings that all servers share; CommandFailed with every fault."""
+def _checked(parsed: Parsed, defaults: Mapping[str, object]) -> AgentConfig:
+    """Return the settings that all servers share; CommandFailed with every fault. ``defaults`` name the secret."""
     from caserver.config.agent_config import AgentConfig  # noqa: PLC0415 - loads the certificate library
 
     faults: list[str] = []
@@ -112,7 +129,7 @@ def _checked(parsed: Parsed, secret: str) -> AgentConfig:
     flags: dict[str, object] = {each.key: parsed.given[each.name] for each in _SETTINGS if each.name in parsed.given}
     faults += [f"-{name}: no value; give one, or remove the flag" for name, each in parsed.given.items() if each == ""]
     faults += [f"{key}: -1 is not a port; give a port number" for key, each in flags.items() if each == "-1"]
-    flags |= {"peer": peers, "tls.auto": True, "cluster_secret": secret, "data_dir": "/var/lib/caserver"}
+    flags = {**defaults, **flags, "peer": peers, "tls.auto": True, "data_dir": "/var/lib/caserver"}
     try:
         config = AgentConfig.load([], flags=flags, environ={}, hostname=next(iter(servers)))
     except InvalidConfig as exc:
@@ -122,7 +139,7 @@ def _checked(parsed: Parsed, secret: str) -> AgentConfig:
         text = re.sub(r"(?m)^peer\.", "", "\n".join(map(printable, faults))).replace(
             ", or -1 to turn the listener off", ""
         )
-        for each in _SETTINGS:
+        for each in (*_SETTINGS, _SECRET_FILE):
             text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
         raise CommandFailed(listed("Nothing was written:", InvalidConfig(text)))
     return config
@@ -137,23 +154,32 @@ def _blocks(config: AgentConfig, others: Sequence[Peer] = ()) -> str:
     )
 
 
+def _listen(address: str, names: Sequence[str]) -> tuple[str, ...]:
+    """Return the addresses on which a server listens; the first one is for the other servers."""
+    if is_loopback(address):
+        return (address,)
+    # Not the address itself: it is not local behind NAT, and Debian maps the own host name to 127.0.1.1.
+    if not is_ip(address):  # a name may have either kind of address, now or later
+        return ANY_IPV6, ANY_IPV4
+    own, other = (ANY_IPV6, ANY_IPV4) if ":" in address else (ANY_IPV4, ANY_IPV6)
+    return (own, other) if names else (own,)
+
+
 def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = ()) -> dict[str, str]:
     """Return the texts of the files of each server, by their paths. The servers join the ``others``, if there are any."""
     peers = _blocks(config, others) + (_JOIN if others else "")
-    names, files = json.dumps(config.tls.names if config.tls else ()), {}
+    names, files = config.tls.names if config.tls else (), {}
     tokens = token and f'\n  tokens {{ initial_management_sha256 = "{token_sha256(Secret(token)).hex()}" }}'
     for name, peer in config.peers.items():
-        # Not the address itself: it is not local behind NAT, and Debian maps the own host name to 127.0.1.1.
-        listen, local = "::" if ":" in peer.address else "0.0.0.0", "127.0.0.1"  # noqa: S104
-        if is_loopback(peer.address):
-            listen = local = peer.address
+        listen = _listen(peer.address, names)
         files[f"{name}/agent.hcl"] = _AGENT.format(
             name=name,
             config=config,
             peers=peers,
             listen=listen,
-            local=local,
-            names=names,
+            https=" ".join(listen),
+            local=peer.address if is_loopback(peer.address) else "127.0.0.1",
+            names=json.dumps(names),
             tokens=tokens,
             http=config.ports.http or -1,
         )
@@ -161,22 +187,27 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
     return files
 
 
+def _keyring(config: AgentConfig) -> Keyring:
+    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - as above
+
+    return Keyring([decode_secret(each.reveal()) for each in config.cluster_secrets])
+
+
 def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     """Return the texts of all files of a new cluster, by their paths in ``out``."""
     from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
-    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415
 
-    secret, files = config.cluster_secrets[0].reveal(), _folders(config, token=token)
+    files = _folders(config, token=token)
     urls = [f"https://{each}" for each in config.https_servers()]
     variables = {"HTTP_ADDR": urls[0], "CACERT": out / _CA, "HTTP_TOKEN_FILE": out / _TOKEN}
     lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
     lines += [f"export CASERVER_HTTP_SERVERS={shlex.quote(','.join(urls))}"]
     lines += [f"export CONSUL_{name}={shlex.quote(str(value))}" for name, value in variables.items()]
-    authority = "".join(HttpsCA(Keyring([decode_secret(secret)])).pems)
-    return files | {_CA: authority, _TOKEN: f"{token}\n", _ENV: "\n".join(lines) + "\n"}
+    lines += [_FOLLOW.format(ca=_CA, token=_TOKEN)]
+    return files | {_CA: "".join(HttpsCA(_keyring(config)).pems), _TOKEN: f"{token}\n", _ENV: "\n".join(lines)}
 
 
-def _write(out: Path, files: Mapping[str, str]) -> None:
+def _write(out: Path, files: Mapping[str, str | bytes]) -> None:
     """Write all files or none. A rename of a complete directory would fail for a mount point."""
     with ExitStack() as undo:
         for name, text in files.items():
@@ -247,19 +278,92 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     _say_steps(config, out, [add_peer_command(name, address) for name, address in added.items()])
 
 
+def _lost(parsed: Parsed) -> dict[str, object]:
+    """Return the settings that a restored cluster takes from the lost one."""
+    if not parsed.texts("config-file"):
+        return {_SECRET_FILE.key: parsed.text(_SECRET_FILE.name)}
+    # Only the files count: a variable may name the secret of this machine instead.
+    lost = load(Parsed(), {}, parsed.texts("config-file"), initialized=True)
+    if not lost.cluster_secrets:
+        raise CommandFailed("the configuration names no cluster secret; give -secret-file instead")
+    ports = {f"ports.{name}": getattr(lost.ports, name) for name in ("http", "https", "server", "forward")}
+    return {
+        **{key: port for key, port in ports.items() if port},
+        "datacenter": lost.datacenter,
+        "tls.names": list(lost.tls.names) if lost.tls else [],
+        "cluster_secret": [each.reveal() for each in lost.cluster_secrets],
+    }
+
+
+def _verified(data: bytes, keyring: Keyring) -> Verified:
+    """Check a backup as the servers will; InvalidArchive."""
+    from caserver.internode.keyring import sealed_key_id  # noqa: PLC0415 - as above
+    from caserver.node.archive import read_meta  # noqa: PLC0415
+    from caserver.node.snapshots import verify  # noqa: PLC0415
+
+    seal = read_meta(io.BytesIO(data)).seal
+    if not seal:
+        raise InvalidArchive("caserver did not save it; for a snapshot of Consul, see `caserver help consul`")
+    if sealed_key_id(seal) not in keyring.key_ids:
+        raise InvalidArchive(
+            f"it is sealed with key {sealed_key_id(seal)}, but the secret has only {', '.join(keyring.key_ids)}; "
+            "give the secret that the servers had at the time of the backup"
+        )
+    return verify(data, keyring)
+
+
+def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]:
+    """Verify the backup; return its copies by their paths, and a description."""
+    from caserver.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
+    from caserver.pki.certificates import format_time  # noqa: PLC0415
+    from caserver.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415
+
+    path = parsed.text("restore")
+    try:
+        with Path(path).open("rb") as file:
+            data = file.read(ARCHIVE_MAX + 1)
+        snapshot = _verified(data, _keyring(config))
+    except OSError as exc:
+        raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc
+    except InvalidArchive as exc:
+        raise CommandFailed(f"-restore={printable(path)}: {exc.detail}") from exc
+    if (mode := snapshot.state.acl.mode) and (mode.default_allow or not mode.enabled):
+        complain(
+            f"Warning: the backup has ACLs {mode}, so any client gets leaves; before you open the port of HTTPS, run "
+            "`caserver acl enable -default-policy=deny`"
+        )
+    if _SECRET_FILE.name in parsed.given and "datacenter" not in parsed.given:
+        complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
+    saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else "an unknown time"
+    return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, (
+        f"The servers begin with the CA {snapshot.state.trust_domain}, as saved at {saved}.\n"
+        "The old servers must not run any more. Repeat every later deletion, denial and withdrawal.\n"
+        "Hosts keep calling the old addresses: move their DNS names, or give each host a new join string.\n"
+    )
+
+
+def _require_usage(parsed: Parsed) -> None:
+    adds, restores = parsed.switch("add"), "restore" in parsed.given
+    sources = bool(parsed.texts("config-file")) + (_SECRET_FILE.name in parsed.given)
+    if not parsed.text("out") or not parsed.arguments:
+        raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
+    if adds and (given := [each.name for each in (*_SETTINGS, _RESTORE, _SECRET_FILE) if each.name in parsed.given]):
+        raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
+    if sources and not (adds or restores):
+        raise UsageError("-config-file and -config-dir need -add or -restore; -secret-file needs -restore")
+    if restores and sources != 1:
+        raise UsageError("-restore needs either -config-dir with the folder of a lost server, or -secret-file")
+
+
 def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
     from caserver.environment import SystemEntropy  # noqa: PLC0415
     from caserver.internode.keyring import generate_secret  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
 
-    if not parsed.text("out") or not parsed.arguments:
-        raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
-    if parsed.switch("add") and (given := [each.name for each in _SETTINGS if each.name in parsed.given]):
-        raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
-    if parsed.texts("config-file") and not parsed.switch("add"):
-        raise UsageError("-config-file and -config-dir need -add")
-    entropy, out = SystemEntropy(), Path(parsed.text("out"))
-    config = _checked(parsed, generate_secret(entropy))
+    _require_usage(parsed)
+    entropy, out, restores = SystemEntropy(), Path(parsed.text("out")), "restore" in parsed.given
+    config = _checked(parsed, _lost(parsed) if restores else {"cluster_secret": generate_secret(entropy)})
+    copies, beginning = _backup(parsed, config) if restores else ({}, "")
     try:
         if parsed.switch("add"):
             _add(parsed, environ, config, out)
@@ -269,12 +373,13 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
                 f"-out: {out} is not empty, and init never overwrites; give a new or empty directory, or -add"
             )
         whole = Path(os.path.realpath(out))
-        _write(whole, _files(config, whole, cluster_id_from(entropy.bytes(16))))
+        _write(whole, {**copies, **_files(config, whole, cluster_id_from(entropy.bytes(16)))})
     except OSError as exc:
         raise CommandFailed(f"-out: cannot write {out} ({exc.strerror}); correct that, or give another path") from exc
     warn_of_even_servers(len(config.peers))
-    say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n")
-    _say_steps(config, out, ["caserver connect ca doctor", "caserver acl join-token create -service=web -out=web.join"])
+    say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n{beginning}")
+    joining = [] if restores else ["caserver acl join-token create -service=web -out=web.join"]
+    _say_steps(config, out, ["caserver connect ca doctor", *joining])
 
 
 def _say_steps(config: AgentConfig, out: Path, commands: Sequence[str]) -> None:
@@ -294,24 +399,32 @@ def _say_steps(config: AgentConfig, out: Path, commands: Sequence[str]) -> None:
 COMMANDS = (
     Command(
         words="init",
-        usage="[-add] -out=DIR [options] NAME=ADDRESS...",
+        usage="[-add | -restore=FILE] -out=DIR [options] NAME=ADDRESS...",
         description="Write the files of a new cluster. HTTPS, ACLs, the audit trail and backups are on.\n\n"
-        "Name one, three or five servers, each with the IP address or DNS name that the others connect to. For DNS names "
-        'without IPv4, change "0.0.0.0" to "::" in agent.hcl. To try it on one machine, use 127.0.0.1, 127.0.0.2 and '
-        "127.0.0.3.\n\n"
+        "Name one, three or five servers, each with the IP address or DNS name that the others connect to. With a DNS "
+        "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
         "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver agent "
         f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the first server, {_CA} and {_TOKEN}.\n\n"
         "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
         "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
-        "The file of a single first server gets the new blocks, too, so that it never starts alone again.",
-        example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.5",
+        "The file of a single first server gets the new blocks, too, so that it never starts alone again.\n\n"
+        "With -restore, write a cluster that continues a lost one from its backup. Names, number and addresses of the "
+        "servers may be new. Secret, datacenter, ports and names come from the folder of a lost server in -config-dir. If "
+        "you have only the secret, give -secret-file and the options of the first init.",
+        example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.5\n"
+        "      $ caserver init -restore=backup.snap -config-dir=cluster/ca1 -out=new ca1=10.0.1.1",
         flags=(
             *options(
                 Flag("out", "Directory for the files; new or empty, except with -add.", placeholder="path"), *_SETTINGS
             ),
             (
-                "For further servers",
-                (Flag("add", "Write folders for a running cluster.", takes=Takes.NOTHING), *SOURCES[:2]),
+                "For further servers, or a lost cluster",
+                (
+                    Flag("add", "Write folders for a running cluster.", takes=Takes.NOTHING),
+                    _RESTORE,
+                    *SOURCES[:2],
+                    _SECRET_FILE,
+                ),
             ),
         ),
         run=_init,

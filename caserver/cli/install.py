@@ -60,15 +60,33 @@ _HOST = (
 _PLACES = frozenset({"directory", "socket"})
 
 
+def _backup_in(folder: Path) -> Path | None:
+    """Return the backup that ``init -restore`` has put into a folder, unless the folder has other data."""
+    from caserver.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415 - loads the certificate library
+
+    file = folder / "data" / FIRST_STATE
+    return file if [*file.parent.glob("*")] == [file] else None
+
+
+def _plan_backup(machine: Machine, backup: Path) -> None:
+    """Plan the copy from which an empty server begins."""
+    from caserver.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
+
+    if any(machine.at(DATA).glob(MARKER_FILE)):
+        complain(f"Warning: ignored {backup}, because {DATA} has data; to restore it, see `caserver help restore`")
+    else:
+        machine.write(f"{DATA}/{backup.name}", backup.read_bytes(), 0o600, "caserver:caserver", shown=str(backup))
+
+
 def _installed_text(folder: Path, config: AgentConfig) -> str:
     """Return agent.hcl with the paths of the unit; CommandFailed if a part of the folder would be lost."""
-    text = read_text(folder / "agent.hcl")
-    if config.data_dir and config.data_dir != Path(DATA) and any(config.data_dir.glob("*")):
+    text, backup = read_text(folder / "agent.hcl"), _backup_in(folder)
+    if config.data_dir and config.data_dir != Path(DATA) and any(config.data_dir.glob("*")) and not backup:
         raise CommandFailed(
             f"{config.data_dir} has data, so this server has run in place. To keep its CA, stop it and move the data to "
             f"{DATA}; otherwise delete the data. Move audit.log and backups out of the folder, too"
         )
-    if further := sorted({each.name for each in folder.iterdir()} - {"agent.hcl", "cluster_secret"}):
+    if further := sorted({each.name for each in folder.iterdir()} - {"agent.hcl", "cluster_secret", backup and "data"}):
         remedy = "move them away, such as to /etc/caserver, and name them in agent.hcl by their absolute paths"
         raise CommandFailed(f"{folder} has files that install does not copy: {', '.join(further)}; {remedy}")
     for name, path in _LAYOUT.items():
@@ -124,11 +142,11 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
 
 def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
     """Refuse to start an empty server beside the backups of a CA, unless it joins, restores or rejoins."""
-    from caserver.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
+    from caserver.raft.storage.data_dir import FIRST_STATE, MARKER_FILE  # noqa: PLC0415 - as above
 
     data, joins = settings.data_dir, settings.text("join_existing").lower() in ("true", "1")
     backups = [each for each in (*settings.texts("snapshot.dir"), BACKUPS) if any(machine.at(each).glob("*.snap"))]
-    is_lost = backups and not any(machine.at(data).glob(MARKER_FILE))
+    is_lost = backups and not any(any(machine.at(data).glob(each)) for each in (MARKER_FILE, FIRST_STATE))
     if is_lost and not joins and not re.search("-restore|-rejoin", machine.read(ARGS) or ""):
         remedy = "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
         raise CommandFailed(f"{data} is empty, but {backups[0]} has backups of a CA; {remedy}")
@@ -174,9 +192,12 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
     machine.require(*_HIDDEN, systemd=_SYSTEMD_MIN)
     _refuse_another_server(machine, config, text, secret)
-    if start and not config.join_existing:
+    backup = _backup_in(folder)
+    if start and not (config.join_existing or backup):
         _refuse_second_ca(machine, Installed.read(machine, planned=[] if machine.read(AGENT) else [text]))
     _plan_unit(machine)
+    if backup:  # before the settings, with which an empty server would create a CA
+        _plan_backup(machine, backup)
     machine.file(SECRET, secret, 0o600, shown="(secret)")
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
     machine.file(AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")

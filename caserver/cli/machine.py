@@ -121,17 +121,21 @@ class Machine:
 
     def file(self, path: str, text: str, mode: int = 0o644, owner: str = "", *, shown: str = "") -> None:
         """Plan to write a file whole, unless it has this text. A dry run prints ``shown`` instead of a secret text."""
+        if self.read(path) != text:
+            self.write(path, text.encode(), mode, owner, shown=shown or text.rstrip())
+
+    def write(self, path: str, data: bytes, mode: int, owner: str, *, shown: str) -> None:
+        """Plan to write a file whole. A dry run prints ``shown``."""
 
         def write() -> None:
             self.at(path).parent.mkdir(parents=True, exist_ok=True)
             with replacing(self.at(path), mode=mode) as file:
-                file.write(text.encode())
+                file.write(data)
                 if owner:
                     self.run("chown", owner, f"{self.at(path)}{DRAFT}")
 
-        if self.read(path) != text:
-            content = f"\n{indent(shown or text.rstrip(), '    ')}" if self.dry_run else ""
-            self.steps.append((f"write {path} ({mode:04o} {owner or 'root'}){content}", write))
+        content = f"\n{indent(shown, '    ')}" if self.dry_run else ""
+        self.steps.append((f"write {path} ({mode:04o} {owner or 'root'}){content}", write))
 
     def is_shipped(self, name: str, path: str) -> bool:
         """Whether a file is missing, or an unedited file of ``deploy/``, of this or another release."""

@@ -85,10 +85,13 @@ def _facts(meta: Meta) -> dict[str, object]:
 
 def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     """Describe the CA in a snapshot. Its seal is not checked: that needs the cluster secret."""
-    from caserver.node.snapshots import decoded  # noqa: PLC0415 - loads the certificate library
+    from caserver.internode.keyring import sealed_key_id  # noqa: PLC0415 - loads the certificate library
+    from caserver.node.snapshots import decoded  # noqa: PLC0415
     from caserver.pki.certificates import format_time  # noqa: PLC0415
 
     saved: dict[str, object] = {"Saved": format_time(meta.saved_at) if meta.saved_at else "unknown"}
+    if meta.seal:
+        saved["SealingKey"] = sealed_key_id(meta.seal)
     try:
         _, state = decoded(encoded)
     except InvalidArchive as exc:  # the file is whole, and a later release may read it
@@ -179,7 +182,8 @@ COMMANDS = (
     Command(
         words="snapshot inspect",
         usage="[options] FILE",
-        description="Verify a snapshot file and show its date, trust domain and roots. No server is needed. For a "
+        description="Verify a snapshot file and show its date, trust domain and roots. No server is needed. SealingKey "
+        "names the cluster secret that a restore needs, as `caserver operator keyring status` does. For a "
         "snapshot of Consul, it lists what `caserver agent -restore=FILE` takes and what it leaves out.",
         example="caserver snapshot inspect backup.snap",
         flags=options(format_flag("table", "json")),
@@ -192,7 +196,7 @@ COMMANDS = (
         "tokens and policies. Nothing changes if the snapshot is damaged or was saved with an unknown cluster secret. If "
         "ACLs are enabled, the command needs a management token.\n\n"
         "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
-        "tokens stay away. For a new cluster, use `caserver agent -restore=FILE`.",
+        "tokens stay away. For a new cluster, use `caserver init -restore=FILE`.",
         example="caserver snapshot restore -dry-run backup.snap",
         flags=api_flags(Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING)),
         run=_restore,

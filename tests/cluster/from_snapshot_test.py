@@ -6,6 +6,7 @@ from datetime import datetime
 import pytest
 
 from caserver.cli import main
+from caserver.internode.keyring import Keyring, decode_secret
 from tests.cluster.snapshot_test import OTHER_SECRET, SECRET, roots, saved
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import Cluster, run_cli
@@ -100,6 +101,7 @@ def test_inspect_shows_date_trust_domain_and_roots(backup, capsys):
     main(["snapshot", "inspect", str(file)], {})
 
     assert shown["TrustDomain"] == bundle["TrustDomain"]
+    assert (shown["SealingKey"],) == tuple(Keyring([decode_secret(SECRET)]).key_ids)
     assert abs(datetime.fromisoformat(shown["Saved"]).timestamp() - file.stat().st_mtime) < 60
     assert f"Root         {bundle['ActiveRootID']}  active" in capsys.readouterr().out
 

@@ -144,11 +144,11 @@ def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, t
 
     first = servers.on(servers.nodes[0])
     shutil.move(tmp_path / "safe", first.home / "cluster")
-    ((init, *copies),) = blocks("guides/restore.md#write-new-folders")
-    first.run(re.sub(r"ca1=.*", servers.arguments, init))
-    first.run("\n".join(copies))
-    for node in servers:
-        (servers.on(node).home / "backup.snap").write_bytes(backup)
-    start(servers, first.home / "new", blocks("guides/restore.md#restore-into-a-new-cluster")[0])
+    (first.home / "backup.snap").write_bytes(backup)
+    init, install, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
+    first.run("\n".join(init).replace("10.0.1.", "127.0.0."))
+    start(servers, first.home / "cluster", install)
+    first.type(*finish)
 
-    assert first.run(f". new/admin.env; {ROOTS} -format=pem") == before
+    for folder in ("cluster", "lost"):  # each has its own management token
+        assert first.run(f". {folder}/admin.env; caserver acl token list > /dev/null; {ROOTS} -format=pem") == before

@@ -33,9 +33,8 @@ pytestmark = [
 
 def start_from_snapshot(servers, consul, short_id):
     """Type the steps before the first service moves. Return the addresses of the servers, and the remaining steps."""
-    save, init, delete, names = blocks("guides/consul.md#move-a-ca")
+    save, init, install, delete, names = blocks("guides/consul.md#move-a-ca")
     remaining = blocks("guides/consul.md#check") + blocks("guides/consul.md#finish")
-    install, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
     (check,) = blocks("guides/restore.md#check")
     first = servers.on(servers.nodes[0])
     (first.root / "opt/caserver/bin/consul").symlink_to(CONSUL)
@@ -51,7 +50,7 @@ def start_from_snapshot(servers, consul, short_id):
     servers.wait_ready()
     first.type(" && ".join([*check, *names]), SHORT_ID=short_id)
     for node in servers:
-        servers.on(node).type(*finish, *delete)
+        servers.on(node).type(*delete)
     tls = ssl.create_default_context(cafile=first.home / "cluster/https-ca.pem")
     steps = [f"{check[0]} && {command}" for (command,) in remaining]
     return [Address(servers.https(node), tls) for node in servers], steps

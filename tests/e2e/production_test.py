@@ -206,20 +206,22 @@ def test_recovery_replaces_a_lost_server(site: Site) -> None:
 
 
 def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
-    start, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
+    init, start, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
     first, roots = site["ca1"], "caserver connect ca roots -format=pem"
     before = first.run(f"caserver snapshot save backup.snap > /dev/null; {roots}")
     for name, folder in zip(SERVERS, ("cluster/ca1", "ca2", "ca3"), strict=True):
         lose(site[name], folder)
-    for name in SERVERS[1:]:
-        copy(site, first, f"scp backup.snap {site[name].address}:")
+    addresses = " ".join(f"{name}={site[name].address}" for name in SERVERS)
+    first.run(re.sub(r"ca1=.*", addresses, "\n".join(init)))
     for name in SERVERS:
+        site[name].run("rm -rf FOLDER")
+        subprocess.run(["cp", "-a", first.path(f"/root/cluster/{name}"), site[name].path("/root/FOLDER")], check=True)
         site[name].run("\n".join(start))
 
+    first.run(". cluster/admin.env")
     wait_until_healthy(first)
     assert first.run(roots) == before
-    for name in SERVERS:
-        site[name].run("\n".join(finish))
+    first.run("\n".join(finish))
 
 
 def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(site):

@@ -1,5 +1,6 @@
 """``caserver init`` writes a cluster that runs, or nothing."""
 
+import shutil
 import stat
 import subprocess
 import uuid
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
+from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6
 from caserver.config.agent_config import AgentConfig
 from tests.testkit.processes.cluster import agent_command, free_ports, keygen, wait_for
 
@@ -19,8 +21,10 @@ def loaded(folder):
     return AgentConfig.load([str(folder / "agent.hcl")], flags={}, environ={}, hostname="other")
 
 
-def sourced(out):
-    shell = subprocess.run(["sh", "-ec", '. "$0"; env -0', out / "admin.env"], env={}, capture_output=True, check=True)
+def sourced(out, program="sh"):
+    shell = subprocess.run(
+        [program, "-euc", '. "$0"; env -0', out / "admin.env"], env={}, capture_output=True, check=True
+    )
     return dict(each.split("=", 1) for each in shell.stdout.decode().split("\0") if each)
 
 
@@ -45,14 +49,15 @@ def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
     assert (tmp_path / "ca1/audit.log").read_text()
 
 
-def test_each_server_listens_on_the_family_of_its_address(tmp_path, capsys):
+def test_each_server_listens_on_the_families_that_its_names_may_have(tmp_path, capsys):
     servers = ["a=[2001:DB8::1]", "b=192.0.2.2", "c=ca.example.com", "d=192.0.2.4"]
 
     assert main(["init", f"-out={tmp_path}", "-datacenter=East", "-name=lb.example.com", *servers], {}) == 0
 
     configs = [loaded(tmp_path / name) for name in "abc"]
-    assert [each.bind_addr for each in configs] == ["::", *["0.0.0.0"] * 2]  # noqa: S104
-    assert all(each.listen.https == (each.bind_addr,) and each.listen.http == ("127.0.0.1",) for each in configs)
+    both = {ANY_IPV4, ANY_IPV6 if has_ipv6() else ANY_IPV4}
+    assert [{each.bind_addr, ANY_IPV4} for each in configs] == [both, {ANY_IPV4}, both]
+    assert all({*each.listen.https} == both and each.listen.http == ("127.0.0.1",) for each in configs)
     assert {each.datacenter for each in configs} == {"east"}
     assert 'names = ["lb.example.com"]' in (tmp_path / "a/agent.hcl").read_text()
     assert sourced(tmp_path)["CONSUL_HTTP_ADDR"] == "https://[2001:db8::1]:8501"
@@ -61,6 +66,17 @@ def test_each_server_listens_on_the_family_of_its_address(tmp_path, capsys):
         "https://192.0.2.2:8501",
     ]
     assert "Warning: 4 servers" in capsys.readouterr().err
+
+
+def test_admin_env_follows_a_move_of_its_folder_but_not_of_itself(tmp_path):
+    assert main(["init", f"-out={tmp_path}/cluster", "ca1=192.0.2.1"], {}) == 0
+    names = ("CONSUL_CACERT", "CONSUL_HTTP_TOKEN_FILE")
+    shutil.copy(tmp_path / "cluster/admin.env", tmp_path)
+    assert {Path(sourced(tmp_path, "bash")[each]).parent for each in names} == {tmp_path / "cluster"}
+
+    moved = (tmp_path / "cluster").rename(tmp_path / "it's $(id) safe")
+
+    assert {Path(sourced(moved, "bash")[each]).parent for each in names} == {moved}
 
 
 def test_secrets_are_private_and_never_replaced(tmp_path, capsys):

@@ -234,6 +234,23 @@ def test_a_recovery_installs_first_and_starts_later(system, folder):
     assert (system.is_enabled, system.events) == (True, ["start"])
 
 
+def test_a_folder_with_a_backup_starts_beside_older_backups_and_only_once(system, folder, capsys):
+    system.write("var/lib/caserver-backups/1.snap", "")
+    (folder / "data").mkdir()
+    (folder / "data/restore.snap").write_bytes(b"\x1f\x8b")
+    copy = system.root / "var/lib/caserver/restore.snap"
+
+    system.server(folder)
+    assert (copy.read_bytes(), system.events) == (b"\x1f\x8b", ["start"])
+    assert system.owners[copy.stat().st_ino] == "caserver:caserver"
+
+    copy.unlink()
+    system.write("var/lib/caserver/node.json", marker("ca1", system.text(SECRET)))
+    system.server(folder)
+    assert not copy.exists()
+    assert "because /var/lib/caserver has data" in capsys.readouterr().err
+
+
 def test_a_port_that_the_unit_cannot_open_is_named_before_the_first_step(system, folder, capsys):
     edit(folder / "agent.hcl", "https = 8501", "https = 443")
 

@@ -161,6 +161,10 @@ class Installed(Cluster):
         match command.split():
             case ["caserver", "install", "-no-start", _]:
                 pass  # ``lose`` has installed it
+            case ["caserver", "install", folder] if (self.on(node).home / folder / "data").exists():
+                # Of a folder of `init -restore`, only the settings stay behind: the ports here differ.
+                self.on(node).run(f"cp -aT {folder}/data /var/lib/caserver; cp {folder}/cluster_secret /etc/caserver")
+                self.start(node)
             case (
                 ["systemctl", "start", "caserver"]
                 | ["systemctl", "enable", "--now", "caserver"]

@@ -224,3 +224,6 @@ class FromInit(Installed):
             f"rm /etc/caserver/conf.d/node.json && cp {folder}/agent.hcl {folder}/cluster_secret /etc/caserver/conf.d"
         )
         self.on(node).run(f"cp {folder}/cluster_secret /etc/caserver")
+        self.on(node).run(f"if [ -d {folder}/data ]; then cp -a {folder}/data /etc/caserver/conf.d; fi")
+        if "-no-start" not in command:
+            self.start(node)

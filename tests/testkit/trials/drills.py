@@ -243,12 +243,17 @@ def _automatic_backup(site: Site) -> bytes:
 
 
 def _restore_into_new_cluster(site: Site, link: str, backup: bytes) -> None:
-    start, finish = blocks(link)
+    init, start, finish = blocks(link)
+    first = site.servers.on(site.servers.nodes[0])
+    (first.home / "backup.snap").write_bytes(backup)
+    (first.home / "cluster/ca1").mkdir(parents=True)
+    (first.home / "cluster/ca1/agent.hcl").write_text(f'data_dir = "data"\ncluster_secret = "{site.servers.secret}"')
+    first.type(*init)
     for node in site.servers:
-        (site.servers.on(node).home / "backup.snap").write_bytes(backup)
-    _on_all(site, start)
+        shutil.copytree(first.home / "cluster" / node.name, site.servers.on(node).home / "restored")
+        site.servers.on(node).type(*start, FOLDER="restored")
     site.servers.wait_ready()
-    _on_all(site, finish)
+    first.type(*finish)
 
 
 def _steps(runbook: str) -> list[list[str]]:
