@@ -75,7 +75,7 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
         *(("acl auth-method read", {"name": each["Name"]}) for each in methods),
         ("acl binding-rule list", {}),
         ("connect ca get-config", {}),
-        ("connect ca denied", {}),
+        ("connect ca status", {}),
         ("connect ca roots", {}),
         ("connect ca doctor", {}),
     ]

@@ -1,4 +1,4 @@
-"""``acl token replace``: no interruption loses the only token that works."""
+"""``acl token replace``, where no interruption loses the only token that works, and ``operator review``."""
 
 from __future__ import annotations
 
@@ -54,3 +54,24 @@ def test_a_refusal_leaves_the_file_as_it_is(file, answers, says, capsys):
 
     assert says in capsys.readouterr().err
     assert tokens(file) == {"token": "old-secret"}
+
+
+def test_a_review_reads_each_policy_and_auth_method_and_goes_on_after_a_refusal(capsys):
+    with scripted_server() as server:
+        server.answers_in_turn('[{"ID": "00000000-0000-0000-0000-000000000001"}]', '[{"Name": "pods"}]')
+        server.answers(*DENIED)
+
+        assert main(["operator", "review", f"-http-addr={server.address}"], {}) == 1
+
+    asked = " ".join(each.target for each in server.asked)
+    for part in (
+        "acl/tokens",
+        "acl/policy/0000",
+        "acl/hosts",
+        "auth-method/pods",
+        "binding-rules",
+        "ca/status",
+        "ca/roots",
+    ):
+        assert part in asked
+    assert "== caserver connect ca doctor" in capsys.readouterr().out
