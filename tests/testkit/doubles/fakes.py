@@ -17,6 +17,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric import ec
+from msgspec.structs import replace
 
 from caserver.environment import CURVES, Clock, PrivateKey, release
 from caserver.errors import CaserverError, NotLeader
@@ -377,6 +378,10 @@ class FakeLog:
         for view in shared.views:
             view.links |= {} if view.node == name else {name: True}
         shared.notify()
+
+    def limit_ledger(self, leaves: int) -> None:
+        """Make the ledger small, so that a test can fill it."""
+        self._shared.machine.state = replace(self.state, ledger=replace(self.state.ledger, leaves_max=leaves))
 
     def fail_next(self, count: int = 1) -> None:
         """Let the next proposals end as not committed."""

@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from caserver.acl.permissions import Caller
+from caserver.api.call import NodeView
 from caserver.authority.authority import Authority
 from caserver.authority.dispatch import Dispatcher
 from caserver.authority.leaves.checks import Checker
@@ -83,6 +84,7 @@ class Node:
     external: ProviderControl  # of those that reach the external server
     authority: Authority
     dispatcher: Dispatcher
+    view: NodeView  # for the handlers of the API
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
     @property
@@ -165,7 +167,7 @@ def build_node(
         initial=(initial or initial_configuration()) if connect else None,
         checker=checker,
     )
-    return Node(log, clock, entropy, control, external, built.authority, built.dispatcher)
+    return Node(log, clock, entropy, control, external, built.authority, built.dispatcher, built.node)
 
 
 @contextlib.asynccontextmanager

@@ -16,10 +16,10 @@ from caserver.operations.ca import LeavesSigned
 from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.certificates import extension, load_certificate
 from caserver.state.model import Effective
-from caserver.state.reissue import RENEW_WINDOW_MIN, reissue_time
+from caserver.state.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN, reissue_time
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.rigs.leaf_rig import new_cache, new_receipts
-from tests.testkit.rigs.nodes import Node, leading_node, split_chain
+from tests.testkit.rigs.nodes import Node, active, leading_node, split_chain
 from tests.testkit.seeds import seeded
 
 AWAY = 10  # seconds without a leader
@@ -126,3 +126,24 @@ async def test_a_server_with_few_leaves_takes_as_long_as_the_others() -> None:
             run.cancel()
 
     assert 60 < max(leaf.renew_after for leaf in held if leaf) < 84
+
+
+async def test_a_loop_that_invents_names_neither_displaces_cached_leaves_nor_delays_their_renewal() -> None:
+    honest, loop = Caller(source="honest:1"), Caller(source="loop:1")
+    async with leading_node() as node, asyncio.TaskGroup() as group:
+        receipts = new_receipts(node.log, node.clock)
+        cache = new_cache(node.log, Leader(node), node.clock, receipts=receipts, max_entries=HOLDER_LEAVES_MAX + 51)
+        run = group.create_task(cache.run())
+        await cache.leaf(honest, "web")
+        for number in range(2 * HOLDER_LEAVES_MAX):
+            await cache.leaf(loop, f"s{number}")
+        assert cache.cached(honest, "web") is not None
+
+        await node.configure({"PrivateKeyBits": 384, "CSRMaxPerSecond": 0})
+        await node.clock.advance(RENEW_WINDOW_MIN)
+        assert receipts.reissued(node.state) == active(node).live_leaves == HOLDER_LEAVES_MAX + 1
+
+        await cache.leaf(honest, f"s{number}")  # now somebody uses it
+        await node.clock.advance(RENEW_WINDOW_MIN)
+        assert (await cache.leaf(honest, f"s{number}")).leaf.root_id == active(node).id
+        run.cancel()

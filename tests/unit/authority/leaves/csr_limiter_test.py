@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Mapping
+from contextlib import suppress
 from itertools import accumulate
 
 import pytest
@@ -141,3 +142,15 @@ def test_the_limit_on_csrs_in_progress_is_shared() -> None:
         limiter.release(caller)
     assert admitted("a") == 2  # up to the limit again, beside c and d
     assert admitted("b") == 1
+
+
+@pytest.mark.parametrize(("callers", "named"), [(1, ["0"]), (1000, [])], ids=["a loop", "a fleet that starts"])
+def test_only_a_caller_that_gets_many_leaves_at_the_limit_is_reported(callers: int, named: list[str]) -> None:
+    clock = ManualClock()
+    limiter, effective = CSRLimiter(clock), Effective(csr_max_per_second=RATE)
+    for number in range(200 * 70):
+        clock.jump(1 / 200)
+        with suppress(RateLimited):
+            limiter.admit(str(number % callers), effective)
+
+    assert [each.caller for each in limiter.runaways.found(clock.monotonic())] == named
