@@ -71,6 +71,21 @@ async def test_undo_returns_to_the_former_root_and_its_key_type() -> None:
         assert active(node).id == second.id
 
 
+@pytest.mark.parametrize("rotations", [1, 2, 3])
+async def test_the_plan_of_undo_has_the_length_of_the_real_chain(rotations: int) -> None:
+    async with leading_node() as node:
+        for _ in range(rotations):
+            await change(node, RotateRoot())
+        for _ in range(2):
+            planned = (await change(node, UndoRotation(dry_run=True))).rotation
+            done = (await change(node, UndoRotation())).rotation
+            (leaf,) = await node.sign("web")
+
+            assert planned is not None
+            assert done is not None
+            assert planned.chain_certificates == done.chain_certificates == leaf.chain_pem.count("BEGIN")
+
+
 async def test_undo_makes_an_operators_root_that_of_the_configuration_again() -> None:
     own = operator_root("ec-384")
     async with leading_node() as node:
