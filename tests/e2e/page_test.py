@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Route, expect
 
 from caserver.internode.releases import HIGHEST_LEVEL
+from tests.testkit.builders.company import Company
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 from tests.testkit.programs.browser import CHROMIUM, running_browser
 
@@ -137,6 +139,22 @@ def test_a_refused_login_and_an_automatic_step_read_as_such(cluster: Cluster, br
         page.route("**/v1/connect/ca/forecast*", automatic)
         expect(page.get_by_role("region", name="Audit")).to_contain_text("refused: unknown host or invalid proof")
         expect(page.get_by_role("region", name="Upcoming")).to_contain_text("caserver will renew it")
+        page.unroute_all(behavior="wait")
+
+
+def test_a_long_issuer_stays_in_its_column(cluster: Cluster, browser: Browser) -> None:
+    issuer = "Example" * 9
+    intermediate = Company.root(datetime.now(UTC), issuer).below()
+
+    def with_chain(route: Route) -> None:
+        found = route.fetch().json()
+        route.fulfill(json={**found, "Roots": [{**found["Roots"][0], "IntermediateCerts": [intermediate.pem]}]})
+
+    with opened(browser, cluster.nodes[0]) as page:
+        page.route("**/v1/connect/ca/roots*", with_chain)
+        page.reload()
+        cell = page.get_by_role("region", name="Roots").get_by_role("cell", name=issuer)
+        assert cell.evaluate("cell => cell.scrollWidth <= cell.clientWidth")
         page.unroute_all(behavior="wait")
 
 
