@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.cluster.recover_test import exported, import_everywhere, imported, stop, told
-from tests.testkit.processes.changing import check_load, check_removed, replace_all, steady_load
+from tests.testkit.processes.changing import LONG_TIMEOUTS, check_load, check_removed, replace_all, steady_load
 from tests.testkit.processes.cluster import CONFIGURATION, Cluster, run_cli
 from tests.testkit.trials.torture_load import CONNECT
 
@@ -65,8 +65,7 @@ def cli(node, words, *, code=0):
 
 
 def test_one_server_grows_to_five_and_shrinks_to_three_others_under_load(tmp_path):
-    settings = {"performance": {"raft_multiplier": 3}}
-    with Cluster(tmp_path, ["n1"], connect=CONNECT, settings=settings, grows=True).start_ready() as cluster:
+    with Cluster(tmp_path, ["n1"], connect=CONNECT, settings=LONG_TIMEOUTS, grows=True).start_ready() as cluster:
         with steady_load(cluster) as load:
             steps = [(kind, len(cluster.nodes)) for kind in replace_all(cluster, load)]
             cluster.wait_listed()

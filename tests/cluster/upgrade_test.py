@@ -12,7 +12,7 @@ from caserver.environment import release
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.raft.engine import SNAPSHOT_EVERY
 from tests.testkit.judges.invariants import verifies
-from tests.testkit.processes.changing import check_load, replace_all, steady_load
+from tests.testkit.processes.changing import LONG_TIMEOUTS, check_load, replace_all, steady_load
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     ANSWERS_WITHIN,
@@ -382,7 +382,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
 
 
 def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path, oldest):
-    with Cluster(tmp_path, connect=CONNECT, settings={"performance": {"raft_multiplier": 3}}) as cluster:
+    with Cluster(tmp_path, connect=CONNECT, settings=LONG_TIMEOUTS) as cluster:
         n1, n2, n3 = cluster
         for node in cluster:
             node.prefix = prefix(oldest)

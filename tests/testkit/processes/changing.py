@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from http import HTTPStatus
 
 from caserver.agent.daemon import EXIT_REFUSED
-from tests.testkit.processes.cluster import Cluster, Node
+from tests.testkit.processes.cluster import HELD_FOR, Cluster, Node
 from tests.testkit.trials.torture_load import TortureLoad
 from tests.testkit.trials.torture_verdict import judge
 
 RATE = 100  # new leaves each second
 PAUSE = 0.25  # mean seconds between two calls of the other clients
+LONG_TIMEOUTS = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": f"{HELD_FOR}s"}}  # for a busy machine
 REMOVED = "this server was removed from its cluster"
 
 
@@ -61,8 +63,8 @@ def check_load(cluster: Cluster, load: TortureLoad) -> None:
     violations = judge(cluster, load)
     assert not violations, "\n".join(violations)
     records = load.records
-    failed = [f"{each.call}: {each.reason}" for each in records.errors if not each.excused]
-    assert not failed, "\n".join([f"{len(failed)} requests failed:", *failed[:20]])
+    failed = Counter(f"{each.call}: {each.reason}" for each in records.errors if not each.excused)
+    assert not failed, "\n".join(f"{count} x {text}" for text, count in failed.items())
     assert records.timed
     assert any(each.changes for each in records.history)
 

@@ -20,6 +20,7 @@ from typing import Any, Self
 
 import aiohttp
 
+from caserver.node.overload import FULL
 from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
 from tests.testkit.judges.history import FOREVER, Kind, Operation
@@ -30,6 +31,8 @@ from tests.testkit.processes.cluster import CONFIGURATION, Node
 CALL_TIMEOUT = 20.0  # seconds
 TICK = 0.01  # seconds between two looks at the servers and at the rate
 SERVICES = 40
+# New leaves at one server. On a slow machine, more would pile up until the server rightly refuses leaves or connections.
+WAITING_MAX = FULL // 2
 ROTATIONS = 6  # in one run
 KEY_BITS = (256, 384)  # of the root key; another size rotates
 FIRST_TTL = 72 * 3600  # seconds; every write sets another one
@@ -92,7 +95,7 @@ class TortureLoad:
     def __init__(
         self, nodes: Sequence[Node], *, seed: int, pause: float, rate: float = 0.0, rotations: int = ROTATIONS
     ) -> None:
-        """``rate``: so many further leaves of new services are requested each second, however slow the answers are."""
+        """``rate``: so many further leaves of new services are requested each second, unless ``WAITING_MAX`` of them wait."""
         self.records, self.witness = Records(), Witness()
         trust_domain = nodes[0].get("/v1/connect/ca/roots").json()["TrustDomain"]
         self.chance = random.Random(seed)
@@ -212,6 +215,7 @@ class _Client:
     def __init__(self, load: TortureLoad, node: Node, session: aiohttp.ClientSession) -> None:
         self._load, self._node, self._session = load, node, session
         self._known: tuple[str, int] | None = None  # value and index of the last configuration read here
+        self._waiting = asyncio.Semaphore(WAITING_MAX)
 
     async def _call(self, call: str, method: str, path: str, body: str | None = None) -> Answer | None:
         """Send a request. None: there was no answer, so its outcome is unknown."""
@@ -285,8 +289,11 @@ class _Client:
             self._keep(await self._call("sign", "PUT", "/v1/connect/ca/sign", self._load.csr()))
 
     async def new_leaf(self, service: str) -> None:
+        if self._waiting.locked():
+            return
         began = time.monotonic()
-        answer = await self._call("leaf", "GET", f"/v1/agent/connect/ca/leaf/{service}")
+        async with self._waiting:
+            answer = await self._call("leaf", "GET", f"/v1/agent/connect/ca/leaf/{service}")
         if self._keep(answer) and not self._load.is_excused(self._node, began):
             self._load.records.timed.append(Timed(began, time.monotonic()))
 
