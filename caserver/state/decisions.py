@@ -24,7 +24,7 @@ class AccessSum:
     def add(self, item: Token | Host) -> bool:
         """Count an item. Returns False, so that ``decode_state`` does not keep it."""
         if isinstance(item, Host):
-            self.value ^= hash(replace(item, proved_at=0, modify_index=0))
+            self.value ^= hash((item.id, item.credential, item.name, item.description, item.services))
         elif not item.auth_method:
             self.value ^= hash(item)
         return False
