@@ -9,7 +9,8 @@ from caserver.raft.messages import Stage
 _NOT_FORMED = "a new cluster elects its first leader once every listed server takes part; missing: "
 _NOT_RESUMED = (
     "after -restore, an import or a migration, the first election waits for every listed server; missing: {}. "
-    "With -restore, give each the same file and ca_config. Otherwise, if the data of a server "
+    "With -restore, give each the same file and ca_config; if the `peer` blocks are wrong, move the data directories "
+    "away and use `caserver init -restore`. Otherwise, if the data of a server "
     "is lost, stop all, run `caserver operator recover export` on the others, and `import` on all"
 )
 _NOTHING_TO_REJOIN = (

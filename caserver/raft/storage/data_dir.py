@@ -343,11 +343,18 @@ def _require_own(stored: Marker, fresh: Marker) -> None:
             f"this data directory belongs to server {stored.node}, this is server {fresh.node}: "
             "correct node_name or data_dir; two servers must never share or swap directories"
         )
-    if stored.members != fresh.members and not (stored.initialised or stored.rejoining):
+    if stored.members == fresh.members or stored.initialised or stored.rejoining:
+        return
+    if stored.restored:  # the former servers may have elected a leader, so it cannot just take the new names
         raise Corrupt(
-            "this data directory was imported for other servers than the `peer` blocks name: put the former names back; "
-            "once the cluster has a leader, change it with `caserver operator raft add-peer` and `remove-peer`"
+            f"this data directory was restored for the servers {', '.join(stored.members)}, but the `peer` blocks name "
+            "others: stop all servers, move their data directories away, and restore again; `caserver init -restore` "
+            "writes folders with equal blocks"
         )
+    raise Corrupt(
+        "this data directory was imported for other servers than the `peer` blocks name: put the former names back; "
+        "once the cluster has a leader, change it with `caserver operator raft add-peer` and `remove-peer`"
+    )
 
 
 def marker_hint(directory: Path) -> dict[str, object]:

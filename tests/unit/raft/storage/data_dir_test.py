@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from caserver.errors import Corrupt
 from caserver.internode.keyring import Keyring
 from caserver.internode.membership import Membership
-from caserver.raft.storage import snapshot_file
+from caserver.raft.storage import recovery, snapshot_file
 from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
 from caserver.raft.storage.journal import JOURNAL_FILE, REMEDY
 from tests.testkit.doubles.memory_disk import MemoryDisk
@@ -404,3 +404,12 @@ def test_join_existing_makes_a_learner_only_of_an_empty_directory(stored, is_lea
     with capture_logs() as logs:
         assert started(disk, join_existing=True).marker.rejoining == is_learner
     assert logs == []
+
+
+def test_a_restore_for_other_servers_names_the_way_to_begin_again() -> None:
+    disk = MemoryDisk()
+    recovery.begin(disk, [b"state"], CLUSTER, keyring=KEYRING, node="n1", names=NAMES)
+
+    remedy = "restored for the servers n1, n2, n3.* move their data directories away.*init -restore"
+    with pytest.raises(Corrupt, match=remedy), opened(disk, names=("n1", "n4", "n5")):
+        pass
