@@ -22,6 +22,7 @@ from caserver.raft.ports import Leadership
 from caserver.state.lifecycle import leader_of
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
+from caserver.state.revocation import revoked_roots
 from caserver.state.sealing import keys_in_state
 
 EXPIRY_CHECK = 600.0  # seconds between two checks of what expires
@@ -169,9 +170,11 @@ def _unlisted(leadership: Leadership) -> str:
 
 
 def trust_problems(state: CAState) -> list[Problem]:
-    """Report each distrusted root that is still in the trust bundle."""
+    """Report an unfinished revocation, and each distrusted root that is still in the trust bundle."""
+    unfinished = "services still accept stolen leaves; run: caserver connect ca revoke -continue"
+    found = [("RevocationUnfinished", unfinished)] if revoked_roots(state) else []
     reason = "proxies still trust a root whose key is compromised; run: caserver connect ca withdraw"
-    return [("RootDistrusted", f"{reason} {root.id}") for root in state.roots if root.distrusted_at is not None]
+    return found + [("RootDistrusted", f"{reason} {root.id}") for root in state.roots if root.distrusted_at is not None]
 
 
 def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:

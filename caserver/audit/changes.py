@@ -17,6 +17,7 @@ from caserver.state.commands import (
     ACLBootstrap,
     ACLInitialize,
     BeginChange,
+    BeginRevocation,
     Command,
     DeleteAuthMethod,
     DeleteBindingRule,
@@ -92,6 +93,8 @@ def _subject(command: Command) -> dict[str, Any]:  # noqa: PLR0911 - one for eac
             return {"distrusted": root_id}
         case PruneRoots(root_ids=root_ids, request_id=request_id) if request_id:
             return {"withdrawn": root_ids}
+        case BeginRevocation(stolen=stolen, root_ids=root_ids):
+            return {"revoked": str(stolen), "roots": root_ids}
         case AbortChange(reason=reason):
             return {"reason": reason[:TEXT_MAX]}
         case EndCleanup(root_id=root_id, epoch=epoch):

@@ -33,6 +33,7 @@ from caserver.authority.restoration import Restoration
 from caserver.authority.rotation.former_roots import FormerRoots, TakeCensus, complete_id
 from caserver.authority.rotation.intent import AnyChange, check_index
 from caserver.authority.rotation.preparation import Preparation
+from caserver.authority.rotation.revocation import Revocations, Step
 from caserver.authority.rotation.rotation import Rotation
 from caserver.authority.rotation.signing_request import SigningRequest
 from caserver.authority.upgrade import finish_upgrade
@@ -72,6 +73,7 @@ from caserver.operations.ca import (
     ReadForecast,
     Removed,
     RenewIntermediate,
+    Revoke,
     RotateRoot,
     ShortenChains,
     SignForClients,
@@ -175,6 +177,16 @@ class Authority:
         )
         self._cleanups = Cleanups(log, tasks=self._tasks, keys=self._keys, clock=clock)
         self._former_roots = FormerRoots(log, tasks=self._tasks, census=census, clock=clock)
+        revocations = Revocations(
+            log,
+            take=self._take_step,
+            rotation=self._rotation,
+            census=census,
+            reissued=reissued,
+            gate=gate,
+            tokens=tokens,
+            clock=clock,
+        )
         self._signing_request = SigningRequest(
             log, tasks=self._tasks, keyring=keyring, clock=clock, entropy=entropy, workers=workers
         )
@@ -206,6 +218,7 @@ class Authority:
             DistrustRoot: self._change_root,
             ShortenChains: self._change_root,
             WithdrawRoot: self._change_root,
+            Revoke: revocations.revoke,
             ReadCleanups: self._cleanups.read,
             ReadForecast: self._read_forecast,
             AbandonCleanup: self._abandon_cleanup,
@@ -406,6 +419,9 @@ class Authority:
             check_index(state, request.cas, 0)
         self.clock_guard.require()
         return await self._former_roots.change(caller, request, admit=self._admission(caller, request))
+
+    async def _take_step(self, caller: Caller, step: Step) -> Plan:
+        return await (self._change(caller, step) if isinstance(step, RotateRoot) else self._change_root(caller, step))
 
     async def _make_csr(self, caller: Caller, request: MakeCSR) -> CSRMade:
         return await self._signing_request.change(caller, request, admit=self._admission(caller, request))

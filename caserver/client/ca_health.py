@@ -25,6 +25,7 @@ REMEDIES = {
     "IncompatibleRelease": "install the right release on the server that differs; keep its data_dir",
     "LogStalled": "repair the disk; the other servers go on",
     "KeyNotHeld": "add the former secret to the list and reload",
+    "RevocationUnfinished": "run the command in the reason, unless it is still running",
     "RootDistrusted": "run the command with -dry-run to see which services break, then without",
     "ClockSkew": "set the clock right; a leader signs again after a steady minute",
     "CANotInitialized": "wait a moment; then look for CATrouble",

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from caserver.acl.permissions import SERVICE_WRITE, Caller, Permission
 from caserver.environment import Clock, Entropy, wait_at_most
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
-from caserver.node.gate import NodeGate
+from caserver.node.gate import CATCH_UP, NodeGate
 from caserver.node.held_chains import HeldChains, cut_at
 from caserver.node.leaf_requests import LeafRequests, NewLeaf, fail
 from caserver.node.receipts import Receipts
@@ -41,7 +41,7 @@ from caserver.state.chains import issues_until
 from caserver.state.denial import denial
 from caserver.state.lifecycle import epoch, renew_at
 from caserver.state.links import LAST_MINUTES
-from caserver.state.log import Log
+from caserver.state.log import Log, passed
 from caserver.state.model import CAState
 from caserver.state.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN
 
@@ -67,6 +67,7 @@ class CachedLeaf:
     hit: bool  # it was in the cache
     renew_after: float  # seconds until this server renews it
     index: int  # of the latest change of leaf or chain
+    asked_for: Caller | None = field(default=None, repr=False, compare=False)  # the caller that the leader has checked
     memo: dict[bool, object] = field(default_factory=dict, repr=False, compare=False)  # rendered answers, for the API
 
 
@@ -78,15 +79,16 @@ class _Held:
     last_tenth: float  # of its lifetime; wall clock, epoch seconds
     index: int  # as in ``CachedLeaf``
     cut_at: float  # wall clock; when the chain must lose a link
+    asked_for: Caller = field(repr=False)
     roots_index: int = -1  # for which the chain was checked
     memo: dict[bool, object] = field(default_factory=dict, repr=False)
 
     @classmethod
-    def of(cls, new: NewLeaf, before: _Held | None, received: float) -> _Held:
-        leaf = new.leaf
+    def of(cls, new: NewLeaf, entry: _Entry, received: float) -> _Held:
+        leaf, before = new.leaf, entry.held
         last_tenth = leaf.not_before + LAST_TENTH * (leaf.not_after - leaf.not_before)
         index = max(leaf.index, before.index + 1 if before else 0)
-        return cls(leaf, new.key_pem, received, last_tenth, index, cut_at(leaf))
+        return cls(leaf, new.key_pem, received, last_tenth, index, cut_at(leaf), entry.asked_for)
 
 
 @dataclass(slots=True, eq=False)
@@ -159,7 +161,7 @@ class LeafCache:
     def cached(self, caller: Caller, service: str) -> CachedLeaf | None:
         """Return what ``leaf`` would return at once; None if it would wait, record a delivery, or refuse the caller."""
         entry = self._entries.get(service)
-        if entry is None or (held := entry.held) is None:
+        if entry is None or (held := entry.held) is None or held.leaf.epoch > self._log.state.ca_epoch:
             return None
         now = self._clock.now().timestamp()
         if self._is_invalid(held, now) or self._is_nearly_expired(entry, held, now):
@@ -195,7 +197,7 @@ class LeafCache:
         try:
             read = functools.partial(self._read, entry, on_block, after=after, wait=wait, current=current)
             found = await self._read_for(caller, entry, read)
-            if not found.hit:  # the token may have been deleted during the wait
+            if await self._caught_up(caller, found) or not found.hit:  # the token may have been deleted meanwhile
                 await self._gate.require(caller, permission, operation="leaf")
             await self._delivering(caller, found.leaf)
             return found
@@ -231,6 +233,20 @@ class LeafCache:
                     raise
                 entry.caller = caller  # the leader refused another token, whose request this reader had joined
 
+    async def _caught_up(self, caller: Caller, found: CachedLeaf) -> bool:
+        """Wait until this server knows the CA epoch of another caller's leaf; return whether it had to wait.
+
+        The epoch may come from the revocation of this caller's token. Its leaves outlast that revocation.
+        """
+        if found.leaf.epoch <= self._log.state.ca_epoch or (found.asked_for and found.asked_for.token == caller.token):
+            return False
+        await wait_at_most(self._clock, CATCH_UP, passed(self._log, epoch, found.leaf.epoch - 1))
+        if found.leaf.epoch > self._log.state.ca_epoch:
+            raise Unavailable(
+                "this server has not heard of the latest change of the CA; try again, or use another server"
+            )
+        return True
+
     async def _read(
         self, entry: _Entry, on_block: Callable[[], None], *, after: int, wait: float, current: bool
     ) -> CachedLeaf:
@@ -261,7 +277,7 @@ class LeafCache:
         pause = entry.renew_at - now
         if pause > leaf.not_after - leaf.not_before:  # the clock is behind, or has just come back
             pause = _SLEEP_MAX
-        return CachedLeaf(leaf, held.key_pem, age, hit, max(0.0, pause), held.index, held.memo)
+        return CachedLeaf(leaf, held.key_pem, age, hit, max(0.0, pause), held.index, held.asked_for, held.memo)
 
     def _shorten(self, entry: _Entry, held: _Held, now: float) -> None:
         """Keep the chain one valid path to a listed root."""
@@ -391,7 +407,7 @@ class LeafCache:
         waiting, entry.waiting = entry.waiting or (), None
         readers = [each for each in waiting if not each.done()]
         if isinstance(outcome, NewLeaf):
-            held = _Held.of(outcome, entry.held, self._clock.monotonic())
+            held = _Held.of(outcome, entry, self._clock.monotonic())
             self._store(entry, held)
             for reader in readers:
                 reader.set_result(held)

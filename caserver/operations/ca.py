@@ -18,6 +18,7 @@ from caserver.operations.request import (
     Request,
     operation,
 )
+from caserver.state.model import Stolen
 from caserver.state.settings import SettingChange
 from caserver.text.fields import Secret
 
@@ -219,6 +220,40 @@ class ShortenChains(Request[Plan], frozen=True):
     """Take the certificates out of all chains that the withdrawal of a root makes useless. The root stays."""
 
     root_id: str
+    dry_run: bool = False  # only plan
+
+
+class RevocationStep(StrEnum):
+    """The steps of a revocation, in their order."""
+
+    ROTATE = "rotate"  # stop new leaves for the thief, and replace the root
+    SHORTEN = "shorten"  # take the revoked roots out of all chains
+    WITHDRAW = "withdraw"  # and out of the trust bundle
+
+
+class RevocationReport(Answer, frozen=True):
+    """How far the latest revocation is, or the plan of one."""
+
+    stolen: tuple[str, ...]
+    root_ids: tuple[str, ...]  # that have yet to leave the trust bundle; none: it is finished
+    steps: tuple[str, ...]  # that this request took; in a plan, all that are left
+    warnings: tuple[str, ...]
+    valid_until: int | None  # epoch seconds; last expiry of stolen leaves under roots that stay
+    may_withdraw: bool = True  # no holder is left that this request must wait for
+    reissue_left: int = 0  # seconds until all running holders have asked for new leaves
+    holders_behind: int = 0
+    behind: tuple[tuple[str, str], ...] = ()  # service and holder of the first ones
+    unknown: str = ""  # why further holders may be behind
+
+
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=3)
+class Revoke(Request[RevocationReport], frozen=True):
+    """Begin a revocation or continue the latest one, up to ``step``. It stops after the rotation while holders are behind."""
+
+    stolen: Stolen | None  # a host may have its name as ``id``; None: only continue
+    step: RevocationStep = RevocationStep.ROTATE
+    force: bool = False  # after the reissue window, do not wait for holders
+    leave_root: bool = False  # with all roots: also those that an operator or a provider gave
     dry_run: bool = False  # only plan
 
 

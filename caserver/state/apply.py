@@ -25,6 +25,7 @@ from caserver.state.commands import (
     ActivateRoot,
     Applied,
     BeginChange,
+    BeginRevocation,
     Command,
     EndCleanup,
     ExpireLeaves,
@@ -61,6 +62,7 @@ from caserver.state.model import (
 from caserver.state.removals import bar_roots
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
+from caserver.state.revocation import begin_revocation
 from caserver.state.sealing import sealed_values, with_sealed_values
 from caserver.state.trust_apply import apply_trust, distrusted, pending_after, without_pending_key
 
@@ -501,6 +503,7 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     AbortChange: abort_change,
     EndCleanup: end_cleanup,
     PruneRoots: prune_roots,
+    BeginRevocation: begin_revocation,
     IssueLeaves: issue_leaves,
     RecordSerials: record_serials,
     ExpireLeaves: expire_leaves,

@@ -24,6 +24,7 @@ from caserver.state.model import (
     PendingKey,
     RequestRecord,
     RootID,
+    Stolen,
     StoredConfiguration,
 )
 from caserver.state.value import Value
@@ -169,6 +170,18 @@ class DropLinks(_Command, frozen=True):
     at: int
     expect_index: Index  # of the roots
     links: tuple[tuple[RootID, str], ...]  # a root, and one of its intermediates
+
+
+class BeginRevocation(_Command, frozen=True):
+    """Stop new leaves for a thief, and announce the roots that must go. A host or token is deleted in the same step."""
+
+    level: ClassVar[int] = 3
+
+    request_id: str
+    at: int
+    expect_index: Index  # of the roots
+    stolen: Stolen
+    root_ids: tuple[RootID, ...]
 
 
 class IssueLeaves(_Command, frozen=True):
@@ -379,6 +392,7 @@ Command = (
     | AbortChange
     | EndCleanup
     | PruneRoots
+    | BeginRevocation
     | IssueLeaves
     | RecordSerials
     | ExpireLeaves

@@ -6,7 +6,7 @@ DER, in lower-case hex with colons. Private keys and tokens are always ``Sealed`
 
 from __future__ import annotations
 
-from typing import NewType
+from typing import Literal, NewType
 
 from immutables import Map
 from msgspec import UNSET, UnsetType, structs
@@ -226,6 +226,30 @@ class Removals(Value, frozen=True):
     discarded_keys: tuple[bytes, ...] = ()  # ``PendingKey.public_key`` of CSRs
     host_keys: tuple[bytes, ...] | UnsetType = UNSET  # ``Host.credential`` of deleted hosts, latest last; level 3
     tokens: tuple[str, ...] | UnsetType = UNSET  # accessor IDs of deleted tokens of operators, latest last; level 3
+    revoked_tokens: tuple[str, ...] | UnsetType = UNSET  # deleted tokens that no restore brings back; level 3
+    leaf_keys: Map[int, int] | UnsetType = UNSET  # mark of a revoked key -> index of its leaf; level 3
+
+
+class Stolen(Value, frozen=True):
+    """An identity that a revocation ends."""
+
+    kind: Literal["host", "token", "service", "all"]  # "all": the keys of the roots themselves
+    id: str = ""  # of the host or token, or the name of the service
+    name: str = ""  # of the host
+
+    def __str__(self) -> str:
+        if self.kind == "all":
+            return "all roots"
+        return f"host {self.name} ({self.id})" if self.name else f"{self.kind} {self.id}"
+
+
+class Revocation(Value, frozen=True):
+    """The latest revocation. It is unfinished while one of its roots is in the trust bundle."""
+
+    stolen: tuple[Stolen, ...]  # a further revocation joins an unfinished one
+    root_ids: tuple[RootID, ...]  # to withdraw
+    compromised: tuple[RootID, ...]  # those of them to distrust first
+    valid_until: int  # last expiry of stolen leaves under roots that stay; 0: there are none
 
 
 class PendingKey(Value, frozen=True):
@@ -261,6 +285,7 @@ class CAState(Value, frozen=True):
     raised_to: int | UnsetType = UNSET
     removals: Removals | UnsetType = UNSET
     pending_key: PendingKey | UnsetType = UNSET
+    revocation: Revocation | UnsetType = UNSET
 
     @property
     def level(self) -> int:

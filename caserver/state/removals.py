@@ -19,6 +19,7 @@ from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, Removals, Ro
 
 REMOVALS_LEVEL, HOST_KEYS_LEVEL = 2, 3
 ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX, KEYS_MAX = 256, 10_000, 100, 100, 100
+REVOKED_TOKENS_MAX, LEAF_KEYS_MAX = 10_000, 50_000
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
 
@@ -45,8 +46,15 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
         discarded_keys=removals.discarded_keys[-KEYS_MAX:],
         host_keys=(removals.host_keys or ())[-HOSTS_MAX:] or UNSET,
         tokens=(removals.tokens or ())[-HOSTS_MAX:] or UNSET,
+        revoked_tokens=(removals.revoked_tokens or ())[-REVOKED_TOKENS_MAX:] or UNSET,
+        leaf_keys=_latest_keys(removals.leaf_keys or Map()) or UNSET,
     )
     return replace(state, removals=bounded)
+
+
+def _latest_keys(keys: Map[int, int]) -> Map[int, int]:
+    oldest = nsmallest(len(keys) - LEAF_KEYS_MAX, zip(keys.values(), keys, strict=True))
+    return without(keys, [mark for _, mark in oldest])
 
 
 def barred_roots(*states: CAState) -> dict[RootID, BarredRoot]:
@@ -146,6 +154,8 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
         discarded_keys=tuple(dict.fromkeys((*theirs.discarded_keys, *ours.discarded_keys))),
         host_keys=tuple(_host_keys(state, snapshot)) or UNSET,
         tokens=tuple(dict.fromkeys((*(theirs.tokens or ()), *(ours.tokens or ())))) or UNSET,
+        revoked_tokens=tuple(dict.fromkeys((*(theirs.revoked_tokens or ()), *(ours.revoked_tokens or ())))) or UNSET,
+        leaf_keys=(theirs.leaf_keys or Map()).update(ours.leaf_keys or {}) or UNSET,
     )
 
 

@@ -48,6 +48,7 @@ from caserver.state.removals import (
     with_removals,
 )
 from caserver.state.request_ids import refuse_duplicate, with_request
+from caserver.state.revocation import revoked_roots, without_revoked_tokens
 from caserver.state.trust_apply import distrusted, pending_after
 
 Step = tuple[CAState, Result]
@@ -142,9 +143,10 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
     """Return the result of restoring ``snapshot`` into ``state``."""
     if state.level < REMOVALS_LEVEL:
         return _replaced(state, snapshot, now)
-    keeps_ca = predates_removal(snapshot, state) or predates_intermediate(snapshot, state)
+    is_revoking = snapshot.cluster_id == state.cluster_id and bool(revoked_roots(state))
+    keeps_ca = is_revoking or predates_removal(snapshot, state) or predates_intermediate(snapshot, state)
     kept = _with_present_ca(state, snapshot) if keeps_ca else snapshot
-    kept = replace(kept, pending_key=_pending_key(state, snapshot, kept))
+    kept = replace(kept, pending_key=_pending_key(state, snapshot, kept), acl=without_revoked_tokens(kept.acl, state))
     restored = _replaced(state, replace(kept, acl=with_only_hosts(kept.acl, restored_hosts(state, snapshot))), now)
     return with_removals(restored, merged_removals(state, snapshot, restored, now))
 
@@ -176,7 +178,14 @@ def _with_present_ca(state: CAState, snapshot: CAState) -> CAState:
     """
     issuers = {(root.id, root.epoch) for root in (*state.roots, *snapshot.roots) if root.active}
     configuration = snapshot.configuration if len(issuers) == 1 else state.configuration
-    return replace(snapshot, roots=state.roots, configuration=configuration, ledger=state.ledger, cleanups=())
+    return replace(
+        snapshot,
+        roots=state.roots,
+        configuration=configuration,
+        ledger=state.ledger,
+        cleanups=(),
+        revocation=state.revocation,
+    )
 
 
 def _replaced(state: CAState, restored: CAState, now: int) -> CAState:

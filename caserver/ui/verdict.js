@@ -8,10 +8,16 @@ import { behind, date, relative, sentence } from './words.js';
 /** Return [tone, title, explanation, commands]. The first thing that applies wins; nothing is called healthy without evidence. */
 export function verdict() {
   const outage = unreachable() ?? unready();
-  return compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? degraded() ?? unknown() ?? rotating() ?? healthy();
+  return revoking(outage) ?? compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? degraded() ?? unknown() ?? rotating() ?? healthy();
 }
 
-/** An outage keeps the title, because it prevents the withdrawal. */
+/** Here and in `compromised`, an outage keeps the title, because it prevents the withdrawal. */
+function revoking(outage) {
+  if (!seen.ready?.data?.Degraded.some(({ Code }) => Code === 'RevocationUnfinished')) return null;
+  const advice = `Services still accept the stolen leaves. ${behind(seen.status?.data?.Rotation)} Unless it is running, run:`;
+  return ['bad', outage?.[1] ?? 'Finish the revocation', `${outage?.[2] ?? ''} ${advice}`, ['caserver connect ca revoke -continue']];
+}
+
 function compromised(outage) {
   const status = seen.status?.data, roots = status?.Roots.filter(({ DistrustedAt }) => DistrustedAt) ?? [];
   const problem = !status && seen.ready?.data?.Degraded.find(({ Code }) => Code === 'RootDistrusted'); // needs no login

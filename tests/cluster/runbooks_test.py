@@ -105,23 +105,6 @@ def test_the_files_of_a_stolen_server_are_worthless_only_after_the_whole_runbook
     assert "ACL not found" in first.run("caserver acl token list -token-file=stolen.token", fails=True)
 
 
-def test_the_leaf_of_a_stolen_host_ends_with_the_withdrawal(servers):
-    look, delete, rotate = blocks("runbooks/stolen-host.md#steps")
-    _, dry_run, withdraw = blocks("runbooks/stolen-root.md#steps")
-    first, agent = servers.on(servers.nodes[0]), "caserver workload -once -state-dir=state -service=web -out=$PWD/web"
-    first.run("caserver acl join-token create -service=web -out=web.join")
-    first.run(f"env -u CONSUL_HTTP_ADDR -u CONSUL_CACERT -u CONSUL_HTTP_TOKEN_FILE {agent} -join-file=web.join")
-    verify = f"{ROOTS} -format=pem > roots.pem; openssl verify -CAfile roots.pem -untrusted web/cert.pem web/cert.pem"
-
-    first.type(*delete, HOST_ID=first.type(*look).partition(":")[0])
-    root = re.search(r"^Root: (\S+)", first.type(*rotate), re.MULTILINE)[1]
-    assert "(deleted)" in first.type(*dry_run, ROOT_ID=root)
-    first.run(verify)
-
-    first.type(*withdraw, ROOT_ID=root)
-    assert "verification failed" in first.run(verify, fails=True)
-
-
 def test_root_on_the_leader_replaces_a_lost_token(servers):
     ask, reset, *_ = blocks("runbooks/lost-token.md#steps")
     leader = servers.on(servers.leader())

@@ -16,10 +16,10 @@ from caserver.acl.permissions import Caller
 from caserver.environment import SystemEntropy
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.node.snapshots import Backups
-from caserver.operations.ca import DistrustRoot, IssuedLeaf, WithdrawRoot
+from caserver.operations.ca import DistrustRoot, IssuedLeaf, Revoke, WithdrawRoot
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
-from caserver.state.model import CARoot, CAState
+from caserver.state.model import CARoot, CAState, Stolen
 from tests.testkit.programs import openssl
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab
@@ -190,6 +190,18 @@ async def test_a_pending_cleanup_in_a_snapshot_does_not_remove_the_active_issuer
         await rig.cleaned_up()
         assert (await rig.through.sign()).epoch == rig.state.ca_epoch
         assert keys_of(vault.server, rig.state.cluster_id) == {signers: [rig.key_name]}
+
+
+async def test_a_revocation_keeps_a_root_in_vault_and_says_when_the_leaves_expire(vault):
+    async with rigged(vault) as rig:
+        await rig.put(at_vault(vault.server, unique("root"), unique("intermediate")))
+        leaf, root = await rig.sign_eventually(), rig.active
+
+        request = Revoke(Stolen("service", leaf.service))
+        report = await rig.through.server.node.leader.execute(Caller(source="test"), request)
+
+        assert (rig.active.id, root.id in report.root_ids) == (root.id, False)
+        assert 0 <= report.valid_until - leaf.not_after <= 60
 
 
 async def test_a_withdrawn_root_in_vault_stays_away_and_the_present_issuer_stays(vault, tmp_path):

@@ -244,6 +244,9 @@ def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, brows
             node.put(f"/v1/connect/ca/withdraw?root={root}", token=MANAGEMENT).json()
             expect(title).to_have_text("The CA is healthy")
             expect(page.locator("main")).not_to_contain_text("No action needed")  # the root must be replaced one day
+            node.put("/v1/connect/ca/revoke?service=batch", token=MANAGEMENT).json()
+            expect(title).to_have_text("Finish the revocation")
+            expect(page.locator("#lead code")).to_have_text("caserver connect ca revoke -continue")
 
 
 def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster, browser: Browser) -> None:

@@ -45,7 +45,9 @@ _GO_ESCAPES = {
     "\u2028".encode(): b"\\u2028",
     "\u2029".encode(): b"\\u2029",
 }
-_INITIALISMS = {each.lower(): each for each in ("ACL", "ACLs", "CSR", "CSRs", "DNS", "GRPC", "ID", "PEM", "TTL", "URI")}
+_INITIALISMS = {
+    each.lower(): each for each in ("ACL", "ACLs", "CSR", "CSRs", "DNS", "GRPC", "ID", "IDs", "PEM", "TTL", "URI")
+}
 UNMARSHAL = "Bad request: Request decode failed: "
 REF = "#/components/schemas/{name}"  # of a document in the OpenAPI document
 

@@ -315,6 +315,10 @@ class Tokens:
             )
         return DeleteToken(caller.request_id, self._writes.now, accessor_id)
 
+    def require_removable(self, state: CAState, caller: Caller, accessor_id: str) -> None:
+        """Raise the error with which the deletion of a token would be refused, if any."""
+        self._remove_token(state, caller, RemoveToken(accessor_id))
+
     def _live(self, state: CAState, accessor_id: str) -> Token | None:
         token = state.acl.tokens.get(accessor_id)
         return None if token is None or token.is_expired(self._writes.now) else token

@@ -35,10 +35,11 @@ from caserver.errors import (
 )
 from caserver.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey
 from caserver.operations.request import Failure
-from caserver.pki.certificates import SERIAL_BYTES, format_time, serial_from
+from caserver.pki.certificates import format_time
 from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.dns_names import dns_names
+from caserver.pki.key_marks import marked_serials
 from caserver.pki.spiffe import ServiceID
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueLeaves, Reason, Refused
@@ -46,6 +47,7 @@ from caserver.state.denial import denial
 from caserver.state.ledger import BACKDATED
 from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
+from caserver.state.revocation import key_refusal
 
 PIPELINE = 3  # batches in progress
 # A commit costs as much processor time as four leaves. So under load a batch waits for more of them, but only briefly.
@@ -137,7 +139,7 @@ class Issuance:
         issued: the caller can then repeat the request elsewhere.
         """
         trust_domain, effective = _initialized(self._log.state)
-        checked: list[_Wanted | CaserverError] = []
+        checked, epoch = list[_Wanted | CaserverError](), self._log.state.ca_epoch
         try:
             async with self._checking if in_turn and len(wanted) > AT_ONCE else nullcontext():
                 for each, allow in zip(wanted, authorize, strict=True):
@@ -148,7 +150,10 @@ class Issuance:
                     if len(checked) % JOB_MAX == 0:
                         await self._clock.sleep(0)
                 await self._prove(checked)
-            return await self._results(checked)
+            results = await self._results(checked)
+            if self._log.state.ca_epoch == epoch:
+                return results
+            return tuple(map(self._checked_again, checked, results, authorize))
         finally:
             self._release(checked)
 
@@ -185,11 +190,25 @@ class Issuance:
         ]
         keys = await self._checks.keys([request for _, _, request in found])
         for (at, each, _), key in zip(found, keys, strict=True):
-            if isinstance(key, Exception):
+            proven = key if isinstance(key, Exception) else key_refusal(self._log.state, key) or key
+            if isinstance(proven, Exception):
                 self._limiter.release(each.caller)
-                checked[at] = _refusal(key)
+                checked[at] = _refusal(proven)
             else:
-                checked[at] = structs.replace(each, public_key=key)
+                checked[at] = structs.replace(each, public_key=proven)
+
+    def _checked_again(
+        self, wanted: _Wanted | CaserverError, result: IssuedLeaf | Failure, authorize: _Authorize
+    ) -> IssuedLeaf | Failure:
+        """Drop a leaf whose caller or key was revoked while it waited. Under the new root, it would outlast the revocation."""
+        if isinstance(wanted, CaserverError) or isinstance(result, Failure):
+            return result
+        try:
+            authorize(wanted.service)
+        except CaserverError as exc:
+            return Failure.of(exc)
+        refusal = key_refusal(self._log.state, wanted.public_key)
+        return result if refusal is None else Failure.of(refusal)
 
     def _check_key(self, key: ServiceKey, effective: Effective, authorize: _Authorize) -> _Wanted | CaserverError:
         try:
@@ -352,14 +371,13 @@ class Issuance:
                 f"the issuing certificate of root {issuer.root.id} is not valid before {format_time(issuer.not_before)}; "
                 "correct the clock of this server; if it is right, run: caserver connect ca doctor"
             )
-        random = self._entropy.bytes(SERIAL_BYTES * len(wanted)) if issuer.signs_here else b""
+        keys = [each.public_key for each in wanted]
         batch = LeafBatch(
             root_id=issuer.root.id,
             not_before=max(now - BACKDATED, issuer.not_before),
             not_after=min(now - BACKDATED + issuer.effective.leaf_ttl, issuer.not_after),
             services=tuple([each.service for each in wanted]),
-            serials=tuple([serial_from(random[at : at + SERIAL_BYTES]) for at in range(0, len(random), SERIAL_BYTES)])
-            or (None,) * len(wanted),
+            serials=marked_serials(keys, self._entropy.bytes) if issuer.signs_here else (None,) * len(wanted),
         )
         return IssueLeaves(at=now, ca_epoch=issuer.epoch, batch=batch)
 

@@ -17,6 +17,7 @@ from caserver.state.commands import (
     AbortChange,
     ActivateRoot,
     BeginChange,
+    BeginRevocation,
     Command,
     DistrustRoot,
     DropLinks,
@@ -48,6 +49,7 @@ from caserver.state.model import (
     Ledger,
     PendingKey,
     RootID,
+    Stolen,
     StoredConfiguration,
 )
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
@@ -224,6 +226,14 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(AbortChange, request_ids, instants, texts, texts, st.one_of(st.none(), instants)),
     st.builds(EndCleanup, instants, root_ids, epochs, st.sampled_from(["", "r1", "r2"])),
     st.builds(DropLinks, request_ids, instants, indexes, tuples(st.tuples(root_ids, texts))),
+    st.builds(
+        BeginRevocation,
+        request_ids,
+        instants,
+        indexes,
+        st.builds(Stolen, st.sampled_from(["host", "token", "service", "all"]), texts, texts),
+        tuples(root_ids),
+    ),
     st.builds(PruneRoots, instants, epochs, tuples(root_ids)),
     st.builds(IssueLeaves, instants, epochs, batches),
     st.builds(

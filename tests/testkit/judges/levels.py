@@ -29,8 +29,9 @@ from caserver.raft import messages
 from caserver.raft.entries import Configuration, Promotion
 from caserver.raft.storage.snapshot_file import Snapshot
 from caserver.state import codec, commands
+from caserver.state.lifecycle import unexpired
 from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState, PendingKey
+from caserver.state.model import CAState, PendingKey, Stolen
 from tests.testkit.builders import acl_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
@@ -166,8 +167,16 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
 def _endings(state: CAState, name: str, at: int) -> list[commands.Command]:
     """Return commands that remove a part of the state, which random values seldom name."""
     later, roots = at + 30 * states.DAY, [root.id for root in state.roots if not root.active]
+    services = sorted({name for batch in unexpired(state.ledger, at) for name in batch.services})
+    hosts = sorted(each.id for each in state.acl.hosts.values())
+    named = {"all": [""], "service": services, "host": hosts, "token": sorted(state.acl.tokens)}
     return [
         commands.ExpireLeaves(later),
+        *(
+            commands.BeginRevocation(name, at, state.roots_index, Stolen(kind, ids[-1]), tuple(roots))
+            for kind, ids in named.items()
+            if ids
+        ),
         commands.DropLinks(
             name, at, state.roots_index, tuple((r.id, pem) for r in state.roots for pem in r.intermediates)
         ),

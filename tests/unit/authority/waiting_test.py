@@ -18,6 +18,7 @@ from caserver.operations.table import OPERATIONS
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.state.acl import MANAGEMENT_ID, ACLMode
 from caserver.state.commands import ACLInitialize, BeginChange, DeleteToken, SetToken
+from caserver.state.model import Stolen
 from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import MANAGEMENT, token
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
@@ -38,6 +39,7 @@ WAITING = {  # name -> request, for the ID of a former root
     "distrust a former root": lambda root_id: ca.DistrustRoot(root_id=root_id),
     "withdraw": ca.WithdrawRoot,
     "shorten chains": ca.ShortenChains,
+    "revoke": lambda _: ca.Revoke(Stolen("all")),
     "abandon a cleanup": ca.AbandonCleanup,
     "restore": lambda _: CommitRestore(0, ""),
 }

@@ -14,6 +14,7 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
 from caserver.state.holders import Receipt
+from caserver.state.model import Stolen
 from caserver.state.settings import SettingChange
 from caserver.text.fields import Secret
 from tests.testkit.builders import acl_states
@@ -68,6 +69,7 @@ REQUESTS: list[Request[Any]] = [
     ca.DistrustRoot(root_id="aa"),
     ca.ShortenChains("aa", dry_run=True),
     ca.WithdrawRoot("aa", dry_run=True),
+    ca.Revoke(Stolen("host", "web-1"), ca.RevocationStep.SHORTEN, force=True),
     ca.ChangeDenial("web", denied=True),
     ca.ReadCleanups(),
     ca.ReadForecast(consistent=True),
@@ -108,6 +110,7 @@ REQUESTS: list[Request[Any]] = [
     login.RemoveHost("h1"),
 ]
 ANSWERS: list[Answer] = [
+    ca.RevocationReport(("host h1",), ("aa",), (), ("open",), None, behind=(("web", "host h2"),)),
     ca.LeavesSigned((LEAF, Failure("InvalidCSR", "no"), LEAF)),
     ca.LeavesSigned(()),
     PLAN,

@@ -211,6 +211,28 @@ async def test_a_lagging_server_does_not_renew_a_new_leaf() -> None:
         assert rig.signer.count == 1
 
 
+@pytest.mark.parametrize("news", ["none", "rotation", "revocation"])
+async def test_a_lagging_server_shares_a_leaf_of_a_new_epoch_only_when_it_knows_that_epoch(news):
+    async with running() as rig:
+        rig.signer.epoch, rig.signer.ahead = 2, 5
+        own, other = await rig.get(), Caller(token=Secret("other"))
+        rig.recorded.append(other)
+        assert rig.cache.cached(other, "web") is None
+        reading = asyncio.ensure_future(rig.cache.leaf(other, "web"))
+        await settle()
+        if news == "revocation":
+            rig.gate.refused.add("other")
+        if news != "none":
+            rig.log.rotate("r1")
+        await rig.clock.advance(3.0)
+
+        if news == "rotation":
+            assert (await reading).key_pem == own.key_pem
+        else:
+            with pytest.raises(Unavailable if news == "none" else PermissionDenied):
+                await reading
+
+
 async def test_a_leaf_signed_during_a_rotation_is_renewed() -> None:
     async with running() as rig:
         rig.signer.gate.clear()

@@ -1,0 +1,85 @@
+"""``/v1/connect/ca/revoke``: end the leaves of a stolen host, token or key."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from caserver.api.call import Call, NodeView, Reply, json_reply
+from caserver.api.documents.ca import Count, Document, instant
+from caserver.api.handlers.connect_ca import check_ca
+from caserver.errors import InvalidQuery
+from caserver.operations.ca import RevocationReport, RevocationStep, Revoke
+from caserver.state.model import Stolen
+
+_KINDS: dict[str, Literal["host", "token", "service"]] = {"host": "host", "accessor-id": "token", "service": "service"}
+
+
+class Straggler(Document, frozen=True):
+    """A holder whose leaf stops working when the revocation ends."""
+
+    service: str
+    holder: str
+
+
+class RevocationStatus(Document, frozen=True):
+    """How far the latest revocation is, or the plan of one."""
+
+    stolen: tuple[str, ...]
+    root_ids: Annotated[tuple[str, ...], Meta(description="Roots that must still go; none: it is finished.")]
+    steps: Annotated[tuple[str, ...], Meta(description="Steps that this request took; in a plan, all that are left.")]
+    warnings: tuple[str, ...]
+    valid_until: Annotated[datetime | None, Meta(description="When stolen leaves expire that it cannot end.")]
+    may_withdraw: Annotated[bool, Meta(description="Whether no holder is left that this request waits for.")]
+    reissue_seconds: Annotated[int, Meta(description="Until all running holders have asked for new leaves.")]
+    holders_behind: Count
+    behind: Annotated[tuple[Straggler, ...], Meta(description="The first 100 of them.")]
+    unknown: Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]
+
+    @classmethod
+    def of(cls, report: RevocationReport) -> RevocationStatus:
+        """Build the document."""
+        return cls(
+            stolen=report.stolen,
+            root_ids=report.root_ids,
+            steps=report.steps,
+            warnings=report.warnings,
+            valid_until=None if report.valid_until is None else instant(report.valid_until),
+            may_withdraw=report.may_withdraw,
+            reissue_seconds=report.reissue_left,
+            holders_behind=report.holders_behind,
+            behind=tuple(Straggler(*each) for each in report.behind),
+            unknown=report.unknown,
+        )
+
+
+async def revoke(node: NodeView, call: Call) -> Reply:
+    """Begin a revocation, or continue the latest one, up to ``?step=``. It stops after the rotation while holders are behind."""
+    check_ca(node, call)
+    options = call.options
+    options.only(*_KINDS, "all", "step", "force", "leave-root", "plan")
+    step = options.flags.get("step", RevocationStep.ROTATE)
+    if step not in tuple(RevocationStep):
+        raise InvalidQuery(f"Invalid step; use one of {', '.join(RevocationStep)}")
+    request = Revoke(
+        _stolen(call),
+        RevocationStep(step),
+        force=options.flag("force"),
+        leave_root=options.flag("leave-root"),
+        dry_run=options.flag("plan"),
+    )
+    return json_reply(node, call, RevocationStatus.of(await node.leader.execute(call.writer(node, request), request)))
+
+
+def _stolen(call: Call) -> Stolen | None:
+    flags, is_all = call.options.flags, call.options.flag("all")
+    named = [Stolen(kind, flags[name]) for name, kind in _KINDS.items() if name in flags]
+    if len(named) + is_all > 1:
+        raise InvalidQuery("Name only one of ?host=, ?accessor-id=, ?service= and ?all")
+    if named and not named[0].id:  # perhaps an empty variable of a script
+        raise InvalidQuery(f"The name of the {named[0].kind} is empty; nothing has changed")
+    if call.options.flag("leave-root") and not is_all:
+        raise InvalidQuery("?leave-root needs ?all")
+    return Stolen("all") if is_all else next(iter(named), None)

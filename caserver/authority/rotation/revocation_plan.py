@@ -1,0 +1,188 @@
+"""Plans a revocation: what a name means, which roots can go, and what the revocation cannot end. Pure functions."""
+
+from __future__ import annotations
+
+from math import ceil
+
+from caserver.authority.rotation.former_roots import vouching
+from caserver.errors import Conflict, InvalidRequest, NotFound
+from caserver.pki.certificates import format_time
+from caserver.state.acl import WRITE, ACLMode, Grant
+from caserver.state.holders import Census
+from caserver.state.hosts import find_host
+from caserver.state.lifecycle import is_replaceable, unexpired
+from caserver.state.model import CARoot, CAState, RootID, Stolen
+from caserver.state.removals import barred_roots, removals_of
+from caserver.state.revocation import revoked_roots
+
+_SHOWN_MAX = 64  # characters of an unknown name
+_NAMED_MAX = 5  # services with unknown holders
+_BY_SERVICE = "if it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
+_LIMITS = (
+    "connections that are open stay open; restart the services that the thief may have called",
+    (
+        "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
+        "ones until you restart them, unless exec_roots does that"
+    ),
+)
+
+
+def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
+    """Return the identity that a request names; None if it repeats the latest revocation. InvalidRequest if it is unknown.
+
+    An unfinished revocation keeps its name, although a new host may have taken it.
+    """
+    latest = state.revocation.stolen if state.revocation else ()
+    is_repeated = any(_is_named(each, wanted) for each in latest)
+    if is_repeated and revoked_roots(state):
+        return None
+    try:
+        found = _known(state, wanted, now)
+    except InvalidRequest:
+        if is_repeated:
+            return None
+        raise
+    is_gone = found.kind in {"host", "token"} and not (state.acl.host(found.id) or found.id in state.acl.tokens)
+    return None if is_repeated and is_gone else found
+
+
+def _is_named(stolen: Stolen, wanted: Stolen) -> bool:
+    names = {stolen.id, stolen.name.lower() or stolen.id}
+    return stolen.kind == wanted.kind and (wanted.id.lower() if wanted.kind == "host" else wanted.id) in names
+
+
+def _known(state: CAState, wanted: Stolen, now: int) -> Stolen:
+    name, removals = wanted.id, removals_of(state)
+    if wanted.kind == "host" and not (name in removals.hosts and state.acl.host(name) is None):
+        return _joined_host(state, name)
+    if wanted.kind == "token" and name not in state.acl.tokens and name not in (removals.tokens or ()):
+        raise InvalidRequest(f"no token has this accessor ID; see `caserver acl token list`; {_BY_SERVICE}")
+    if wanted.kind == "service" and not _is_service(state, name, now):
+        raise InvalidRequest(
+            f'the service "{name[:_SHOWN_MAX]}" has no live leaf, host or token; see `caserver connect ca leaves`'
+        )
+    return wanted
+
+
+def _joined_host(state: CAState, name: str) -> Stolen:
+    try:
+        host = find_host(state.acl, name)
+    except NotFound as exc:
+        raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}") from exc
+    if host.expires_at is not None:
+        raise InvalidRequest(f"this is a join token, which has no leaves; run: caserver acl host delete -id={host.id}")
+    return Stolen("host", host.id, host.name or "")
+
+
+def _is_service(state: CAState, name: str, now: int) -> bool:
+    """Return whether anything names a service. The ledger alone lacks leaves when it is full, or after a restore."""
+    return (
+        any(name in batch.services for batch in unexpired(state.ledger, now))
+        or any(name in host.services for host in state.acl.hosts.values())
+        or any(each.service == name for token in state.acl.tokens.values() for each in token.service_identities)
+    )
+
+
+def roots_to_revoke(state: CAState, stolen: Stolen, now: int, *, leave_root: bool) -> tuple[RootID, ...]:
+    """Return the roots that can leave the trust bundle. A stolen leaf may be under any root."""
+    kept = [root for root in state.roots if _must_stay(state, root)]
+    if stolen.kind != "all":
+        return tuple(root.id for root in state.roots if not any(each in kept for each in leaving(state, [root], now)))
+    if kept and not leave_root:
+        raise InvalidRequest(
+            f"this would give up the root {kept[0].id}, which caserver has not generated; nothing has changed. "
+            "To go on, add -leave-root; see `caserver help stolen-root`"
+        )
+    return tuple(root.id for root in state.roots)
+
+
+def _must_stay(state: CAState, root: CARoot) -> bool:
+    """Return whether only an operator may give up a root: others may trust it, and a withdrawal would bar it."""
+    if root.distrusted_at is not None or (state.revocation and root.id in state.revocation.compromised):
+        return False
+    return bool(root.own or root.backend or root.below) or (root.active and not is_replaceable(state))
+
+
+def leaving(state: CAState, roots: list[CARoot], now: int) -> list[CARoot]:
+    """Return these roots, and all others under which proxies accept their leaves."""
+    found = list(roots)
+    for root in found:  # grows
+        found += [each for each in vouching(state, root, now) if each not in found]
+    return found
+
+
+def roots_to_go(state: CAState, now: int) -> list[CARoot]:
+    """Return the roots that the unfinished revocation removes, latest first; Conflict if it would bar a given one."""
+    found = leaving(state, revoked_roots(state), now)
+    for root in (each for each in found if _must_stay(state, each)):
+        raise Conflict(
+            f"the root {root.id} has cross-signed a revoked root since the revocation began, and caserver has not generated "
+            f"it. Wait until the stolen leaves expire, or give it up with: caserver connect ca withdraw {root.id}"
+        )
+    return sorted(found, key=lambda root: -root.epoch)
+
+
+def reissue_left(state: CAState, window: float, now: int) -> int:
+    """Return the seconds until the window after the latest rotation ends.
+
+    Until then, no census proves that all holders have moved: one whose token was replaced is listed as deleted.
+    """
+    began = state.active_root.activated_at if state.active_root else 0
+    return ceil(max(0, began + window - now)) if began <= now + window else 0  # otherwise a clock was wrong
+
+
+def stragglers(state: CAState, census: Census, gone: list[CARoot]) -> tuple[list[tuple[str, str]], str]:
+    """Return service and holder of the leaves that stop working with these roots, and why there may be more."""
+    root_ids = [root.id for root in gone]
+    unaffected = {root.id for root in state.roots}.union(barred_roots(state)).difference(root_ids)
+    behind = sorted(
+        (service, holder)
+        for service, leaves in census.behind.items()
+        for holder, leaf in leaves.items()
+        if leaf.root_id not in unaffected
+    )
+    services = sorted(name for name, leaves in census.unknown.items() if leaves.keys() & root_ids)
+    more = f" and {len(services) - _NAMED_MAX} more" if len(services) > _NAMED_MAX else ""
+    named = f" (services: {', '.join(services[:_NAMED_MAX])}{more})" if services else ""
+    return behind, census.doubt(root_ids) + named
+
+
+def limits(state: CAState, mode: ACLMode) -> list[str]:
+    """Say what the latest revocation cannot end."""
+    revocation, found = state.revocation, []
+    if not mode.enabled or mode.default_allow:
+        found.append("ACLs do not deny by default, so a thief who reaches a server gets new leaves without a token")
+    if revocation and revocation.valid_until:
+        found.append(
+            f"stolen leaves may work until {format_time(revocation.valid_until)}, because they can lead to a root that "
+            "caserver has not generated; to end them earlier, see `caserver help stolen-host`"
+        )
+    return [*found, *_LIMITS] if revocation and revocation.root_ids else found
+
+
+def other_ways(state: CAState, stolen: Stolen) -> list[str]:
+    """Say how the thief may still get new leaves. ``state`` is that before the revocation."""
+    token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
+    if stolen.kind == "service":
+        return ["a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id"]
+    if token is not None and token.auth_method:
+        return [
+            (
+                f"the token comes from a login of {token.subject}. A thief who can log in again gets new leaves: "
+                "then revoke the host, or first change the binding rule and delete the other tokens of that login"
+            )
+        ]
+    if token is not None:
+        found = ["honest holders of this token get no new leaf; give them another token at once"]
+        if any(
+            grant.resource in {"acl", "operator"} and grant.access == WRITE for grant in _grants(state, token.policies)
+        ):
+            found.append(
+                "with this token, the thief may have made others or changed the CA; see `caserver help stolen-token`"
+            )
+        return found
+    return []
+
+
+def _grants(state: CAState, policies: tuple[str, ...]) -> list[Grant]:
+    return [grant for each in policies if each in state.acl.policies for grant in state.acl.policies[each].grants]

@@ -1,0 +1,113 @@
+"""Revocations in the state: their beginning, and what they keep away. Pure functions.
+
+Only the beginning is a command. The other steps are a rotation and withdrawals, and the trust bundle tells how far they are.
+"""
+
+from __future__ import annotations
+
+from immutables import Map
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caserver.errors import InvalidCSR
+from caserver.pki.key_marks import mark_of_key, mark_of_serial
+from caserver.state.acl import ACLState, with_tokens
+from caserver.state.acl_apply import apply_acl
+from caserver.state.commands import Applied, BeginRevocation, DeleteHost, DeleteToken, Reason, Refused, Result
+from caserver.state.lifecycle import unexpired
+from caserver.state.model import CARoot, CAState, Removals, RequestRecord, Revocation
+from caserver.state.removals import removals_of, with_removals
+from caserver.state.request_ids import refuse_duplicate, with_request
+
+STOLEN_MAX = 100  # identities that an unfinished revocation names
+
+
+def revoked_roots(state: CAState) -> list[CARoot]:
+    """Return the roots that an unfinished revocation has yet to withdraw."""
+    return [root for root in state.roots if root.id in state.revocation.root_ids] if state.revocation else []
+
+
+def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState, Result]:
+    """Stop new leaves for the thief, and store what is left to do."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if command.expect_index != state.roots_index:
+        return state, Refused(Reason.STALE_INDEX, f"roots or configuration changed at {state.roots_index}")
+    after, index = state, state.next_index
+    if (deletion := _deletion(state.acl, command)) is not None:
+        after, result = apply_acl(state, deletion)
+        if isinstance(result, Refused):
+            return state, result
+    return replace(
+        with_removals(after, _remembered(after, command)),
+        index=index,
+        revocation=_joined(state, command),
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "revoked")),
+    ), Applied(index)
+
+
+def _deletion(acl: ACLState, command: BeginRevocation) -> DeleteHost | DeleteToken | None:
+    stolen = command.stolen
+    if stolen.kind == "host" and acl.host(stolen.id) is not None:
+        return DeleteHost(command.request_id, command.at, stolen.id)
+    if stolen.kind == "token" and stolen.id in acl.tokens:
+        return DeleteToken(command.request_id, command.at, stolen.id)
+    return None
+
+
+def _remembered(state: CAState, command: BeginRevocation) -> Removals:
+    """Make all deletions of tokens final, like those of hosts: the thief may have made some. Add the keys of a service."""
+    removals, stolen = removals_of(state), command.stolen
+    deleted = [each for each in removals.tokens or () if each not in state.acl.tokens]
+    tokens = (*(removals.revoked_tokens or ()), *deleted, *([stolen.id] if stolen.kind == "token" else []))
+    removals = replace(removals, revoked_tokens=tuple(dict.fromkeys(tokens)))
+    if stolen.kind != "service":
+        return removals
+    batches = sorted(
+        (each for each in unexpired(state.ledger, command.at) if stolen.id in each.services),
+        key=lambda each: each.index,
+    )
+    marks = {
+        mark_of_serial(serial): batch.index
+        for batch in batches
+        for service, serial in zip(batch.services, batch.serials, strict=True)
+        if service == stolen.id and serial is not None
+    }
+    return replace(removals, leaf_keys=(removals.leaf_keys or Map()).update(marks) or UNSET)
+
+
+def _joined(state: CAState, command: BeginRevocation) -> Revocation:
+    """Return the new revocation together with an unfinished one."""
+    before = state.revocation if state.revocation and revoked_roots(state) else Revocation((), (), (), 0)
+    compromised = (*before.compromised, *(command.root_ids if command.stolen.kind == "all" else ()))
+    root_ids = tuple(root.id for root in state.roots if root.id in (*before.root_ids, *command.root_ids))
+    return Revocation(
+        stolen=tuple(dict.fromkeys((*before.stolen, command.stolen)))[-STOLEN_MAX:],
+        root_ids=root_ids,
+        compromised=tuple(each for each in root_ids if each in compromised),
+        valid_until=max([0, *(_last_leaf(state, each, command.at) for each in state.roots if each.id not in root_ids)]),
+    )
+
+
+def _last_leaf(state: CAState, root: CARoot, now: int) -> int:
+    """Return when all present leaves under a root have expired; 0 if they have."""
+    last = root.leaf_not_after_max
+    if root.create_index <= state.restored_index:  # the state may lack some leaves
+        last = max(last, min(root.not_after, (root.rotated_out_at or now) + root.leaf_ttl_max))
+    return last if last > now else 0
+
+
+def without_revoked_tokens(restored: ACLState, state: CAState) -> ACLState:
+    """Return the ACLs of a snapshot without the tokens that the cluster has revoked."""
+    gone = [restored.tokens[each] for each in removals_of(state).revoked_tokens or () if each in restored.tokens]
+    return with_tokens(restored, gone=gone) if gone else restored
+
+
+def key_refusal(state: CAState, public_key: bytes) -> InvalidCSR | None:
+    """Return the refusal of a leaf for a revoked key (SubjectPublicKeyInfo, DER). A thief could use the leaf, which is public."""
+    revoked = state.removals and state.removals.leaf_keys
+    if revoked and mark_of_key(public_key) in revoked:
+        return InvalidCSR(
+            "the key of the CSR may be stolen: an operator has revoked its service; send a CSR for a new key"
+        )
+    return None

@@ -1,0 +1,143 @@
+"""``connect ca revoke``: flags, texts, exit codes and outages. ``revocation_test`` runs it against a server."""
+
+import json
+
+import pytest
+
+from caserver.cli import main
+from caserver.cli.ca.revoke import OUTAGE_MAX, Run
+from caserver.cli.flags import CommandFailed
+from caserver.client import UnexpectedResponse
+from tests.testkit.doubles.scripted import scripted_server
+
+DONE = {
+    "Stolen": ["host web-1"],
+    "RootIDs": [],
+    "Steps": [],
+    "Warnings": [],
+    "ValidUntil": None,
+    "MayWithdraw": False,
+    "ReissueSeconds": 0,
+    "HoldersBehind": 0,
+    "Behind": [],
+    "Unknown": "",
+}
+READY = DONE | {"RootIDs": ["aa"], "MayWithdraw": True}
+BEHIND = {
+    "HoldersBehind": 3,
+    "Behind": [{"Service": "web", "Holder": "host \x1b[2Jweb-2"}],
+    "Unknown": "a server is down",
+}
+
+
+@pytest.fixture
+def server():
+    with scripted_server() as found:
+        found.answers(json.dumps(DONE))
+        yield found
+
+
+def revoke(server, *flags):
+    return main(["connect", "ca", "revoke", *flags], {"CONSUL_HTTP_ADDR": server.address})
+
+
+def queries(server):
+    return [each.target.partition("?")[2] for each in server.asked]
+
+
+def failure(status):
+    error = CommandFailed(f"status {status}")
+    error.__cause__ = UnexpectedResponse(status, "") if status else ConnectionError()
+    return error
+
+
+def run(answers, asked):
+    def send(query):
+        asked.append(query)
+        if isinstance(answer := answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    return Run(send, lambda _: None, lambda _: None, force=False, settle=0).finish({"host": "web-1"})
+
+
+@pytest.mark.parametrize(
+    ("flags", "fault"),
+    [
+        ([], "exactly one"),
+        (["-host=a", "-service=b"], "exactly one"),
+        (["-host=a", "-host=b"], "exactly one"),
+        (["-all", "-continue"], "exactly one"),
+        (["-host="], "-host is empty"),
+        (["-host=a", "-leave-root"], "needs -all"),
+        (["-host=a", "-settle=soon"], '"soon" for -settle'),
+        (["-host=a", "-settle=2h"], '"2h" for -settle'),
+    ],
+)
+def test_wrong_flags_send_nothing(server, capsys, flags, fault):
+    assert revoke(server, *flags) != 0
+    assert (fault in capsys.readouterr().err, server.asked) == (True, [])
+
+
+def test_a_plan_is_one_request(server, capsys):
+    server.answers(json.dumps(READY | BEHIND | {"Steps": ["Delete it.", "Replace it."], "Warnings": ["mind this"]}))
+
+    assert revoke(server, "-host=web 1", "-dry-run") == 0
+
+    shown = capsys.readouterr().out
+    assert queries(server) == ["host=web+1&plan=true"]
+    assert all(each in shown for each in ("2. Replace it.", "web-2", "and 2 more", "a server is down", "  mind this"))
+    assert "\x1b" not in shown
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_the_steps_follow_each_other_and_only_force_sends_force(server, capsys, force):
+    server.answers_in_turn(json.dumps(READY | {"Warnings": ["mind this"]}), json.dumps(READY))
+
+    assert revoke(server, "-continue", "-settle=0s", *["-force"] * force) == 0
+
+    assert queries(server) == ["", *(f"{'force=true&' * force}step={each}" for each in ("shorten", "withdraw"))]
+    shown = capsys.readouterr().out
+    assert ("Revoked: host web-1. Services refuse" in shown, "mind this" in shown) == (True, True)
+
+
+def test_leaves_that_stay_valid_are_not_called_refused(server, capsys):
+    server.answers(json.dumps(DONE | {"ValidUntil": "2027-01-02T03:04:05Z"}))
+
+    assert revoke(server, "-service=web") == 0
+
+    shown = capsys.readouterr().out
+    assert ("may still work until 2027-01-02T03:04:05Z" in shown, "refuse" in shown) == (True, False)
+
+
+def test_json_is_alone_in_the_output(server, capsys):
+    server.answers(json.dumps(DONE | {"Steps": ["Delete it."]}))
+
+    assert revoke(server, "-all", "-leave-root", "-format=json") == 0
+
+    out, err = capsys.readouterr()
+    assert (json.loads(out)["RootIDs"], err, queries(server)) == (
+        [],
+        "Done: Delete it.\n",
+        ["all=true&leave-root=true"],
+    )
+
+
+def test_an_outage_is_waited_for():
+    asked = []
+
+    assert run([failure(500), READY, failure(0), failure(503), READY, DONE], asked)["RootIDs"] == []
+    assert asked == [{"host": "web-1"}] * 2 + [{"step": "shorten"}] * 3 + [{"step": "withdraw"}]
+
+
+@pytest.mark.parametrize(
+    ("answers", "advice"),
+    [
+        ([failure(0)], "When a server answers, repeat"),
+        ([READY, failure(403)], "status 403"),
+        ([READY, *[failure(500)] * OUTAGE_MAX], "may be unfinished; repeat"),
+    ],
+)
+def test_other_failures_end_the_command(answers, advice):
+    with pytest.raises(CommandFailed, match=advice):
+        run(list(answers), [])
