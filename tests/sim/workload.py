@@ -19,6 +19,7 @@ from caserver.operations.ca import (
     MakeCSR,
     Plan,
     PlannedRequest,
+    Revoke,
     RotateRoot,
     SignLeaves,
     UndoRotation,
@@ -27,7 +28,7 @@ from caserver.operations.cluster import FinishUpgrade, ReadAt, ReadIndex, ReadSe
 from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
-from caserver.state.model import CAState, Index
+from caserver.state.model import CAState, Index, Stolen
 from caserver.state.removals import barred_roots
 from caserver.text.fields import Secret
 from tests.sim.defects import is_expected, named, traced
@@ -136,6 +137,7 @@ class Clients:
             (self.barrier, 20),
             (self.change, 3),
             (self.change_root, 1),
+            (self.revoke, 1),
             (self.install_chain, 1),
             (self.repeat, 2),
             (self.outage, 1),
@@ -306,6 +308,12 @@ class Clients:
         """Return to the former root, or distrust the present one."""
         kind = self.chance.choice((UndoRotation, UndoRotation, DistrustRoot))
         await self._begin(life, kind(), None)
+
+    async def revoke(self, life: Life) -> None:
+        """Begin or continue a revocation. The simulator of the mesh also withdraws its roots."""
+        caller = life.caller(self.request_id())
+        stolen = self.chance.choice((Stolen("service", self.service()), Stolen("all"), None))
+        await self.ask(life, lambda: life.leader.execute(caller, Revoke(stolen)))
 
     async def install_chain(self, life: Life) -> None:
         """Have the CSR signed by the company; after a ``distrust``, by its next root."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from caserver.internode.releases import HIGHEST_LEVEL
 from tests.sim.mesh.host import Host
 from tests.sim.mesh.operator import Backup
+from tests.sim.mesh.verifiers import by_search
 
 if TYPE_CHECKING:
     from tests.sim.mesh.world import World
@@ -114,6 +115,23 @@ def delete_and_join_again(world: World) -> None:
     world.pass_time(5)
 
 
+def revoke_host(world: World) -> None:
+    """A further host for ``web`` is stolen, and keeps running. In a calm mesh, no other host may notice its revocation."""
+    thief = Host(world, f"stolen{len(world.copies)}", "joined", ["web"])
+    world.copies.append(thief)
+    world.operator.admit(thief)
+    thief.start()
+    world.pass_time(5)
+    world.operator.revoke(host=thief.id)
+    if (held := thief.in_files("web")) is not None:
+        is_accepted = not by_search(held.chain, world.witness.roots, world.loop.wall)
+        world.check("revoked", is_accepted and f"the roots of the servers accept the leaf of {thief}")
+
+
+def revoke_service(world: World) -> None:
+    world.operator.revoke(service=world.chance.choice(world.hosts).services[0])
+
+
 def _copied(world: World, services: list[str]) -> tuple[Host, Host]:
     original = world.chance.choice([each for each in world.hosts if each.kind == "joined"])
     copy = Host(world, f"copy{len(world.copies)}-of-{original}", "joined", services or original.services)
@@ -136,5 +154,5 @@ CHANGES: tuple[Change, ...] = (
         withdraw_at_once,
     ),
     *(restore, restore, restore_into_new_cluster, restore_into_new_cluster, upgrade, transfer_leadership),
-    *(reload_agents, restart_agents, clone, delete_and_join_again),
+    *(reload_agents, restart_agents, clone, delete_and_join_again, revoke_host, revoke_service),
 )

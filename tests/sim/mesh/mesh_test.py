@@ -52,6 +52,14 @@ def test_months_of_faults_and_changes():
     assert sum(count for name, count in counts.items() if name.startswith("exempt")) < counts["checked: health"] / 10
 
 
+def test_no_honest_host_notices_a_revocation_or_a_later_restore():
+    episodes = [Episode(change=each, seconds=0) for each in (changes.revoke_host, changes.restore)]
+    report = simulate(Plan(1, [*episodes, Episode(change=changes.revoke_service, seconds=0, quiet=14 * DAY)]))
+
+    assert (report.violation, report.counts["checked: revoked"]) == ("", 1)
+    assert report.counts["change: revoke_service"] == 1
+
+
 def test_a_seed_always_gives_the_same_trace():
     assert simulate(drawn(seeded(1), 2)).trace == simulate(drawn(seeded(1), 2)).trace
 

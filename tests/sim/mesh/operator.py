@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from caserver.cli.ca.revoke import SETTLE, Run
 from caserver.client import ca_health
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
 from caserver.text.fields import Secret
@@ -87,6 +89,17 @@ class Operator:
         self.change("distrust", root)
         return root
 
+    def revoke(self, **stolen: str) -> None:
+        """Run the command, with ``-force``. If it is interrupted, ``ready`` must ask for the rest."""
+        world = self._world
+
+        def send(query: Mapping[str, str]) -> Any:
+            report = self.call("PUT", "/v1/connect/ca/revoke", **query).json()
+            world.witness.is_abrupt |= world.has_faults
+            return report
+
+        Run(send, world.pass_time, world.note, force=True, settle=SETTLE).finish(stolen)
+
     def back_up(self) -> None:
         self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, frozenset(self._world.witness.withdrawn)))
 
@@ -94,6 +107,11 @@ class Operator:
         """Run a command that ``ready`` names; return whether there was one. ``doctor`` must name it, too."""
         world = self._world
         problems = [each for name in NAMES for each in self._problems("/v1/status/ready", name)]
+        if any(each["Code"] == "RevocationUnfinished" for each in problems):
+            world.event("ready names revoke")
+            world.witness.is_abrupt = True
+            self.revoke()
+            return True
         found = _COMMAND.search(" ".join(each["Reason"] for each in problems))
         if found is None or any(each["Code"] == "ClockSkew" for each in problems):  # that one says to wait
             return False

@@ -3,6 +3,7 @@
 * health: a service whose agent reports health has a leaf that is valid now.
 * accepted: these services accept each other, with both verifiers.
 * withdrawn: a withdrawn root leaves each host that hears of it, and never returns.
+* revoked: after a revocation, no root of the servers accepts the stolen leaf (``changes.py``).
 * foreign: a root that a service writes into its files reaches no other service.
 * given: no machine gets a token or a leaf for a service that it was not given.
 * recovered: two minutes after the last fault, and from then on, every service has a working leaf and reports health.
