@@ -1,4 +1,4 @@
-"""A fleet of hosts over HTTPS: they join and get their first leaf, wait, and go through a rotation.
+"""A fleet of hosts over HTTPS: they join and get their first leaf, wait, and go through a rotation and a revocation.
 
 Three durable servers with ACLs and audit trails, and the settings that sizing.md gives for 10,000 services. All sizes get
 the same settings and the same number of processes for their hosts, so that they can be compared. Each simulated host has
@@ -8,6 +8,8 @@ The key exchange of TLS uses P-256, whatever this machine prefers.
 A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once) or renew together
 (--window 0), the simulated hosts may be too slow for their own timeouts; the output says so. --one-core makes the servers
 the slower side.
+
+A revocation lasts until the command has ended and each host has the trust bundle without the old roots.
 
 "cpu" is the processor time of all servers, "hosts cpu" that of the simulated hosts on the same machine, and "MB" the peak
 memory of the largest server. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds
@@ -24,6 +26,8 @@ import math
 import multiprocessing
 import os
 import re
+import subprocess
+import sys
 import tempfile
 import time
 from collections import Counter
@@ -31,16 +35,23 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from multiprocessing.connection import Connection
 from operator import attrgetter
 from pathlib import Path
 from statistics import fmean
 
+from cryptography.hazmat.primitives.asymmetric import ec
+
 from caserver.net.descriptors import raise_limit
+from caserver.pki.csr import make_csr
+from caserver.pki.host_proof import make_proof
+from caserver.pki.spiffe import ServiceID
 from scripts.benchmarks.commit import processor_seconds, with_children
 from scripts.benchmarks.fleet_connection import Address
 from scripts.benchmarks.fleet_host import Host, Shared
+from scripts.benchmarks.flood import SIGN
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
@@ -196,6 +207,25 @@ def join_tokens(leader: Node, hosts: int) -> list[str]:
         return list(pool.map(create, range(hosts)))
 
 
+def stolen_host(leader: Node) -> str:
+    """Let a further host join and get a leaf; return its ID."""
+    host = leader.put("/v1/acl/join-token", {"Services": ["stolen"]}, token=MANAGEMENT).json()
+    key, domain = ec.generate_private_key(ec.SECP256R1()), leader.get(ROOTS).json()["TrustDomain"]
+    proof = {"Proof": make_proof(key, int(time.time())), "JoinToken": host["JoinToken"]}
+    token = leader.request("POST", "/v1/acl/join", proof).json()["SecretID"]
+    leader.put(SIGN, {"CSR": make_csr(key, ServiceID(domain, "dc1", "stolen").uri)}, token=token).json()
+    return str(host["ID"])
+
+
+def revoke(leader: Node, host_id: str) -> None:
+    """Run the command that an operator would."""
+    command = [sys.executable, "-m", "caserver", "connect", "ca", "revoke", f"-host={host_id}"]
+    environ = {**os.environ, "CONSUL_HTTP_ADDR": leader.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+    done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=PHASE_MAX, check=False)
+    if done.returncode:
+        raise Failed(f"the revocation did not finish: {done.stdout}{done.stderr}")
+
+
 def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
     """Measure a fleet of one size, and print each phase."""
     settings, ports, phases = SETTINGS | dict(options.set), free_ports(3), dict[str, Phase]()
@@ -239,6 +269,8 @@ def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
         window = min(float(leader.get(ROOTS).headers["x-caserver-reissue-window"]), options.window)
         rotated = fleet.measure(lambda: leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json(), new_leaves=True)
         show("rotation", rotated, window)
+        show("revocation", fleet.measure(partial(revoke, leader, stolen_host(leader)), new_leaves=True), window)
+        print(f"    {phases['revocation'].seconds / rotated.seconds:.2f} times the rotation")
     return phases
 
 

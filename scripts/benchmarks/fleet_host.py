@@ -183,19 +183,22 @@ class Servers:
 
 
 class Host:
-    """Joins, gets a leaf, and replaces it after a rotation."""
+    """Joins, gets a leaf, and replaces it after a rotation and after a revocation."""
 
     def __init__(self, shared: Shared, number: int, join_token: str) -> None:
         self._shared, self._join_token, self.service = shared, join_token, f"service-{number}"
         self._source = f"127.{100 + (number >> 14)}.{number >> 7 & 127}.{1 + (number & 127)}"
-        self._key, *keys = (_entropy.private_key("ec", 256) for _ in range(3))
+        self._key, *keys = (_entropy.private_key("ec", 256) for _ in range(4))
         uri = ServiceID(shared.trust_domain, "dc1", self.service).uri
         self._orders = [(make_csr(key, uri), public_key_der(key.public_key())) for key in keys]
         self._ca = Servers(shared, self._source, hash(self.service), follows=True)
-        self._has_roots = asyncio.Event()
+        self._has_roots, self._has_one_root = asyncio.Event(), asyncio.Event()
 
     async def run(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
-        """Put each of the two leaves into ``received``, with its public key. Failed if the host cannot join."""
+        """Put each of the three leaves into ``received``, with its public key. Failed if the host cannot join.
+
+        The last leaf counts when the host has dropped the revoked roots.
+        """
         await self._shared.starting.acquire()
         await self._join()
         windows = asyncio.Queue[float]()  # one for each new root
@@ -203,7 +206,10 @@ class Host:
             group.create_task(self._follow_roots(windows))
             for csr, key in self._orders:
                 await asyncio.sleep(_entropy.uniform(0, await windows.get()))
-                received.put_nowait((await self._order(csr), key))
+                leaf = await self._order(csr)
+                if csr == self._orders[-1][0]:
+                    await self._has_one_root.wait()
+                received.put_nowait((leaf, key))
                 self._shared.starting.release()
 
     async def _join(self) -> None:
@@ -247,7 +253,10 @@ class Host:
                 continue
             self._has_roots.set()
             is_new = index != headers["x-consul-index"]
-            if (active := json.loads(body)["ActiveRootID"] if is_new else root) != root:
+            if is_new:
+                bundle = json.loads(body)
+                self._has_one_root.set() if len(bundle["Roots"]) == 1 else self._has_one_root.clear()
+            if (active := bundle["ActiveRootID"]) != root:
                 window = float(headers["x-caserver-reissue-window"]) if root else 0.0
                 windows.put_nowait(min(window, self._shared.window_max))
             await asyncio.sleep(feed._PAUSE if is_new else feed._RETRY[0])

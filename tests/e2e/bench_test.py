@@ -36,13 +36,14 @@ def test_a_rotation_reaches_every_waiting_client() -> None:
     assert "100 clients" in bench("waiters", "--clients=100")
 
 
-def test_every_host_of_a_fleet_gets_a_leaf_before_and_after_a_rotation() -> None:
+def test_every_host_of_a_fleet_gets_a_leaf_after_a_rotation_and_a_revocation() -> None:
     printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0")
 
     assert [line[:12].strip() for line in printed.splitlines() if line[:1].islower()] == [
         "cold start",
         "at rest",
         "rotation",
+        "revocation",
     ]
 
 
