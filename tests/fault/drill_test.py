@@ -1,4 +1,4 @@
-"""A short run of ``scripts/drill``: five incidents in a row at one site, and the dashboard on what Prometheus saw."""
+"""A short run of ``scripts/drill``: some incidents in a row at one site, and the dashboard on what Prometheus saw."""
 
 import os
 import shutil

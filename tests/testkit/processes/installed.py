@@ -57,7 +57,7 @@ class Terminal:
     def adapt(self, command: str) -> str:
         return _ABSOLUTE.sub(f"{self.root}/", re.sub(r"( -g|chown) (caserver|prometheus) ", r"\1 root ", command))
 
-    def type(self, *commands: str, fails: bool = False, **values: str) -> str:
+    def type(self, *commands: str, fails: bool | None = False, within: float = ENDS_WITHIN, **values: str) -> str:
         """Type commands, with ``values`` for their placeholders. Return the output; fail if a command does."""
         printed = ""
         for template in commands:
@@ -66,11 +66,11 @@ class Terminal:
             if "systemctl" in command or command.startswith("caserver install"):
                 self._systemctl(command)
             else:
-                printed += self.run(command, fails=fails)
+                printed += self.run(command, fails=fails, within=within)
         return printed
 
-    def run(self, command: str, *, fails: bool = False) -> str:
-        """Run one command without showing it."""
+    def run(self, command: str, *, fails: bool | None = False, within: float = ENDS_WITHIN) -> str:
+        """Run one command without showing it. With ``fails=None``, any exit code is right."""
         done = subprocess.run(
             ["bash", "-euo", "pipefail", "-c", self.adapt("\n".join([*self._exports, command]))],
             cwd=self.home,
@@ -79,10 +79,10 @@ class Terminal:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=ENDS_WITHIN,
+            timeout=within,
             check=False,
         )
-        assert bool(done.returncode) == fails, f"{command}: exit code {done.returncode}\n{done.stdout}"
+        assert fails in {None, bool(done.returncode)}, f"{command}: exit code {done.returncode}\n{done.stdout}"
         return done.stdout
 
 

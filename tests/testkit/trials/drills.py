@@ -22,6 +22,7 @@ from tests.testkit.processes.cluster import Node
 from tests.testkit.processes.installed import Terminal
 from tests.testkit.traffic.service_mesh import MOVED_WITHIN
 from tests.testkit.trials.drill_site import BACKUPS, PROGRAMS, Site
+from tests.testkit.trials.theft_drills import stolen_host, stolen_key, stolen_token
 
 NOTICED_WITHIN = 45.0  # seconds until a host has a new trust bundle although its server hangs
 RELOADED_WITHIN = 15.0  # seconds from new files to the reload; stolen-root.md says to wait so long
@@ -161,8 +162,9 @@ def can_fill_a_disk(site: Site) -> bool:
     return (site.mesh.web.directory / "run").is_mount()
 
 
-# The compromise comes first, so that its forged leaf is tried in all others.
+# The thefts come first, so that their leaves are tried in all others.
 SHORT: dict[str, Callable[[Site], None]] = {
+    "stolen-host": stolen_host,
     "compromised-root": compromised_root,
     "all-servers-lost": all_servers_lost,
     "majority-lost": majority_lost,
@@ -170,6 +172,8 @@ SHORT: dict[str, Callable[[Site], None]] = {
     "hanging-follower": hanging_follower,
 }
 DRILLS = SHORT | {
+    "stolen-key": stolen_key,
+    "stolen-token": stolen_token,
     "hanging-leader": hanging_leader,
     "compromised-newer-root": partial(compromised_root, newer_than_backup=True),
     "server-lost": server_lost,

@@ -1,0 +1,132 @@
+"""Thefts of a key, a host and the management token, and their runbooks. The leader is killed during each revocation."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from tests.testkit.builders.forgery import Forgery
+from tests.testkit.builders.web_certs import Pair, client_context
+from tests.testkit.manual import blocks
+from tests.testkit.processes.cluster import Node
+from tests.testkit.processes.installed import Terminal
+from tests.testkit.traffic.service_mesh import MOVED_WITHIN
+from tests.testkit.trials.drill_site import PROGRAMS, Site
+
+HOST = "runbooks/stolen-host.md#steps"
+TOKEN = "runbooks/stolen-token.md#steps"
+REFUSED_WITHIN = 15.0  # seconds from the withdrawal to the reload of each program
+UNKNOWN = "unknown who else needs"
+
+
+def stolen_key(site: Site) -> None:
+    """The files of a service are copied. Its host keeps working."""
+    node, (_, revoke, *_) = site.servers.followers()[0], blocks(HOST)
+    stolen = _stolen(site, site.mesh.shop.files("shop"))
+    _revoke(site, node, revoke, NAME="shop")
+    _wait_for_refusals(site, stolen)
+
+
+def stolen_host(site: Site) -> None:
+    """A third host is stolen, with its key and its leaf."""
+    node, ((look, revoke), *_) = site.servers.followers()[0], blocks(HOST)
+    terminal = site.servers.on(node)
+    agent = _join(terminal, "shop-2")
+    stolen = _stolen(site, terminal.home / "shop-2/out")
+    assert "shop-2" in terminal.type(look)
+
+    _revoke(site, node, [revoke], NAME="shop-2")
+
+    _wait_for_refusals(site, stolen)
+    terminal.run(agent, fails=True)
+
+
+def stolen_token(site: Site) -> None:
+    """With the management token, the thief makes a token and a host."""
+    node, (replace, (review, delete_token, delete_host), revoke) = site.servers.followers()[0], blocks(TOKEN)
+    terminal = site.servers.on(node)
+    terminal.run("cp management.token stolen.token")
+    terminal.run("caserver acl token create -description=backup -policy-name=global-management -out=second.token")
+    agent = _join(terminal, "intruder")
+    stolen = _stolen(site, terminal.home / "intruder/out")
+
+    terminal.type(*replace)
+    site.servers.token = (terminal.home / "management.token").read_text().strip()
+    for each in site.servers:
+        (site.servers.on(each).home / "management.token").write_text(site.servers.token)
+    found = terminal.type(review)
+    token = json.loads(terminal.run("caserver acl token read -self -token-file=second.token -format=json"))[
+        "AccessorID"
+    ]
+    (host,) = (
+        each["ID"]
+        for each in json.loads(terminal.run("caserver acl host list -format=json"))
+        if "intruder" in str(each)
+    )
+    assert token in found
+    assert host in found
+    terminal.type(delete_token, ID=token)
+    terminal.type(delete_host, ID=host)
+    _revoke(site, node, revoke)
+
+    _wait_for_refusals(site, stolen)
+    terminal.run(agent, fails=True)
+    for file in ("stolen.token", "second.token"):
+        assert "ACL not found" in terminal.run(f"caserver acl token list -token-file={file}", fails=True)
+
+
+def _join(terminal: Terminal, name: str) -> str:
+    """Let a host of the service ``shop`` join. Return the command with which it asks for a new leaf."""
+    terminal.run(f"mkdir {name}; caserver acl join-token create -service=shop -host-name={name} -out={name}/join")
+    agent = (
+        f"cd {name}; rm -rf out; env -u CONSUL_HTTP_ADDR -u CONSUL_HTTP_TOKEN_FILE -u CASERVER_CLUSTER_SECRET_FILE "
+        "caserver workload -once -state-dir=state -service=shop -out=$PWD/out -join-file=join"
+    )
+    terminal.run(agent)
+    return agent
+
+
+def _stolen(site: Site, files: Path) -> Forgery:
+    """Copy a leaf under the active root with its key. All programs accept it."""
+    copy = shutil.copytree(files, site.servers.directory / f"stolen-{len(site.withdrawn)}")
+    (root,) = (each for each in site.servers.leader().get("/v1/connect/ca/roots").json()["Roots"] if each["Active"])
+    stolen = Forgery(root["ID"], root["RootCert"], client_context(None, Pair(copy / "cert.pem", copy / "key.pem")))
+    assert site.accepting(stolen) == PROGRAMS.keys(), "the stolen leaf is refused already, so it proves nothing"
+    return stolen
+
+
+def _revoke(site: Site, node: Node, commands: list[str], **values: str) -> None:
+    """Type a revocation on a follower, and kill the leader after the rotation."""
+    servers, terminal, (*_, force) = site.servers, site.servers.on(node), blocks(HOST)
+    if servers.leader() is node:
+        terminal.run(f"caserver operator raft transfer-leader -id={servers.followers()[0].name}")
+    leader, before = servers.leader(), _active_root(node)
+    with ThreadPoolExecutor() as pool:
+        typing = pool.submit(terminal.type, *commands, fails=None, within=2 * MOVED_WITHIN, **values)
+        site.wait_for("the rotation", lambda: typing.done() or _active_root(node) != before)
+        assert not typing.done(), typing.result()
+        servers.kill(leader)
+        site.alerted("CaserverDegraded", code="RevocationUnfinished")
+        servers.start(leader)
+        site.wait_for("the end of the command", typing.done, within=2 * MOVED_WITHIN)
+    printed = typing.result()
+    if UNKNOWN in printed:  # the ledger lacks leaves after the restores of other drills
+        assert "Not finished" in printed, printed
+        printed = terminal.type(*force, within=MOVED_WITHIN)
+    assert "Revoked: " in printed, printed
+
+
+def _active_root(node: Node) -> str:
+    return node.get("/v1/connect/ca/roots?stale").json()["ActiveRootID"]
+
+
+def _wait_for_refusals(site: Site, stolen: Forgery) -> None:
+    site.wait_for(
+        "files without the root", lambda: stolen.root_pem not in "".join(site.bundles()), within=REFUSED_WITHIN
+    )
+    site.wait_for("refusals of the stolen leaf", lambda: not site.accepting(stolen), within=REFUSED_WITHIN)
+    site.check()  # meanwhile the former worker of nginx stops accepting connections
+    site.withdrawn.append(stolen)
+    site.tell(f"  {', '.join(PROGRAMS)} refuse the stolen leaf")
