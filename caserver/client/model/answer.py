@@ -65,6 +65,7 @@ class Shown(Struct, frozen=True, rename="pascal"):
     datacenter: str = ""
     window: float = 0.0  # seconds over which new leaves are spread after a rotation
     domains: tuple[str, ...] = ()
+    returns: Mapping[str, int] = {}  # name as in ``withdrawn`` -> how often the root has returned from a withdrawal
 
     @property
     def active(self) -> Root:
@@ -107,6 +108,7 @@ def read_shown(answer: Answer) -> Shown:
     """Read the answer of ``/v1/connect/ca/roots``; ClientError if it is malformed or has no active root."""
     headers = answer.headers
     withdrawn, restored = headers["X-Caserver-Withdrawn"], headers["X-Caserver-Restored"]
+    returned = _items(headers.get("X-Caserver-Returned", ""))
     try:
         shown = msgspec.json.decode(answer.body, type=Shown)
         if not any(each.active for each in shown.roots):
@@ -123,6 +125,7 @@ def read_shown(answer: Answer) -> Shown:
             datacenter=headers["X-Caserver-Datacenter"],
             window=float(headers["X-Caserver-Reissue-Window"]),
             domains=_items(headers["X-Caserver-Leaf-Domains"]),
+            returns={name: int(count) for name, count in (each.split("=") for each in returned)},
         )
     except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc

@@ -6,7 +6,7 @@ empty cluster at the usual address. Only HTTPS guards against a server that lies
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from enum import Flag, auto
 from typing import TypeVar
 
@@ -18,7 +18,7 @@ from caserver.client.leaf import TrustBundle
 from caserver.client.model.answer import DEV, Root, Shown
 from caserver.client.model.clocks import Now
 
-REMOVED_MAX = 256  # barred roots that a client remembers, as many as a cluster does; the same for removed ones
+REMOVED_MAX = 256  # barred roots that a client remembers, as many as a cluster names; the same for removed ones
 STEP = 45.0  # seconds in which every client learns of a change, also one whose server hangs
 LATE_STEP = 8.0  # the same with healthy servers; a late client may be rejected while it waits
 _SETTLED = 600.0  # seconds after the NotBefore of a root, from which all running clients have moved to it
@@ -48,7 +48,7 @@ class Removed(Struct, frozen=True):
 
 
 class Barred(Struct, frozen=True):
-    """The root never returns."""
+    """The root stays away, unless the servers count a new return of it."""
 
     at: float | None  # epoch seconds of its withdrawal; None if it only may have cross-signed a withdrawn root
 
@@ -73,6 +73,7 @@ class KnownCA(Struct, frozen=True):
     certificates: Mapping[str, bytes] = {}  # DER of trusted roots; after a start, some may be missing
     index: int = 0  # at which the listed roots were first seen; 0 if no server has shown them
     restored: int | None = None  # as in ``Shown``
+    returns: Mapping[str, int] = {}  # as in ``Shown``; the highest counts so far
 
     @property
     def trusted(self) -> frozenset[str]:
@@ -143,6 +144,7 @@ def followed(ca: KnownCA, shown: Shown, now: Now, *, is_late: bool) -> KnownCA:
 
     ``is_late`` means that the client did not run just before, so others may have known the news for long, or not at all.
     """
+    ca, shown = _after_returns(ca, shown)
     news, barred = classify(ca, shown), _newly_barred(ca, shown, now)
     kept = {name: each for name, each in ca.records.items() if not name.startswith(tuple(barred))}
     marked = replace(ca, records=kept | barred)
@@ -159,7 +161,7 @@ def followed(ca: KnownCA, shown: Shown, now: Now, *, is_late: bool) -> KnownCA:
         wait = 0.0 if listed.keys() <= ca.trusted else LATE_STEP if is_late else STEP
         gone = _lost(now, wait, shown.window, news) if News.RESTORE in news else ca.lost
     records: dict[str, Record] = {
-        **_latest(marked.having(Barred)),
+        **_latest(marked.having(Barred), shown.withdrawn or ()),
         **_latest({**marked.having(Removed), **{name: gone for name in sorted(marked.trusted - {*listed}) if gone}}),
         **dict.fromkeys(listed, Listed()),
     }
@@ -189,6 +191,25 @@ def handed_over(ca: KnownCA, now: Now, *, is_needed: bool) -> KnownCA:
         records={name: each for name, each in ca.records.items() if name not in names},
         certificates={name: der for name, der in ca.certificates.items() if name not in names},
     )
+
+
+def _after_returns(ca: KnownCA, shown: Shown) -> tuple[KnownCA, Shown]:
+    """Return the CA without the bars that a return has ended, and the answer without withdrawals from before a return.
+
+    The count orders withdrawals and returns of one root, whatever a backup, a late server or a clock says.
+    """
+    new = {name: count for name, count in shown.returns.items() if count > ca.returns.get(name, 0)}
+    if new:
+        ended = {name for name in ca.having(Barred) if name.startswith(tuple(new))}
+        records = {name: each for name, each in ca.records.items() if name not in ended}
+        ca = replace(ca, records=records, returns={**ca.returns, **new})
+    if ca.returns and shown.withdrawn:
+        barred = ca.having(Barred)
+        current = (
+            name for name in shown.withdrawn if name in barred or shown.returns.get(name, 0) >= ca.returns.get(name, 0)
+        )
+        shown = replace(shown, withdrawn=tuple(current))
+    return ca, shown
 
 
 def _lost(now: Now, wait: float, window: float, news: News) -> Lost:
@@ -228,8 +249,12 @@ def _repeats_withdrawal(ca: KnownCA, shown: Shown, *, is_late: bool) -> bool:
     return not any(name.startswith(shown.withdrawn or ()) for name in ca.trusted)
 
 
-def _latest(records: Mapping[str, Record]) -> dict[str, Record]:
-    return dict([*records.items()][-REMOVED_MAX:])
+def _latest(records: Mapping[str, Record], named: Collection[str] = ()) -> dict[str, Record]:
+    """Forget the oldest records beyond the limit. Those that the servers still name go last: they may be compromised."""
+    if len(records) <= REMOVED_MAX:
+        return dict(records)
+    kept = {*sorted(records, key=frozenset(named).__contains__)[-REMOVED_MAX:]}
+    return {name: each for name, each in records.items() if name in kept}
 
 
 def _is_same(one: str, other: str) -> bool:

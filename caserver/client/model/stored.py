@@ -48,6 +48,7 @@ def to_trust(ca: KnownCA, offset: float) -> Trust:
         withdrawn=tuple(barred),
         named={name: each.at for name, each in barred.items() if each.at is not None},
         restored=ca.restored,
+        returns=dict(ca.returns),
         handover=Handover(lost.move_at + offset, lost.drop_at + offset, lost.window, lost.is_final) if lost else None,
     )
 
@@ -72,7 +73,7 @@ def from_trust(trust: Trust, bundle: TrustBundle | None, now: Now) -> KnownCA:
     records: dict[str, Record] = {name: Barred(trust.named.get(name)) for name in trust.withdrawn}
     records |= {name: each for name, each in others.items() if not name.startswith(trust.withdrawn)}
     known = {fingerprint(der): der for der in (bundle.roots if bundle else ()) if fingerprint(der) in trust.roots}
-    return KnownCA(trust.trust_domain, trust.origin, records, known, trust.index, trust.restored)
+    return KnownCA(trust.trust_domain, trust.origin, records, known, trust.index, trust.restored, trust.returns)
 
 
 def recalled(running: Identities, saved: Identities, services: Mapping[str, Files | None]) -> Identities:

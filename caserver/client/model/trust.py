@@ -24,11 +24,12 @@ class Trust(Struct, frozen=True):
     index: int = 0  # at which these roots were first seen; 0 if only the files of services name them
     origin: str = ""
     removed: dict[str, int] = {}  # fingerprint -> index at which the root was gone for an unknown reason
-    withdrawn: tuple[str, ...] = ()  # fingerprints or their beginnings; they never return
+    withdrawn: tuple[str, ...] = ()  # fingerprints or their beginnings; only a new count in ``returns`` ends that
     named: dict[str, float] = {}  # withdrawn root -> time at which a server first named it
     restored: int | None = None  # index of the latest restore, if the cluster names it
     handover: Handover | None = None
     revisions: tuple[str, ...] = ()  # a name for each of the latest values of ``roots``, oldest first
+    returns: dict[str, int] = {}  # as in ``Shown``; the highest counts so far
 
     @property
     def revision(self) -> str:

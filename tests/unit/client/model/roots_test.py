@@ -34,6 +34,11 @@ def restored(names, *, new="", withdrawn=""):
     return replace(found, restored=5, roots=(*found.roots[: len(names)], *made))
 
 
+def returned(answer, count=1):
+    """Return the answer of a cluster in which root A has returned from a withdrawal."""
+    return replace(answer, returns={shown("B", withdrawn="A").withdrawn[0]: count})
+
+
 def taken(ca, answer, wanted=""):
     return followed(ca_of(answer, ca, wanted), answer, Now(0.0, LATE), is_late=False)
 
@@ -49,7 +54,13 @@ def after(*answers: Shown, restarts=False) -> str:
     return "".join(each.id for each in shown("ABCD").roots if each.der in ca.listed.roots)
 
 
+RETURN = [shown("A", withdrawn=""), shown("B", 9, withdrawn="A"), returned(shown("BA", 20, withdrawn=""))]
+AGAIN = returned(shown("C", 30, withdrawn="BA"))
 TAKEN = {
+    "return of a withdrawn root": (RETURN, "AB"),
+    "late server after a return": ([*RETURN, RETURN[1], RETURN[2]], "AB"),
+    "missed return and restore": ([*RETURN[:2], returned(restored("BA"))], "AB"),
+    "second return": ([*RETURN, AGAIN, returned(shown("CA", 40, withdrawn="B"), 2)], "AC"),
     "rotation": ([shown("A"), shown("AB", 9)], "AB"),
     "missed withdrawal": ([shown("A", origin="1"), shown("B", 9, origin="1")], "B"),
     "missed withdrawal without an origin": ([shown("A"), shown("B", 9)], "B"),
@@ -74,6 +85,8 @@ TAKEN = {
     "restarted dev server": ([shown("A", origin=DEV), shown("B", domain="new", origin=DEV)], "B"),
 }
 REFUSED = {
+    "backup from before a second withdrawal": ([*RETURN, AGAIN, returned(restored("A"))], "has removed"),
+    "the same after a missed return": ([*RETURN[:2], AGAIN, returned(restored("A"))], "has removed"),
     "other trust domain": ([shown("A"), shown("A", domain="new")], 'trust_domain = "new"'),
     "same ID": ([shown("A", origin="1"), shown("BC", 90, origin="2")], "another CA"),
     "same ID without an origin": ([shown("A"), shown("B")], "another CA"),
@@ -140,6 +153,22 @@ def test_the_oldest_barred_root_is_forgotten():
     answer = shown("B", 9, withdrawn="A")
 
     assert [*taken(KnownCA("ours", records=barred), answer).having(Barred)] == [*barred, *answer.withdrawn][1:]
+
+
+def test_a_barred_root_that_the_servers_still_name_outlasts_newer_ones():
+    names = ["stolen", *(f"root {each:03}" for each in range(REMOVED_MAX))]
+    full = KnownCA("ours", records={name: Barred(1.0) for name in names[:-1]})
+    answer = replace(shown("B", 9), withdrawn=(names[0], *names[2:]))
+
+    assert (*taken(full, answer).having(Barred),) == answer.withdrawn
+
+
+def test_a_backup_from_before_a_return_keeps_the_root_until_the_leaves_have_moved():
+    ca = None
+    for each in (*RETURN, restored("B", withdrawn="A")):
+        ca = taken(ca, each)
+
+    assert (len(ca.bundle.roots), len(ca.listed.roots)) == (2, 1)
 
 
 def test_deadlines_that_were_stored_under_a_clock_ahead_end_in_time():
