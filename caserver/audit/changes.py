@@ -17,6 +17,7 @@ from caserver.state.commands import (
     ACLBootstrap,
     ACLInitialize,
     BeginChange,
+    BeginReturn,
     BeginRevocation,
     Command,
     DeleteAuthMethod,
@@ -89,6 +90,8 @@ def _subject(command: Command) -> dict[str, Any]:  # noqa: PLR0911 - one for eac
             return {"policy": policy_id}
         case SetDenied(service=service, denied=denied):
             return {"service": service, "denied": denied}
+        case BeginReturn(readmits=root_ids):
+            return {"readmitted": root_ids}
         case DistrustRoot(root_id=root_id) | BeginChange(distrusts=root_id) if root_id:
             return {"distrusted": root_id}
         case PruneRoots(root_ids=root_ids, request_id=request_id) if request_id:

@@ -162,12 +162,18 @@ class ChangeConfiguration(PlannedRequest, frozen=True):
     patch: bool = False
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=2)
-class InstallChain(PlannedRequest, frozen=True):
-    """Sign leaves with the intermediate that another CA has made of the CSR."""
+class _WithChain(PlannedRequest, frozen=True):
+    """The members of level 2. Later ones must follow those of ``PlannedRequest``, so they are keywords of a subclass."""
 
     chain: str  # PEM, in any order
     without_cross_signing: bool = False
+
+
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=2)
+class InstallChain(_WithChain, frozen=True, kw_only=True):
+    """Sign leaves with the intermediate that another CA has made of the CSR."""
+
+    allow_withdrawn_root: bool | msgspec.UnsetType = msgspec.UNSET  # level 3
 
 
 class CSRMade(Answer, frozen=True):

@@ -16,6 +16,7 @@ from sys import intern
 from typing import Any, get_args
 
 from immutables import Map
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.state.acl_apply import apply_acl, without_expired
@@ -25,6 +26,7 @@ from caserver.state.commands import (
     ActivateRoot,
     Applied,
     BeginChange,
+    BeginReturn,
     BeginRevocation,
     Command,
     EndCleanup,
@@ -59,7 +61,7 @@ from caserver.state.model import (
     RootID,
     StoredConfiguration,
 )
-from caserver.state.removals import bar_roots
+from caserver.state.removals import bar_roots, readmit_roots, remember_chain
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
 from caserver.state.revocation import begin_revocation
@@ -121,6 +123,7 @@ def begin_change(state: CAState, command: BeginChange) -> Step:
         renew=command.renew,
         returns_to=command.returns_to,
         distrusts=command.distrusts,
+        readmits=command.readmits if isinstance(command, BeginReturn) else UNSET,
     )
     return replace(state, index=index, change=change, epoch_given=epoch), Applied(index)
 
@@ -133,6 +136,7 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
     index = state.next_index
     state = without_pending_key(state) if change.distrusts else state
+    state = remember_chain(readmit_roots(state, change.readmits or ()), command.root, command.root.below or ())
     return replace(
         state,
         index=index,
@@ -191,7 +195,7 @@ def set_intermediate(state: CAState, command: SetIntermediate) -> Step:
         )
     former = PendingCleanup(configuration.stored, root.id, command.cleanup_not_before, root.epoch, root.backend)
     return replace(
-        state,
+        remember_chain(state, renewed, command.chain if isinstance(command, SetOwnIntermediate) else ()),
         index=index,
         ca_epoch=change.epoch,
         configuration=_configuration_after(configuration, change.configuration, index),
@@ -462,6 +466,7 @@ def _activated(command: ActivateRoot, known: CARoot | None, change: Change, inde
     return replace(
         new,
         below=known.with_below(*new.below or ()).below,
+        dropped=known.dropped,
         active=True,
         activated_at=command.at,
         rotated_out_at=None,
@@ -496,6 +501,7 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     RaiseLevel: raise_level,
     Initialize: initialize,
     BeginChange: begin_change,
+    BeginReturn: begin_change,
     ActivateRoot: activate_root,
     SetConfiguration: set_configuration,
     SetIntermediate: set_intermediate,

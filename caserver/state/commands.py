@@ -66,6 +66,14 @@ class BeginChange(_Command, frozen=True):
     distrusts: RootID = RootID("")  # the active root, if its key is compromised
 
 
+class BeginReturn(BeginChange, frozen=True, kw_only=True):
+    """Announce the rotation to a withdrawn external root. Its activation ends the bar."""
+
+    level: ClassVar[int] = 3
+
+    readmits: tuple[RootID, ...]  # the certificates with the key of that root
+
+
 class ActivateRoot(_Command, frozen=True):
     """Complete a rotation in one step: activate the new root with its configuration, rotate the old root out.
 
@@ -162,7 +170,7 @@ class DistrustRoot(_Command, frozen=True):
 
 
 class DropLinks(_Command, frozen=True):
-    """Move certificates from the intermediates of roots into the memory of removals: they stay valid."""
+    """Take certificates out of the intermediates of roots. The roots remember them, because they stay valid."""
 
     level: ClassVar[int] = 3
 
@@ -385,6 +393,7 @@ Command = (
     Initialize
     | RaiseLevel
     | BeginChange
+    | BeginReturn
     | ActivateRoot
     | SetConfiguration
     | SetIntermediate

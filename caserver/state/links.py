@@ -15,6 +15,7 @@ from functools import lru_cache
 from caserver.pki.certificates import describe, load_certificate, read_all
 from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority
 from caserver.state.chains import cross_signed
+from caserver.state.held_keys import key_of, spent_keys
 from caserver.state.model import HOUR, CARoot, CAState
 from caserver.state.removals import removals_of
 
@@ -105,7 +106,9 @@ class NewChains:
 
 def anchors_until(state: CAState, anchor: CARoot) -> int:
     """Return until when the valid chain of a leaf under another root can end at ``anchor``; 0 if none does."""
-    found, dropped = [0], removals_of(state).intermediates  # a holder may not know that they were dropped
+    # A holder may not know that these were dropped.
+    dropped = (*removals_of(state).intermediates, *(pem for root in state.roots for pem in root.dropped or ()))
+    found = [0]
     for root in state.roots:
         if root.id == anchor.id or not (root.intermediates or dropped):
             continue
@@ -169,7 +172,8 @@ def _valid_until(root_pem: str, links: tuple[str, ...]) -> Mapping[str, int]:
 def _is_withdrawn(state: CAState, pem: str) -> bool:
     if any(_certifies(pem, each.pem) for each in state.roots):
         return False
-    return any(_certifies(pem, each) for root in removals_of(state).roots for each in (root.pem, *root.below))
+    key, barred = key_of(pem), (each for root in removals_of(state).roots for each in (root.pem, *root.below))
+    return key in spent_keys(state) or any(key_of(each) == key and _certifies(pem, each) for each in barred)
 
 
 def _issuers(state: CAState, pem: str) -> list[CARoot]:

@@ -23,7 +23,7 @@ BackendFacts = tuple[tuple[str, str], ...]  # where a provider finds its objects
 HOUR = 3600  # seconds; the ledger groups leaves by the hour in which they expire
 REQUEST_IDS_KEPT = 600  # seconds for which a request ID is remembered at least, by the leader's clock
 REQUEST_IDS_MIN = 1000  # latest request IDs that are remembered even if a clock was set forward
-BELOW_MAX = 50  # certificates below an external root that are remembered
+BELOW_MAX = 50  # certificates in ``CARoot.below``; ``GivenRoot`` has them all
 RESTORE_IDLE = 30  # seconds without another piece after which a restore is given up
 
 
@@ -92,6 +92,7 @@ class CARoot(Value, frozen=True):
     epoch: int = 0  # CA epoch of the issuing certificate; names at a backend contain it
     distrusted_at: int | None = None  # its key was compromised; this state does not hold it any more
     below: tuple[str, ...] | UnsetType = UNSET  # PEM; present and former chains below an external root, latest last
+    dropped: tuple[str, ...] | UnsetType = UNSET  # PEM; former ``intermediates`` that ``DropLinks`` took; level 3
 
     @property
     def signs_here(self) -> bool:
@@ -166,6 +167,7 @@ class Change(Value, frozen=True):
     renew: bool = False  # keep the active root and replace only its issuing certificate
     returns_to: RootID = RootID("")  # a listed root to activate again
     distrusts: RootID = RootID("")  # the active root, if its key is compromised
+    readmits: tuple[RootID, ...] | UnsetType = UNSET  # as in ``BeginReturn``; level 3
 
 
 class PendingCleanup(Value, frozen=True):
@@ -214,6 +216,19 @@ class BarredRoot(Value, frozen=True):
     below: tuple[str, ...] = ()  # as in ``CARoot``; their keys are barred with the root
 
 
+class GivenRoot(Value, frozen=True):
+    """The history of a root that was not generated here; ``state.given_roots`` has the rules."""
+
+    id: RootID
+    pem: str
+    below: tuple[str, ...]  # PEM; the certificates of every chain below it
+    held: tuple[str, ...] = ()  # those whose keys the cluster or its provider held, if level 3 recorded that
+    had_key: bool = False  # the same for the key of the root
+    is_cut: bool = False  # level 2 may have forgotten some of ``below``
+    spent: tuple[str, ...] = ()  # ``below`` before its latest return
+    returns: int = 0  # from a withdrawal
+
+
 class Removals(Value, frozen=True):
     """Objects that must not return; ``state.removals`` has the rules and limits."""
 
@@ -222,12 +237,14 @@ class Removals(Value, frozen=True):
     hosts_since: int = 0  # deletions of hosts that were created earlier may be forgotten
     used_join_tokens: Map[str, int] = Map()  # like ``hosts``, for joined hosts that a restore removed
     initial_tokens: tuple[bytes, ...] | None = None  # secret hashes of ``initial_management``; None: not known yet
-    intermediates: tuple[str, ...] = ()  # that a restore or ``DropLinks`` dropped; they still link two roots
+    intermediates: tuple[str, ...] = ()  # that a restore dropped; they still link two roots
     discarded_keys: tuple[bytes, ...] = ()  # ``PendingKey.public_key`` of CSRs
     host_keys: tuple[bytes, ...] | UnsetType = UNSET  # ``Host.credential`` of deleted hosts, latest last; level 3
     tokens: tuple[str, ...] | UnsetType = UNSET  # accessor IDs of deleted tokens of operators, latest last; level 3
     revoked_tokens: tuple[str, ...] | UnsetType = UNSET  # deleted tokens that no restore brings back; level 3
     leaf_keys: Map[int, int] | UnsetType = UNSET  # mark of a revoked key -> index of its leaf; level 3
+    old_roots: tuple[RootID, ...] | UnsetType = UNSET  # withdrawn roots beyond the limit of ``roots``; level 3
+    given_roots: tuple[GivenRoot, ...] | UnsetType = UNSET  # level 3
 
 
 class Stolen(Value, frozen=True):

@@ -5,7 +5,7 @@ The memory exists from cluster level 2 on. A restore merges that of the cluster 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from heapq import nsmallest
 
 from immutables import Map
@@ -13,13 +13,15 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.state.acl import INITIAL_DESCRIPTION, Token
+from caserver.state.given_roots import given_roots, has_returned, spent_certificates, united
 from caserver.state.ledger import without
 from caserver.state.login import Host
-from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, Removals, RootID
+from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, GivenRoot, Removals, RootID
 
 REMOVALS_LEVEL, HOST_KEYS_LEVEL = 2, 3
 ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX, KEYS_MAX = 256, 10_000, 100, 100, 100
 REVOKED_TOKENS_MAX, LEAF_KEYS_MAX = 10_000, 50_000
+ROOTS_LEVEL, OLD_ROOTS_MAX = 3, 10_000
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
 
@@ -32,13 +34,10 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
     """Return ``state`` with this memory, cut to its limits; the same object if nothing changes."""
     if state.level < REMOVALS_LEVEL or removals == removals_of(state):
         return state
-    # Keys that were generated here go first: no configuration can name them again.
-    roots = sorted(removals.roots, key=lambda root: (not root.generated, root.distrusted))
     hosts = removals.hosts
     oldest = [each for _, each in nsmallest(len(hosts) - HOSTS_MAX, zip(hosts.values(), hosts, strict=True))]
     bounded = replace(
-        removals,
-        roots=tuple(roots[-ROOTS_MAX:]),
+        _with_bounded_roots(state, removals),
         hosts=without(hosts, oldest),
         hosts_since=max([removals.hosts_since, *(hosts[each] + 1 for each in oldest)]),
         initial_tokens=removals.initial_tokens and removals.initial_tokens[-INITIAL_TOKENS_MAX:],
@@ -57,23 +56,98 @@ def _latest_keys(keys: Map[int, int]) -> Map[int, int]:
     return without(keys, [mark for _, mark in oldest])
 
 
+def _with_bounded_roots(state: CAState, removals: Removals) -> Removals:
+    """Apply the limits for roots. From level 3 on, compromised and external roots have none."""
+    if state.level < ROOTS_LEVEL:
+        # Keys that were generated here go first: no configuration can name them again.
+        roots = sorted(removals.roots, key=lambda root: (not root.generated, root.distrusted))
+        return replace(removals, roots=tuple(roots[-ROOTS_MAX:]))
+    before = removals_of(state)
+    if removals.roots is before.roots and removals.given_roots is before.given_roots:
+        return removals
+    old = dict.fromkeys(removals.old_roots or ())
+    plain = [each for each in removals.roots if not (each.distrusted or each.below)]
+    for generated in (True, False):  # one kind never displaces the other, so the latest withdrawal always stays
+        kind = [each.id for each in plain if each.generated == generated and each.id not in old]
+        old |= dict.fromkeys(kind[:-ROOTS_MAX])
+    gone = {*old, *(each.id for each in removals.roots)}
+    return replace(
+        removals,
+        roots=tuple(each for each in removals.roots if each.distrusted or each.below or each.id not in old),
+        old_roots=tuple(old)[-OLD_ROOTS_MAX:] or UNSET,
+        # Without a chain, the history says no more than the bar.
+        given_roots=tuple(each for each in removals.given_roots or () if each.below or each.id not in gone) or UNSET,
+    )
+
+
+def named_roots(state: CAState) -> tuple[BarredRoot, ...]:
+    """Return the barred roots that clients learn of: the latest ones, with half of the room reserved for compromised ones."""
+    roots = removals_of(state).roots
+    if len(roots) <= ROOTS_MAX:
+        return roots
+    stolen, others = ([each.id for each in roots if each.distrusted == kind] for kind in (True, False))
+    stolen = stolen[-max(ROOTS_MAX // 2, ROOTS_MAX - len(others)) :]
+    named = {*stolen, *others[len(stolen) - ROOTS_MAX :]}
+    return tuple(each for each in roots if each.id in named)
+
+
+def withdrawn_ids(state: CAState) -> set[RootID]:
+    """Return the IDs of all barred roots that have left the trust bundle."""
+    removals = removals_of(state)
+    return {*(removals.old_roots or ()), *(each.id for each in removals.roots)}
+
+
 def barred_roots(*states: CAState) -> dict[RootID, BarredRoot]:
     """Return the roots that any of these states has withdrawn or distrusted, including those that it still lists."""
     found = [each for state in states for each in removals_of(state).roots]
     found += [_barred(root) for state in states for root in state.roots if root.distrusted_at is not None]
+    if any(map(spent_certificates, states)):
+        given = given_roots(*states)
+        found = [each for each in found if not has_returned(each, given)]
     return {each.id: each for each in sorted(found, key=lambda each: each.distrusted)}
 
 
 def known_intermediates(*states: CAState) -> list[str]:
     """Return every certificate that may lead from one root to another."""
-    holders: list[Removals | CARoot] = [*map(removals_of, states), *(root for state in states for root in state.roots)]
-    return list(dict.fromkeys(pem for each in holders for pem in each.intermediates))
+    lost = (pem for state in states for pem in removals_of(state).intermediates)
+    return list(dict.fromkeys((*lost, *(pem for state in states for root in state.roots for pem in _links(root)))))
+
+
+def _links(root: CARoot) -> tuple[str, ...]:
+    return (*root.intermediates, *(root.dropped or ()))
 
 
 def bar_roots(state: CAState, roots: Iterable[CARoot]) -> CAState:
     """Remember roots that leave the trust bundle and must not return."""
-    removals = removals_of(state)
+    removals = _with_given(state, given_roots(state).values())
     return with_removals(state, replace(removals, roots=(*removals.roots, *map(_barred, roots))))
+
+
+def remember_chain(state: CAState, root: CARoot, chain: tuple[str, ...]) -> CAState:
+    """Remember that the cluster or its provider gets the first key of ``chain``; without a chain, that of ``root``."""
+    given = given_roots(state)
+    if chain or root.own or root.backend:
+        new = GivenRoot(root.id, root.pem, chain, held=chain[:1], had_key=not chain)
+        given[root.id] = united(given.get(root.id), new)
+    return with_removals(state, _with_given(state, given.values()))
+
+
+def readmit_roots(state: CAState, root_ids: Collection[RootID]) -> CAState:
+    """End the bar of external roots. The keys that the cluster has held below them stay barred."""
+    if not root_ids:
+        return state
+    given = [
+        replace(each, spent=each.below, returns=each.returns + 1) if each.id in root_ids else each
+        for each in given_roots(state).values()
+    ]
+    removals = _with_given(state, given)
+    kept = tuple(each for each in removals.roots if not (each.below and each.id in root_ids))
+    return with_removals(state, replace(removals, roots=kept))
+
+
+def _with_given(state: CAState, given: Iterable[GivenRoot]) -> Removals:
+    removals = removals_of(state)
+    return replace(removals, given_roots=tuple(given) or UNSET) if state.level >= ROOTS_LEVEL else removals
 
 
 def bar_host(state: CAState, host: Host) -> CAState:
@@ -105,15 +179,18 @@ def _host_keys(state: CAState, snapshot: CAState) -> dict[bytes, None]:
 
 def _barred(root: CARoot) -> BarredRoot:
     distrusted, generated = root.distrusted_at is not None, not (root.own or root.backend)
-    return BarredRoot(root.id, root.pem, root.intermediates, distrusted, generated, root.below or ())
+    return BarredRoot(root.id, root.pem, _links(root), distrusted, generated, root.below or ())
 
 
 def predates_removal(snapshot: CAState, state: CAState) -> bool:
     """Return whether the cluster has distrusted or withdrawn a root of its trust domain that the snapshot has not."""
     if snapshot.cluster_id != state.cluster_id or state.active_root is None:
         return False
-    barred, gone = barred_roots(snapshot), {each.id for each in removals_of(snapshot).roots}
-    return any(each.id not in gone for each in removals_of(state).roots) or bool(barred_roots(state).keys() - barred)
+    if not spent_certificates(state) <= spent_certificates(snapshot):  # the root has returned since
+        return True
+    known = withdrawn_ids(snapshot) | (barred_roots(snapshot).keys() - withdrawn_ids(state))
+    given = given_roots(snapshot)  # a newer snapshot may know of a return
+    return any(each.id not in known and not has_returned(each, given) for each in barred_roots(state).values())
 
 
 def restored_hosts(state: CAState, snapshot: CAState) -> Map[bytes, Host]:
@@ -139,11 +216,12 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
     """Return the memory for ``restored``, the result of restoring ``snapshot`` into ``state``."""
     ours, theirs = removals_of(state), removals_of(snapshot)
     marked = {root.id for root in restored.roots if root.distrusted_at is not None}
-    listed = marked - {each.id for each in (*ours.roots, *theirs.roots)}
+    given = given_roots(snapshot, state) if state.level >= ROOTS_LEVEL else {}
+    listed = marked - {each.id for each in (*ours.roots, *theirs.roots) if not has_returned(each, given)}
     vanished = (each for key, each in state.acl.hosts.items() if key not in restored.acl.hosts)
     used = {**theirs.used_join_tokens, **ours.used_join_tokens}
     used |= {each.id: each.created_at for each in vanished if each.expires_at is None}
-    carried = {pem for root in restored.roots for pem in root.intermediates}
+    carried = {pem for root in restored.roots for pem in _links(root)}
     return Removals(
         roots=tuple(each for each in barred_roots(snapshot, state).values() if each.id not in listed),
         hosts=theirs.hosts.update(ours.hosts),
@@ -156,6 +234,8 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
         tokens=tuple(dict.fromkeys((*(theirs.tokens or ()), *(ours.tokens or ())))) or UNSET,
         revoked_tokens=tuple(dict.fromkeys((*(theirs.revoked_tokens or ()), *(ours.revoked_tokens or ())))) or UNSET,
         leaf_keys=(theirs.leaf_keys or Map()).update(ours.leaf_keys or {}) or UNSET,
+        old_roots=tuple(dict.fromkeys((*(theirs.old_roots or ()), *(ours.old_roots or ())))) or UNSET,
+        given_roots=tuple(given.values()) or UNSET,
     )
 
 

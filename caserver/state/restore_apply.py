@@ -26,6 +26,7 @@ from caserver.state.commands import (
     RestoreCommit,
     Result,
 )
+from caserver.state.given_roots import spent_certificates
 from caserver.state.lifecycle import is_idle
 from caserver.state.model import (
     BarredRoot,
@@ -156,7 +157,7 @@ def predates_intermediate(snapshot: CAState, state: CAState) -> bool:
     saved, present = snapshot.active_root, state.active_root
     if saved is None or present is None or (snapshot.cluster_id, saved.id) != (state.cluster_id, present.id):
         return False
-    return present.own and not {*(present.below or ())} <= {*(saved.below or ())}
+    return present.own and not {*(present.below or ())} <= {*(saved.below or ()), *spent_certificates(snapshot)}
 
 
 def _pending_key(state: CAState, snapshot: CAState, kept: CAState) -> PendingKey | UnsetType:
@@ -167,7 +168,8 @@ def _pending_key(state: CAState, snapshot: CAState, kept: CAState) -> PendingKey
     if snapshot.pending_key and snapshot.pending_key.public_key in removals.discarded_keys:
         return UNSET
     roots: tuple[CARoot | BarredRoot, ...] = (*kept.roots, *removals.roots)
-    return pending_after(snapshot, [pem for root in roots for pem in (root.pem, *(root.below or ()))])
+    used = (pem for root in roots for pem in (root.pem, *(root.below or ())))
+    return pending_after(snapshot, [*used, *spent_certificates(state)])
 
 
 def _with_present_ca(state: CAState, snapshot: CAState) -> CAState:

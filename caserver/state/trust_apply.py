@@ -82,13 +82,13 @@ def drop_links(state: CAState, command: DropLinks) -> Step:
         return state, Refused(Reason.CHANGE_IN_PROGRESS, f"request {state.change.request_id} is in progress")
     if command.expect_index != state.roots_index:
         return state, Refused(Reason.STALE_INDEX, f"roots or configuration changed at {state.roots_index}")
-    index, removals, roots = state.next_index, removals_of(state), []
+    index, roots = state.next_index, []
     for root in state.roots:
         kept = tuple(pem for pem in root.intermediates if (root.id, pem) not in command.links)
-        roots.append(replace(root, intermediates=kept, modify_index=index))
-    known = dict.fromkeys((*removals.intermediates, *(pem for _, pem in command.links)))
+        dropped = dict.fromkeys((*(root.dropped or ()), *(pem for pem in root.intermediates if pem not in kept)))
+        roots.append(replace(root, intermediates=kept, dropped=tuple(dropped) or UNSET, modify_index=index))
     return replace(
-        with_removals(state, replace(removals, intermediates=tuple(known))),
+        state,
         index=index,
         roots=tuple(roots),
         roots_index=index,

@@ -169,12 +169,13 @@ async def running(
     certificate: Validity | None = None,
     releases: dict[str, Release] | None = None,
     seed: int = 1,
+    start: datetime = START,
 ) -> AsyncIterator[World]:
     """Run the server ``node`` in a cluster with this leader. With Connect enabled, its CA is initialized.
 
     ``certificate`` is the validity of the HTTPS certificates. With it, all servers run.
     """
-    clock, entropy, hop, reset, reloads = ManualClock(START), SeededEntropy(seed), LocalHop(), FakeReset(), Reloads()
+    clock, entropy, hop, reset, reloads = ManualClock(start), SeededEntropy(seed), LocalHop(), FakeReset(), Reloads()
     leader_log = FakeLog(leader)
     log = leader_log if leader_log.node == node else leader_log.elsewhere(node)
     others = [leader_log.elsewhere(name) for name in PEERS if certificate and name not in {node, leader}]

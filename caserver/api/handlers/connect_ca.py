@@ -51,14 +51,17 @@ from caserver.operations.ca import (
 )
 from caserver.operations.request import Failure
 from caserver.pki.certificates import load_certificate
+from caserver.state.given_roots import stored_given
+from caserver.state.levels import require_level
 from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
-from caserver.state.model import BarredRoot, CAState
-from caserver.state.removals import REMOVALS_LEVEL, removals_of
+from caserver.state.model import CAState
+from caserver.state.removals import REMOVALS_LEVEL, ROOTS_LEVEL, named_roots
 from caserver.text.fields import Secret
 from caserver.text.text_files import decode, der_as_pem
 
 PEM_TYPE = "application/pem-certificate-chain"  # RFC 8555 9.1
+_RETURNED_MAX = 32  # roots in a header
 _CAS = re.compile(r"[0-9]{1,19}")
 
 
@@ -144,8 +147,10 @@ def https_servers(node: NodeView) -> tuple[str, ...]:
 def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
     """Return the headers for clients that have their own keys certified."""
     domains = () if state.configuration is None else state.configuration.stored.effective.leaf_domains
+    returned = [f"{_short_name(each.pem)}={each.returns}" for each in stored_given(state) if each.returns]
     past = {
-        "X-Caserver-Withdrawn": _fingerprints(removals_of(state).roots),
+        "X-Caserver-Withdrawn": ",".join(_short_name(each.pem) for each in named_roots(state)),
+        **({"X-Caserver-Returned": ",".join(returned[-_RETURNED_MAX:])} if returned else {}),
         "X-Caserver-Restored": str(state.restored_index),
     }
     return {
@@ -159,10 +164,10 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
     }
 
 
-@lru_cache(1)
-def _fingerprints(roots: tuple[BarredRoot, ...]) -> str:
-    """List the beginning of each SHA-256; even 256 of them fit into the 4 KiB that proxies allow for headers."""
-    return ",".join(load_certificate(each.pem).fingerprint(SHA256()).hex()[:8] for each in roots)
+@lru_cache(512)
+def _short_name(pem: str) -> str:
+    """Return the beginning of a root's SHA-256; even 256 of them fit into the 4 KiB that proxies allow for headers."""
+    return load_certificate(pem).fingerprint(SHA256()).hex()[:8]
 
 
 async def get_configuration(node: NodeView, call: Call) -> Reply:
@@ -213,7 +218,11 @@ async def make_csr(node: NodeView, call: Call) -> Reply:
 
 async def install_chain(node: NodeView, call: Call) -> Reply:
     """Sign leaves with the intermediate in the body, which also has every CA above it and the root, as PEM or PKCS#7."""
-    options, without = _options(call, "without-cross-signing"), call.options.flag("without-cross-signing")
+    options = _options(call, "without-cross-signing", "allow-withdrawn-root")
+    if call.options.flag("allow-withdrawn-root"):  # an older leader could not read the request
+        require_level(node.log.state, node.log.leadership, ROOTS_LEVEL, "the return of a withdrawn root")
+        options["allow_withdrawn_root"] = True
+    without = call.options.flag("without-cross-signing")
     text = der_as_pem(call.body) or decode(call.body)
     return await _planned(node, call, InstallChain(chain=text, without_cross_signing=without, **options))
 

@@ -89,6 +89,9 @@ _ROOT = Parameter("root", "ID of the root.")
 _SERVICE = Parameter("service", "Name of the service.")
 _CLEANUP = Parameter("id", "ID of the cleanup.")
 _PLAN = Parameter("plan", "Answers what would happen, and changes nothing.", _Flag)
+_ALLOW_WITHDRAWN = Parameter(
+    "allow-withdrawn-root", "Lets a withdrawn root return once its former intermediates have expired.", _Flag
+)
 _SHORTEN = Parameter("shorten", "Only shortens the chains that end at the root; withdraw it some seconds later.", _Flag)
 _PATCH = Parameter("patch", "Only the named settings would change.", _Flag)
 _WITHOUT_CROSS_SIGNING = Parameter(
@@ -154,7 +157,15 @@ ROUTES: tuple[Route, ...] = (
         Parameter("discard", "Erases its key instead.", _Flag),
     ),
     replace(
-        _change("install-chain", connect_ca.install_chain, ca.InstallChain, *_CHANGE, _PLAN, _WITHOUT_CROSS_SIGNING),
+        _change(
+            "install-chain",
+            connect_ca.install_chain,
+            ca.InstallChain,
+            *_CHANGE,
+            _PLAN,
+            _WITHOUT_CROSS_SIGNING,
+            _ALLOW_WITHDRAWN,
+        ),
         media_takes=connect_ca.PEM_TYPE,
     ),
     _change("renew-intermediate", connect_ca.renew_intermediate, ca.RenewIntermediate, *_CHANGE, _PLAN),

@@ -2,29 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
+from functools import lru_cache
 
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+
+from caserver.authority.rotation.returning_root import is_barred, way_to_return
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import will_accept
+from caserver.pki.keys import public_key_der
 from caserver.raft.ports import Leadership
 from caserver.state.chains import given_chain
+from caserver.state.given_roots import given_roots
+from caserver.state.held_keys import key_of, spent_keys
 from caserver.state.levels import require_level
-from caserver.state.model import BarredRoot, CAState
-from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, merged_removals, removals_of
+from caserver.state.model import BarredRoot, CAState, RootID
+from caserver.state.removals import (
+    REMOVALS_LEVEL,
+    barred_roots,
+    known_intermediates,
+    merged_removals,
+    readmit_roots,
+    removals_of,
+)
 from caserver.state.restore_apply import restored_state
 
 
 def require_not_barred(
-    state: CAState, root_pem: str | None, now: int, *, key: object = None, chain: Sequence[str] = ()
+    state: CAState,
+    root_pem: str | None,
+    now: int,
+    *,
+    key: CertificatePublicKeyTypes | None = None,
+    chain: Sequence[str] = (),
+    readmits: Sequence[RootID] = (),
 ) -> None:
     """Raise InvalidConfig if a root must not become active with this ``chain`` below it.
 
-    ``key`` is the public key of a root that does not exist yet.
+    ``key`` is the public key of a root that does not exist yet. The bar of the roots in ``readmits`` ends.
     """
-    for fault in _faults(state, barred_roots(state).values(), root_pem, key, chain, now):
-        raise InvalidConfig(f"{fault}; use {'a new key below another root' if chain else 'another key'}")
+    if readmits:  # the clock of the root's owner must agree that a link has expired
+        state, now = readmit_roots(state, readmits), min(now, describe(chain[0]).not_before)
+    root_key = key_of(root_pem) if root_pem else None if key is None else public_key_der(key)
+    for fault in _faults(state, tuple(barred_roots(state).values()), root_pem, root_key, chain, now):
+        raise InvalidConfig(f"{fault}; {_remedy(state, root_pem, chain)}")
     # A root from a snapshot of Consul waits for its provider. No key here could cross-sign another one.
     for root in (each for each in state.roots if not each.active and each.rotated_out_at is None):
         if root_pem is None or describe((*chain, root_pem)[0]).id != root.id:
@@ -50,33 +74,51 @@ def checked_restore(state: CAState, snapshot: CAState, leadership: Leadership, n
     return after
 
 
+def _remedy(state: CAState, root_pem: str | None, chain: Sequence[str]) -> str:
+    if not (chain and root_pem):
+        return "use another key"
+    if is_barred(state, root_pem):
+        return f"use a new key below another root. As for this root, {way_to_return(state, root_pem, chain)}"
+    return "use a new key" if key_of(chain[0]) in spent_keys(state) else "use a new key below another root"
+
+
 def _bundle_faults(state: CAState, barred: tuple[BarredRoot, ...], now: int) -> set[str]:
     return {
         fault
         for root in state.roots
-        if barred
-        for fault in _faults(state, barred, root.pem, None, given_chain(root), now)
+        if barred or state.removals
+        for fault in _faults(state, barred, root.pem, key_of(root.pem), given_chain(root), now)
     }
 
 
 def _faults(
-    state: CAState, barred: Iterable[BarredRoot], pem: str | None, key: object, chain: Sequence[str], now: int
+    state: CAState, barred: Sequence[BarredRoot], pem: str | None, key: bytes | None, chain: Sequence[str], now: int
 ) -> Iterator[str]:
     """Yield each way in which trust in one root means trust in a barred one."""
-    root_id, key = (None, key) if pem is None else (describe(pem).id, _key(pem))
-    crossed, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
+    if key is None:  # it will be generated
+        return
+    root_id, keys, given = pem and describe(pem).id, {key, *map(key_of, chain)}, given_roots(state)
+    if root_id in (removals_of(state).old_roots or ()):
+        yield f"the root {root_id} was withdrawn"
+    for root in (root for spent, root in spent_keys(state).items() if spent in keys):
+        yield f"a key that was used below the root {root.id} before its withdrawal stays barred"
+    former = (one for root in given.values() if key_of(root.pem) == key for one in root.below)
+    crossed, at = [*known_intermediates(state), *chain, *former], datetime.fromtimestamp(now, UTC)
+    name = load_certificate(pem).subject if pem else None
     for each in barred:
-        has_key = _key(each.pem) == key
-        if each.distrusted and any(_key(one) in (key, *map(_key, chain)) for one in (each.pem, *each.below)):
+        below, pool = given[each.id].below if each.id in given else each.below, [*each.intermediates, *crossed]
+        if each.distrusted and any(key_of(one) in keys for one in (each.pem, *below)):
             yield f"the root {each.id} is distrusted because {'a key below it' if each.below else 'its key'} is compromised"
-        elif has_key:
+        elif key_of(each.pem) == key:
             # An operator may withdraw one certificate of a key and keep another one.
-            if each.id == root_id or all(_key(root.pem) != key for root in state.roots):
+            if each.id == root_id or all(key_of(root.pem) != key for root in state.roots):
                 yield f"the root {each.id} was withdrawn"
-        elif pem is not None and will_accept(pem, each.pem, [*each.intermediates, *crossed, *chain], at):
+        elif pem and any(_issuer(one) == name for one in pool) and will_accept(pem, each.pem, pool, at):
             kind = "distrusted" if each.distrusted else "withdrawn"
             yield f"the root {root_id} has cross-signed the {kind} root {each.id}, so proxies would accept its leaves"
 
 
-def _key(pem: str) -> object:
-    return load_certificate(pem).public_key()
+@lru_cache(maxsize=8192)
+def _issuer(pem: str) -> x509.Name:
+    """Return the issuer's name, which rules out most barred roots faster than a search for a path."""
+    return load_certificate(pem).issuer

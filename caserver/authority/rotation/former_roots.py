@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.authority.rotation.returning_root import way_to_return
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidConfig
 from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
@@ -30,7 +31,7 @@ from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState
 from caserver.state.provider_settings import ProviderSettings
-from caserver.state.removals import REMOVALS_LEVEL, barred_roots, known_intermediates, removals_of
+from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
@@ -178,7 +179,11 @@ def _decide(
         return _shortening(state, gone, request_id, now)
     steps = tuple(f"Remove the root {each.id} from the trust bundle." for each in gone)
     is_compromised = any(each.distrusted_at is not None for each in gone)
-    plan = Plan(Effect.STORE, index, steps=steps, warnings=(_backup_advice(state),) if is_compromised else ())
+    warnings = [
+        f"this gives up the external root {each.id}: {way_to_return(state, each.pem)}" for each in gone if each.below
+    ]
+    warnings += [_backup_advice(state)] if is_compromised else []
+    plan = Plan(Effect.STORE, index, steps=steps, warnings=tuple(warnings))
     return plan, PruneRoots(now, state.ca_epoch, tuple(each.id for each in gone), request_id)
 
 
@@ -235,7 +240,7 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     if chain := given_chain(root):
         found.append(
             f"{named(load_certificate(chain[0]))} stays valid for every program that trusts this root itself: ask the owner of "
-            "the root to revoke it. This cluster never uses the root again; to return, have a new CSR signed below another root"
+            f"the root to revoke it. This cluster gives up the root: {way_to_return(state, root.pem)}"
         )
     if root.backend:
         found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")
@@ -271,7 +276,7 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
     if root is None:
         known = ", ".join(each.id for each in state.roots if not each.active)
         hint = f"former roots: {known}" if known else "there is no former root"
-        if root_id and any(each.id.startswith(root_id) for each in removals_of(state).roots):
+        if root_id and any(each.startswith(root_id) for each in withdrawn_ids(state)):
             hint = "it is withdrawn already"
         elif state.restored_index:
             hint += "; if a restore removed it, distrust and withdraw the restored root, which may have cross-signed it"
@@ -284,7 +289,7 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
 def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
     """Say which services and holders break when the roots with these IDs go."""
     # A root that a restore lost is in neither list. Its leaves work only through a cross-signature of an earlier root.
-    unaffected = {each.id for each in state.roots}.union(barred_roots(state)).difference(gone)
+    unaffected = {each.id for each in state.roots}.union(withdrawn_ids(state)).difference(gone)
     behind = sorted(
         (service, holder)
         for service, leaves in census.behind.items()

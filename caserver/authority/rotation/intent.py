@@ -41,6 +41,8 @@ class Intent(Struct, frozen=True):
     reason: str = "a new one was requested"  # for ``at_least``
     returns_to: RootID = RootID("")  # a listed root to activate again
     distrusts: RootID = RootID("")  # the active root, if its key is compromised
+    may_readmit: bool = False  # the operator allows the return of a withdrawn external root
+    readmits: tuple[RootID, ...] = ()  # as in ``BeginReturn``; the plan sets it
 
 
 def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, keys: CAKeys, now: int) -> Intent:
@@ -57,9 +59,9 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
             )
             check_index(state, cas, update.modify_index)
             return Intent(update.configuration)
-        case InstallChain(chain=text, without_cross_signing=without):
+        case InstallChain(chain=text, without_cross_signing=without, allow_withdrawn_root=allowed):
             wanted = with_own_root(stored, *_key_and_chain(text, state, stored, keys))
-            return Intent(replace(wanted, force_without_cross_signing=without))
+            return Intent(replace(wanted, force_without_cross_signing=without), may_readmit=bool(allowed))
         case RotateRoot(without_cross_signing=without):
             return Intent(without_own_root(stored, without_cross_signing=without), Effect.ROTATE)
         case RenewIntermediate():

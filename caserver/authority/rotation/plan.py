@@ -13,6 +13,7 @@ from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.path_limits import is_return, limit_warnings, path_refusal, return_warning
 from caserver.authority.rotation.plan_texts import chain_effect, effects, steps
+from caserver.authority.rotation.returning_root import return_warnings, returning_roots
 from caserver.authority.rotation.root_change import (
     expected_root_change,
     given_links,
@@ -71,7 +72,9 @@ def plan_change(
     is_new = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
     if is_new:
         key = root_public_key(wanted, inspection.root_pem)
-        require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain)
+        if intent.may_readmit and effect is Effect.ROTATE:
+            intent = replace(intent, readmits=returning_roots(state, inspection.root_pem, inspection.chain, now))
+        require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain, readmits=intent.readmits)
         _require_begun(state, wanted, inspection, now)
         intent = _with_paths(state, intent, inspection, now)
         wanted = intent.configuration
@@ -86,6 +89,7 @@ def plan_change(
         modify_index=index,
         reason=reason,
         warnings=(
+            *(return_warnings(state, inspection.root_pem or "", inspection.chain) if intent.readmits else ()),
             *inspection.warnings,
             *_warnings(effect, state, wanted, stored, inspection, now),
             *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),

@@ -59,7 +59,8 @@ class Preparation:
         _require_abilities(configuration.settings, prepared)
         new = NewIssuer(provider, prepared, configuration.settings.signs_here, configuration.effective.leaf_domains)
         if renewed is None or prepared.chain:  # the provider may have changed since the plan
-            require_not_barred(state, prepared.root_pem, epoch_seconds(self._clock), chain=prepared.chain)
+            now = epoch_seconds(self._clock)
+            require_not_barred(state, prepared.root_pem, now, chain=prepared.chain, readmits=change.readmits or ())
         if renewed is not None:
             return await self._renewal(state, change, configuration, renewed, new)
         return await self._rotation(state, change, configuration, new)

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
 
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from msgspec.structs import replace
 
 from caserver.operations.ca import RootChange
@@ -169,7 +170,7 @@ def with_effective(state: CAState, wanted: CAConfiguration) -> CAState:
     return replace(state, configuration=replace(state.configuration, stored=stored))
 
 
-def root_public_key(wanted: CAConfiguration, root_pem: str | None) -> object | None:
+def root_public_key(wanted: CAConfiguration, root_pem: str | None) -> CertificatePublicKeyTypes | None:
     """Return the public key of the root of ``wanted``; None if the key will be generated."""
     if root_pem is not None:
         return load_certificate(root_pem).public_key()

@@ -18,7 +18,7 @@ from functools import partial
 from typing import assert_never
 
 import structlog
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.clock_guard import ClockGuard
@@ -47,13 +47,14 @@ from caserver.state.commands import (
     ActivateRoot,
     Applied,
     BeginChange,
+    BeginReturn,
     Reason,
     Refused,
     SetConfiguration,
     SetIntermediate,
 )
 from caserver.state.configuration import CAConfiguration, same_meaning, seal
-from caserver.state.levels import require_level_for
+from caserver.state.levels import require_level, require_level_for
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord, StoredConfiguration
 
@@ -166,6 +167,8 @@ class Rotation:
         stored = self._stored(state)
         intent = read_intent(request, state, stored=stored, keys=self._keys, now=epoch_seconds(self._clock))
         require_level_for(state, self._log.leadership, intent.configuration)
+        if intent.may_readmit:
+            require_level(state, self._log.leadership, BeginReturn.level, "the return of a withdrawn root")
         return await self._plan(state, intent, stored)
 
     async def _plan(self, state: CAState, intent: Intent, stored: CAConfiguration) -> PlannedChange:
@@ -231,6 +234,8 @@ class Rotation:
             returns_to=planned.intent.returns_to,
             distrusts=planned.intent.distrusts,
         )
+        if planned.intent.readmits:
+            begin = BeginReturn(**asdict(begin), readmits=planned.intent.readmits)
         await self._commit(begin)
         change = self._log.state.change
         if change is None or change.request_id != request_id:

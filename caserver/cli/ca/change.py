@@ -19,6 +19,8 @@ from caserver.text import untrusted_json
 from caserver.text.fields import fold, nearest
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
+_WARNING_WAIT = 5  # seconds in which an operator can stop a withdrawal
+_AFTERWARDS = "after the withdrawal"  # in warnings that are advice for later
 _REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  # also by an older release or level
 _PLAN = "/v1/connect/ca/plan"
 _FAILURE = "Error setting CA configuration"
@@ -91,24 +93,30 @@ def _distrust(parsed: Parsed, environ: Mapping[str, str]) -> int:
 def _withdraw(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if len(parsed.arguments) != 1:
         raise UsageError("name one root: caserver connect ca withdraw <root>")
-    if not (parsed.switch(DRY_RUN.name) or parsed.switch(_NOW.name)) and _shorten(parsed, environ):
-        complain(f"Chains shortened. Waiting {_SHORTEN_WAIT} s until services have loaded them.")
-        pause(_SHORTEN_WAIT)
+    if not (parsed.switch(DRY_RUN.name) or parsed.switch(_NOW.name)):
+        plan = _prepare_withdrawal(parsed, environ, "plan", "Error planning the withdrawal")
+        if warnings := [each for each in plan.get("Warnings") or () if _AFTERWARDS not in each]:
+            head = f"The withdrawal begins in {_WARNING_WAIT} s; press Ctrl-C to keep the root. Warnings:"
+            complain("\n".join([head, *(f"  {each}" for each in warnings)]))
+            pause(_WARNING_WAIT)
+        if _prepare_withdrawal(parsed, environ, "shorten", "Error shortening chains").get("Effect") == "store":
+            complain(f"Chains shortened. Waiting {_SHORTEN_WAIT} s until services have loaded them.")
+            pause(_SHORTEN_WAIT)
     return _change(parsed, environ, "withdraw", "Root withdrawn!")
 
 
-def _shorten(parsed: Parsed, environ: Mapping[str, str]) -> bool:
-    """Take the first step of a withdrawal; return whether chains have changed."""
+def _prepare_withdrawal(parsed: Parsed, environ: Mapping[str, str], step: str, failure: str) -> Mapping[str, Any]:
+    """Take a step before a withdrawal, and return its plan; an empty one if the server refuses the step."""
     api = API(parsed, environ)
-    query = {**api.query, "root": parsed.arguments[0], "shorten": "true"}
+    query = {**api.query, "root": parsed.arguments[0], step: "true"}
     try:
         answer = api.client.call("PUT", "/v1/connect/ca/withdraw", query=query)
     except ClientError as exc:
         if isinstance(exc, UnexpectedResponse) and exc.status in _REFUSED:  # the withdrawal reports a wrong request
-            return False
+            return {}
         again = f"the root is still trusted, so repeat the command in {_SHORTEN_WAIT} s"
-        raise CommandFailed(described(exc, f"Error shortening chains; {again}")) from exc
-    return bool(answer.body) and answer.json().get("Effect") == "store"
+        raise CommandFailed(described(exc, f"{failure}; {again}")) from exc
+    return escaped(answer.json()) if answer.body else {}
 
 
 def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, body: bytes | None = None) -> int:
@@ -117,6 +125,8 @@ def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, bo
     query = {"plan": "true"} if dry_run else {}
     if parsed.switch(_FORCE_FLAG.name):
         query["without-cross-signing"] = "true"
+    if parsed.switch(_ALLOW_WITHDRAWN.name):
+        query[_ALLOW_WITHDRAWN.name] = "true"
     if parsed.arguments:
         query["root"] = parsed.arguments[0]
     answer = API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query, body=body)
@@ -220,7 +230,13 @@ _FORMAT = format_flag("text", "json")
 _FILE = Flag("config-file", "File with the new configuration, in JSON.", placeholder="file")
 _NOW = Flag(
     "now",
-    f"Do not shorten chains {_SHORTEN_WAIT} s before. Java services may then reject peers for a moment.",
+    f"Do not warn first, or shorten chains {_SHORTEN_WAIT} s before. Java services may then reject peers for a moment.",
+    takes=Takes.NOTHING,
+)
+_ALLOW_WITHDRAWN = Flag(
+    "allow-withdrawn-root",
+    "Let a withdrawn root return whose own key is safe. Every intermediate that the cluster held below it must have "
+    "expired before the new one begins. Upgrade workload agents of release 0.2.0 first.",
     takes=Takes.NOTHING,
 )
 _FORCE_FLAG = Flag(
@@ -279,7 +295,7 @@ COMMANDS = (
         description="Sign leaves with the intermediate that your company has made of the CSR. The files also hold every CA "
         "above it and the root, in any order, as PEM, DER or PKCS#7. Below the same root, the trust bundle stays.",
         example="caserver connect ca install-chain -dry-run mesh.crt company.crt",
-        flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
+        flags=api_flags(DRY_RUN, _FORCE_FLAG, _ALLOW_WITHDRAWN, _FORMAT),
         run=_install_chain,
     ),
     Command(
@@ -309,7 +325,8 @@ COMMANDS = (
         words="connect ca withdraw",
         usage="[options] <root>",
         description="Remove a former root from the trust bundle before its last leaf has expired. -dry-run shows which "
-        "services break.",
+        "services break. Withdrawing your company's root, or a root that it has cross-signed, gives up the company's root "
+        "until every intermediate that the cluster held below it has expired; -dry-run names the date.",
         example="caserver connect ca withdraw -dry-run 5a:1f:09:b2",
         flags=api_flags(DRY_RUN, _NOW, _FORMAT),
         run=_withdraw,

@@ -29,6 +29,7 @@ from caserver.raft import messages
 from caserver.raft.entries import Configuration, Promotion
 from caserver.raft.storage.snapshot_file import Snapshot
 from caserver.state import codec, commands
+from caserver.state.given_roots import given_roots
 from caserver.state.lifecycle import unexpired
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState, PendingKey, Stolen
@@ -154,8 +155,12 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
             return states.restores(chance.choice(earlier), request_id=name, at=at)
         case 17 | 18:
             distrusts, wanted = data.draw(states.root_ids), data.draw(states.configurations)
+            begin = (name, at, state.configuration_index, state.ca_epoch, wanted)
+            given = tuple(given_roots(state))
             return [
-                commands.BeginChange(name, at, state.configuration_index, state.ca_epoch, wanted, distrusts=distrusts),
+                commands.BeginReturn(*begin, readmits=given)
+                if chance.random() < 0.3
+                else commands.BeginChange(*begin, distrusts=distrusts),
                 commands.ActivateRoot(name, at, state.ca_epoch, data.draw(states.new_roots), at),
             ]
         case 15 | 16:

@@ -216,6 +216,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "AbortChange",
         "ActivateRoot",
         "BeginChange",
+        "BeginReturn",
         "BeginRevocation",
         "Initialize",
         "DeleteAuthMethod",

@@ -11,6 +11,7 @@ from caserver.state.commands import (
     DeleteHost,
     DeleteToken,
     DistrustRoot,
+    DropLinks,
     PruneRoots,
     RaiseLevel,
     Refused,
@@ -30,7 +31,9 @@ from caserver.state.removals import (
     bar_roots,
     barred_roots,
     may_create_initial,
+    named_roots,
     with_removals,
+    withdrawn_ids,
 )
 from caserver.state.restore_apply import restored_state
 from tests.testkit.builders.acl_states import token
@@ -150,6 +153,51 @@ def test_a_full_memory_first_forgets_roots_that_cannot_return_and_were_not_stole
 
     assert barred.keys() == {"important", *(each.id for each in harmless[1:])}
     assert barred["important"].below == ("intermediate",)
+
+
+KINDS = {"generated": {}, "given": {"own": True}, "vault": {"backend": (("path", "pki"),)}}
+STOLEN = {"distrusted_at": NOW}
+
+
+def many(name, count=ROOTS_MAX + 1, **members):
+    root = replace(new_root(A), **{"backend": (), **members})
+    return [replace(root, id=f"{name} {number}") for number in range(count)]
+
+
+@pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
+def test_from_level_3_on_compromised_and_external_roots_outlast_any_withdrawals(kind):
+    kept = [*many("stolen", **STOLEN), *many("company", 1, own=True, below=("intermediate",))]
+    early = bar_roots(at_level_3(), kept)
+    late = bar_roots(bar_roots(early, many("first", **kind)), many("second", **kind))
+
+    for state in (late, restored_state(late, early, NOW), restored_state(early, late, NOW)):
+        assert barred_roots(state).keys() == {each.id for each in (*kept, *many("second")[1:])}
+        assert withdrawn_ids(state) == {each.id for each in (*kept, *many("first"), *many("second"))}
+        named = [each.id for each in named_roots(state)]
+        assert (len(named), f"stolen {ROOTS_MAX}" in named, f"second {ROOTS_MAX}" in named) == (ROOTS_MAX, True, True)
+        assert len(state.removals.given_roots) == 1
+
+
+@pytest.mark.parametrize("kind", [KINDS["vault"], STOLEN], ids=["vault", "stolen"])
+def test_a_full_memory_still_keeps_the_latest_withdrawal_through_a_restore(kind):
+    snapshot = bar_roots(at_level_3(), many("earlier", **kind))
+    snapshot = replace(snapshot, roots=(replace(snapshot.active_root, backend=()),))
+    state = rotated(snapshot, B)
+    state = applied(state, PruneRoots(NOW, state.ca_epoch, (A,), "withdraw"))
+
+    assert A in [each.id for each in named_roots(state)]
+    assert [root.id for root in restored_state(state, snapshot, NOW).roots] == [B]
+
+
+def test_shortened_chains_displace_no_link_that_a_restore_has_lost():
+    state = with_removals(rotated(at_level_3(), B), Removals(intermediates=("lost",)))
+    links = tuple(f"link {number}" for number in range(INTERMEDIATES_MAX))
+    state = replace(state, roots=tuple(replace(root, intermediates=links) for root in state.roots))
+
+    state = applied(state, DropLinks("shorten", NOW, state.roots_index, tuple((A, pem) for pem in links)))
+    state = applied(state, PruneRoots(NOW, state.ca_epoch, (A,), "withdraw"))
+
+    assert (state.removals.intermediates, barred_roots(state)[A].intermediates) == (("lost",), links)
 
 
 def test_a_key_is_remembered_only_from_level_3_on_and_a_join_token_is_no_key():

@@ -7,7 +7,7 @@ from msgspec.structs import fields, replace
 from caserver.state.acl import with_hosts, with_tokens
 from caserver.state.commands import DeleteHost, DistrustRoot, PruneRoots, RaiseLevel, SetHost, SetPendingKey
 from caserver.state.login import Host
-from caserver.state.model import BarredRoot, PendingKey, Removals
+from caserver.state.model import BarredRoot, GivenRoot, PendingKey, Removals
 from caserver.state.removals import may_create_initial, removals_of, with_initial, with_removals
 from caserver.state.restore_apply import restored_state
 from tests.testkit.builders.acl_states import token
@@ -23,6 +23,8 @@ MEMORY = Removals(
     intermediates=("PEM of a link",),
     discarded_keys=(b"key of a CSR",),
     host_keys=(b"key of a host",),
+    old_roots=("old root",),
+    given_roots=(GivenRoot("given", "PEM of that root", ("PEM below it",), spent=("PEM below it",), returns=1),),
 )
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 import time
 from typing import Any
 
@@ -11,9 +13,10 @@ import pytest
 from caserver.cli import main
 from tests.contract.world import World, running
 from tests.testkit.doubles.scripted import scripted_server
-from tests.testkit.rigs.nodes import DAY, csr_for
+from tests.testkit.rigs.nodes import DAY, csr_for, operator_root
 
 CA = "/v1/connect/ca"
+STEPS = ("plan=true&root=aa", "root=aa&shorten=true", "root=aa")  # of withdraw
 
 
 async def put(world: World, target: str) -> dict[str, Any]:
@@ -136,27 +139,53 @@ def test_a_wrong_number_of_roots_is_refused(capsys: pytest.CaptureFixture[str], 
 )
 def test_withdraw_waits_only_if_chains_were_shortened(capsys, status: int, body: str, waits: bool) -> None:
     with scripted_server() as server:
-        server.answers_in_turn(body, status=status)
+        server.answers_in_turn(body, body, status=status)
         began = time.monotonic()
         assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "aa"], {}) == 0
     assert ("Chains shortened" in capsys.readouterr().err) == waits
     assert not waits or time.monotonic() - began > 6
-    assert [each.target for each in server.asked] == [f"{CA}/withdraw?root=aa&shorten=true", f"{CA}/withdraw?root=aa"]
+    assert [each.target for each in server.asked] == [f"{CA}/withdraw?{step}" for step in STEPS]
 
 
-def test_withdraw_stops_if_the_outcome_of_its_first_step_is_unknown(capsys) -> None:
+def test_withdraw_names_holders_that_are_behind_before_it_acts() -> None:
+    warnings = ["holders whose leaf proxies will reject: web on \x1b[2J", "after the withdrawal, run: a backup"]
     with scripted_server() as server:
+        server.answers_in_turn(json.dumps({"Effect": "store", "Warnings": warnings}))
+        words = ["-m", "caserver", "connect", "ca", "withdraw", f"-http-addr={server.address}", "aa"]
+        with subprocess.Popen([sys.executable, *words], stderr=subprocess.PIPE, text=True) as command:
+            said = command.stderr.readline() + command.stderr.readline()
+            command.terminate()
+            said += command.stderr.read()
+    assert "Ctrl-C" in said
+    assert "web on" in said
+    assert "\x1b" not in said
+    assert "a backup" not in said
+    assert [each.target for each in server.asked] == [f"{CA}/withdraw?{STEPS[0]}"]
+
+
+def test_install_chain_sends_the_flag_for_a_withdrawn_root(tmp_path) -> None:
+    (chain := tmp_path / "chain.pem").write_text(operator_root("ec-256")["RootCert"])
+    with scripted_server() as server:
+        words = ["install-chain", f"-http-addr={server.address}", "-allow-withdrawn-root", str(chain)]
+        assert main(["connect", "ca", *words], {}) == 0
+    assert [each.target for each in server.asked] == [f"{CA}/install-chain?allow-withdrawn-root=true"]
+
+
+@pytest.mark.parametrize("answered", [0, 1], ids=["plan", "shorten"])
+def test_withdraw_stops_if_an_earlier_step_fails(capsys, answered: int) -> None:
+    with scripted_server() as server:
+        server.answers_in_turn(*["{}"] * answered)
         server.answers_in_turn("outcome unknown", status=500)
         assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "aa"], {}) == 1
     assert "the root is still trusted" in capsys.readouterr().err
-    assert [each.target for each in server.asked] == [f"{CA}/withdraw?root=aa&shorten=true"]
+    assert [each.target for each in server.asked] == [f"{CA}/withdraw?{step}" for step in STEPS[: answered + 1]]
 
 
-def test_both_steps_of_withdraw_name_the_datacenter() -> None:
+def test_all_steps_of_withdraw_name_the_datacenter() -> None:
     with scripted_server() as server:
         server.answers_in_turn('{"Effect": "nothing"}')
         assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "-datacenter=dc2", "aa"], {}) == 0
-    assert ["dc=dc2" in each.target for each in server.asked] == [True, True]
+    assert ["dc=dc2" in each.target for each in server.asked] == [True] * len(STEPS)
 
 
 async def test_a_shortened_chain_has_a_higher_index_and_the_same_key() -> None:

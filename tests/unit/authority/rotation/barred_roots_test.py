@@ -1,13 +1,17 @@
-"""A provider that changes after the plan of a change brings no barred root back."""
+"""No barred root comes back through a provider that changes after the plan, or after many withdrawals."""
 
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.errors import InvalidConfig
+from caserver.authority.rotation.barred_roots import checked_restore, require_not_barred
+from caserver.environment import epoch_seconds
+from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, WithdrawRoot
 from caserver.state.commands import BeginChange
+from caserver.state.removals import ROOTS_MAX, bar_roots, barred_roots
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, active, running
 from tests.unit.authority.external_test import VAULT_A, put, scene
@@ -48,6 +52,26 @@ async def test_a_barred_root_that_becomes_the_default_of_the_provider_is_refused
         with pytest.raises(InvalidConfig, match=f"{root.id} .* {kind}"):
             await change
         assert (node.state.roots, node.state.change) == (roots, None)
+
+
+async def test_a_root_of_which_only_the_id_is_left_returns_by_no_configuration_or_restore():
+    node, server = scene()
+    async with running(node):
+        await put(node, VAULT_A, ForceWithoutCrossSigning=True)
+        root, now = active(node), epoch_seconds(node.clock)
+        backup = replace(node.state, roots=(root,))
+        server.new_root("root-a", TRUST_DOMAIN)
+        await node.change(RotateRoot())
+        await node.execute(Caller(), WithdrawRoot(root.id))
+        other = replace(root, pem=server.new_root("other", TRUST_DOMAIN), intermediates=())
+        state = bar_roots(node.state, [replace(other, id=f"root {number}") for number in range(ROOTS_MAX)])
+        assert root.id not in barred_roots(state)
+
+        with pytest.raises(InvalidConfig, match=f"{root.id} was withdrawn"):
+            require_not_barred(state, root.pem, now)
+        assert checked_restore(state, backup, node.log.leadership, now).root(root.id) is None
+        with pytest.raises(InvalidArchive, match=f"{root.id} was withdrawn"):
+            checked_restore(replace(state, cluster_id="another"), backup, node.log.leadership, now)
 
 
 async def test_a_distrusted_key_that_enters_the_chain_of_a_renewal_is_refused():
