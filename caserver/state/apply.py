@@ -64,7 +64,7 @@ from caserver.state.model import (
 from caserver.state.removals import bar_roots, readmit_roots, remember_chain
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
-from caserver.state.revocation import begin_revocation
+from caserver.state.revocation import after_return, begin_revocation
 from caserver.state.sealing import sealed_values, with_sealed_values
 from caserver.state.trust_apply import apply_trust, distrusted, pending_after, without_pending_key
 
@@ -136,7 +136,8 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
     index = state.next_index
     state = without_pending_key(state) if change.distrusts else state
-    state = remember_chain(readmit_roots(state, change.readmits or ()), command.root, command.root.below or ())
+    state = after_return(readmit_roots(state, change.readmits or ()), change.readmits or ())
+    state = remember_chain(state, command.root, command.root.below or ())
     return replace(
         state,
         index=index,

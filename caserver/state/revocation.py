@@ -15,7 +15,7 @@ from caserver.state.acl import ACLState, with_tokens
 from caserver.state.acl_apply import apply_acl
 from caserver.state.commands import Applied, BeginRevocation, DeleteHost, DeleteToken, Reason, Refused, Result
 from caserver.state.lifecycle import unexpired
-from caserver.state.model import CARoot, CAState, Removals, RequestRecord, Revocation
+from caserver.state.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.state.removals import removals_of, with_removals
 from caserver.state.request_ids import refuse_duplicate, with_request
 
@@ -44,6 +44,15 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         revocation=_joined(state, command),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "revoked")),
     ), Applied(index)
+
+
+def after_return(state: CAState, root_ids: tuple[RootID, ...]) -> CAState:
+    """Take roots that return out of the latest revocation. Otherwise it would be unfinished again, and withdraw them."""
+    if not (state.revocation and root_ids):
+        return state
+    left = tuple(each for each in state.revocation.root_ids if each not in root_ids)
+    compromised = tuple(each for each in state.revocation.compromised if each in left)
+    return replace(state, revocation=replace(state.revocation, root_ids=left, compromised=compromised))
 
 
 def _deletion(acl: ACLState, command: BeginRevocation) -> DeleteHost | DeleteToken | None:

@@ -12,7 +12,7 @@ from caserver.state.holders import Census
 from caserver.state.hosts import find_host
 from caserver.state.lifecycle import is_replaceable, unexpired
 from caserver.state.model import CARoot, CAState, RootID, Stolen
-from caserver.state.removals import barred_roots, removals_of
+from caserver.state.removals import removals_of, withdrawn_ids
 from caserver.state.revocation import revoked_roots
 
 _SHOWN_MAX = 64  # characters of an unknown name
@@ -134,7 +134,7 @@ def reissue_left(state: CAState, window: float, now: int) -> int:
 def stragglers(state: CAState, census: Census, gone: list[CARoot]) -> tuple[list[tuple[str, str]], str]:
     """Return service and holder of the leaves that stop working with these roots, and why there may be more."""
     root_ids = [root.id for root in gone]
-    unaffected = {root.id for root in state.roots}.union(barred_roots(state)).difference(root_ids)
+    unaffected = {root.id for root in state.roots}.union(withdrawn_ids(state)).difference(root_ids)
     behind = sorted(
         (service, holder)
         for service, leaves in census.behind.items()

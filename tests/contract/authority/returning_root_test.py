@@ -11,8 +11,11 @@ from caserver.client import Identity
 from caserver.client.state_file import read_state
 from caserver.pki.certificates import describe
 from caserver.pki.keys import pkcs8_pem
+from caserver.state.removals import barred_roots
 from tests.contract.acl_world import guarded, put
+from tests.contract.api.handlers.revocation_test import HEADERS, restore, save
 from tests.contract.authority.removals_test import CA, LEVEL_1
+from tests.contract.revoking import fleet_of, read
 from tests.contract.world import running
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.rigs.nodes import DAY
@@ -69,6 +72,32 @@ async def test_a_client_that_saw_the_withdrawal_accepts_new_leaves_and_no_forged
             assert "leaf: OK" in verdict(tmp_path, roots, new, new, world.clock.now())
             assert "leaf: OK" in verdict(tmp_path, roots, thief.pem, stolen.pem, before)
             assert "certificate has expired" in verdict(tmp_path, roots, thief.pem, stolen.pem + new, world.clock.now())
+
+
+async def test_no_revocation_bars_a_root_that_has_returned_from_an_earlier_one():
+    async with fleet_of() as fleet:
+        world = fleet.world
+        company = Company.root(world.clock.now())
+        root_id = describe(company.pem).id
+
+        async def install(query, days):
+            csr = read(await put(world, f"{CA}/csr"))["CSR"]
+            chain = replace(company, now=world.clock.now()).sign(csr, starts=0, days=days) + company.pem
+            read(await world.fetch("PUT", f"{CA}/install-chain{query}", HEADERS, chain.encode()))
+
+        await install("", 10)
+        await fleet.revoke({"all": "true", "leave-root": "true"})
+        backup = await save(fleet)
+        world.clock.jump(11 * DAY)
+        await install("?allow-withdrawn-root", 365)
+        assert "RevocationUnfinished" not in await fleet.codes()
+        await restore(fleet, backup)
+        await fleet.host("web-1")
+
+        report = await fleet.revoke({"host": "web-1"})
+
+        assert (fleet.state.active_root.id, root_id in barred_roots(fleet.state)) == (root_id, False)
+        assert report["ValidUntil"]
 
 
 async def test_the_option_waits_for_the_upgrade():
