@@ -76,7 +76,7 @@ def described(command: Command, before: CAState, after: CAState | None, keyring:
     return {**fields, "changed": changed} if changed else fields
 
 
-def _subject(command: Command) -> dict[str, Any]:  # noqa: PLR0911 - one for each kind of command
+def _subject(command: Command) -> dict[str, Any]:
     if isinstance(command, LoginCommand):
         return _login_subject(command)
     match command:
@@ -90,6 +90,12 @@ def _subject(command: Command) -> dict[str, Any]:  # noqa: PLR0911 - one for eac
             return {"policy": policy_id}
         case SetDenied(service=service, denied=denied):
             return {"service": service, "denied": denied}
+        case _:
+            return _ca_subject(command)
+
+
+def _ca_subject(command: Command) -> dict[str, Any]:
+    match command:
         case BeginReturn(readmits=root_ids):
             return {"readmitted": root_ids}
         case DistrustRoot(root_id=root_id) | BeginChange(distrusts=root_id) if root_id:

@@ -23,6 +23,9 @@ MEMORY = Removals(
     intermediates=("PEM of a link",),
     discarded_keys=(b"key of a CSR",),
     host_keys=(b"key of a host",),
+    tokens=("deleted token",),
+    revoked_tokens=("revoked token",),
+    leaf_keys=Map({1: 2}),
     old_roots=("old root",),
     given_roots=(GivenRoot("given", "PEM of that root", ("PEM below it",), spent=("PEM below it",), returns=1),),
 )
