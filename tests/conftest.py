@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 LONGEST = (
     "fault/drill",
+    "fault/stolen_server",
     "sim/simulator",
     "fault/vault_errors",
     "contract/authority/vault_rotation",

@@ -8,10 +8,10 @@ import shutil
 
 import pytest
 
-from tests.testkit.builders.forgery import forge
-from tests.testkit.manual import blocks
+from tests.testkit.manual import blocks, page
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.traffic.moving import FromInit
+from tests.testkit.trials.stolen_server import RUNBOOK, Admin
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -49,70 +49,45 @@ def servers(tmp_path):
         yield servers
 
 
-def change_secret(servers, nodes):
-    generate, one, https_ca, two, status, verify, three = blocks("guides/change-secret.md#change-it")
-    first = servers.on(nodes[0])
+def test_the_runbook_for_a_stolen_server_has_at_most_15_commands():
+    text = page(RUNBOOK)
+    typed = [command for part in ("steps", "check") for block in blocks(f"{RUNBOOK}#{part}") for command in block]
 
-    def in_turn(commands):
-        for node in nodes:
-            servers.on(node).type(*commands)
-            wait_until_healthy(servers.on(node))
-
-    first.type(*generate)
-    for node in nodes:
-        servers.on(node).run("cp /etc/caserver/cluster_secret old.secret")
-        (servers.on(node).home / "new.secret").write_text((first.home / "new.secret").read_text())
-    in_turn(one)
-    assert "CAs of this cluster: 2" in first.type(*https_ca)
-    in_turn(two)
-    wait_for("a removable key", lambda: re.search(r" 0 +yes$", first.type(*status), re.MULTILINE))
-    assert "No line was changed" in first.type(*verify)
-    in_turn(three)
-    assert "CAs of this cluster: 1" in first.type(*https_ca)
+    assert len(typed) == len(re.findall(r"(?m)^ +# |^# caserver", text)) <= 15
+    assert not re.search(r"[;|&]", "".join(typed)), "a line has more than one command"
+    assert not re.search(r"`(caserver|systemctl|vault) ", text), "the text has further commands"
 
 
-def replace_token(terminal):
-    """Type the steps for somebody who has a management token."""
-    *_, create, delete = blocks("runbooks/lost-token.md#steps")
-    listed = terminal.type(*create)
-    kept = json.loads(terminal.run("caserver acl token read -self -format=json"))["AccessorID"]
-    for token in json.loads(terminal.run("caserver acl token list -format=json")):
-        assert token["AccessorID"] in listed
-        if token.get("Policies") and token["AccessorID"] != kept:
-            terminal.type(*delete, ACCESSOR_ID=token["AccessorID"])
+def test_the_guide_changes_the_secret_without_a_restart(servers):
+    (prepare,), (change,) = blocks("guides/change-secret.md#change-it")
+    ((status,),) = blocks("guides/change-secret.md#check")
+    admin, first = Admin(servers, servers.on(servers.nodes[0])), servers.on(servers.nodes[0])
+    names = {f"SERVER_{letter}": node.address for letter, node in zip("ABC", servers, strict=True)}
+    authorities, processes = first.home / "cluster/https-ca.pem", [node.process for node in servers]
+    old = authorities.read_text()
 
+    admin.type(prepare, **names)
+    assert authorities.read_text().count("BEGIN") == 2
+    assert "Next: Round 2 of 3" in admin.type(status)
+    assert "A signing key is older than the secret" in admin.type(change, **names)
 
-def test_the_files_of_a_stolen_server_are_worthless_only_after_the_whole_runbook(servers):
-    remove, review = blocks("runbooks/stolen-server.md#steps")
-    *kept, stolen = servers.nodes
-    first = servers.on(kept[0])
-    first.run("caserver connect ca rotate; caserver snapshot save stolen.snap; cp management.token stolen.token")
-    forgery = forge("shop", first.home / "stolen.snap", (first.home / "folder/cluster_secret").read_text().strip())
-    servers.kill(stolen)
-
-    wait_for("the removal", lambda: servers.leader() is not stolen or None)
-    first.type(*remove, NAME=stolen.name)
-    change_secret(servers, kept)
-    assert forgery.root_pem in first.run(f"{ROOTS} -format=pem")
-
-    replace_token(first)
-    before = first.type(*review)
-    for commands in blocks("runbooks/stolen-root.md#steps"):
-        first.type(*commands, ROOT_ID=ACTIVE.search(before)[1])
-
-    (left,) = re.findall(r"^(\S+) +(?:true|false) ", first.run(ROOTS), re.MULTILINE)
-    assert left not in before
-    assert "ACL not found" in first.run("caserver acl token list -token-file=stolen.token", fails=True)
+    assert (authorities.read_text().count("BEGIN"), old in authorities.read_text()) == (1, False)
+    assert "Next:" not in admin.type(status)
+    assert [node.process for node in servers if node.running] == processes
+    verify = "caserver audit verify /var/log/caserver/audit.log"
+    assert re.search(r"lines 1 to \d+ cannot be checked without key", first.run(verify, fails=True))
+    assert "No line was changed" in first.run(f"CASERVER_CLUSTER_SECRET_FILE=cluster/former.secrets {verify}")
 
 
 def test_root_on_the_leader_replaces_a_lost_token(servers):
-    ask, reset, *_ = blocks("runbooks/lost-token.md#steps")
+    ask, reset, (list_, delete) = blocks("runbooks/lost-token.md#steps")
     leader = servers.on(servers.leader())
     leader.run("mv management.token lost.token")
 
     leader.type(*reset, INDEX=re.search(r"reset index: (\d+)", leader.type(*ask, fails=True))[1])
-    leader.run("caserver acl token list -token-file=lost.token")
-    replace_token(leader)
+    lost = json.loads(leader.run("caserver acl token read -self -format=json -token-file=lost.token"))["AccessorID"]
+    assert lost in leader.type(list_)
+    leader.type(delete, ACCESSOR_ID=lost)
 
     assert "ACL not found" in leader.run("caserver acl token list -token-file=lost.token", fails=True)
 

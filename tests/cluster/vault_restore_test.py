@@ -16,7 +16,7 @@ from caserver.acl.permissions import Caller
 from caserver.environment import SystemEntropy
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.node.snapshots import Backups
-from caserver.operations.ca import DistrustRoot, IssuedLeaf, Revoke, WithdrawRoot
+from caserver.operations.ca import DistrustRoot, IssuedLeaf, RevocationStep, Revoke, WithdrawRoot
 from caserver.providers.vault.factory import VaultFactory
 from caserver.providers.vault.settings import VaultLocal
 from caserver.state.model import CARoot, CAState, Stolen
@@ -202,6 +202,29 @@ async def test_a_revocation_keeps_a_root_in_vault_and_says_when_the_leaves_expir
 
         assert (rig.active.id, root.id in report.root_ids) == (root.id, False)
         assert 0 <= report.valid_until - leaf.not_after <= 60
+
+
+async def test_after_a_stolen_server_nothing_needs_the_former_token_or_root_in_vault(vault, tmp_path):
+    """Steps 6 and 7 of stolen-server.md."""
+    server, path, signers = vault.server, unique("root"), unique("intermediate")
+    policy = 'path "*" { capabilities = ["create", "read", "update", "delete", "list", "sudo"] }'
+    stolen, new = (at_vault(server, path, signers) | {"Token": server.restricted_token(policy)} for _ in range(2))
+    async with rigged(vault) as rig:
+        await rig.put(stolen)
+        leaf, execute = await rig.sign_eventually(), rig.through.server.node.leader.execute
+
+        await rig.put(new)
+        server.ask("POST", "auth/token/revoke", {"token": stolen["Token"]})
+        issuer = server.ask("POST", f"{path}/root/rotate/internal", {"common_name": "next", "ttl": "87600h"})
+        server.ask("POST", f"{path}/config/issuers", {"default": issuer["issuer_id"]})
+        await execute(Caller(source="test"), Revoke(Stolen("all"), leave_root=True))
+        await rig.cleaned_up()
+        await execute(Caller(source="test"), Revoke(None, RevocationStep.WITHDRAW, force=True))
+        await rig.cluster.everywhere(lambda state: len(state.roots) == 1)
+
+        assert not openssl.accepts(tmp_path, leaf.chain_pem, rig.active.pem)
+        assert openssl.accepts(tmp_path, (await rig.sign_eventually()).chain_pem, rig.active.pem)
+        assert keys_of(server, rig.state.cluster_id) == {signers: [rig.key_name]}
 
 
 async def test_a_withdrawn_root_in_vault_stays_away_and_the_present_issuer_stays(vault, tmp_path):
