@@ -6,14 +6,16 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
+from caserver.api.documents.ca import Roots
 from caserver.authority.rotation.barred_roots import checked_restore, require_not_barred
 from caserver.environment import epoch_seconds
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, WithdrawRoot
 from caserver.state.commands import BeginChange
+from caserver.state.held_keys import key_of
 from caserver.state.removals import ROOTS_MAX, bar_roots, barred_roots
-from tests.testkit.doubles.fakes import settle
-from tests.testkit.rigs.nodes import TRUST_DOMAIN, active, running
+from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.rigs.nodes import TRUST_DOMAIN, active, build_node, running
 from tests.unit.authority.external_test import VAULT_A, put, scene
 
 
@@ -86,3 +88,16 @@ async def test_a_distrusted_key_that_enters_the_chain_of_a_renewal_is_refused():
         with pytest.raises(InvalidConfig, match=f"{root.id} is distrusted"):
             await change
         assert (node.state.roots, node.state.change) == (roots, None)
+
+
+async def test_no_listed_certificate_has_a_withdrawn_key():
+    async with running(build_node(FakeLog())) as node:
+        await node.change(RotateRoot())
+        stolen = active(node)
+        await node.change(DistrustRoot())
+        assert key_of(stolen.pem) in map(key_of, active(node).intermediates)
+        await node.execute(Caller(), WithdrawRoot(stolen.id))
+
+        roots = Roots.of(node.state).roots
+        listed = {key_of(pem) for root in roots for pem in (root.root_cert, *(root.intermediate_certs or ()))}
+        assert listed == {key_of(active(node).pem)}
