@@ -178,7 +178,7 @@ def assemble(
         tokens=tokens,
         census=receipts.census,
         reissued=receipts.reissued,
-        unsigned=receipts.note_unsigned,
+        withheld=receipts.note_withheld,
         checker=checker,
     )
     cluster_servers = ClusterServers(

@@ -137,15 +137,14 @@ class Authority:
         tokens: Tokens,
         census: TakeCensus,
         reissued: Callable[[CAState], int],
-        unsigned: Callable[[LeafBatch], None],
+        withheld: Callable[[LeafBatch | IssuedLeaf], None],
         checker: Checker | None,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
 
-        ``reissued`` returns how many leaves a rotation replaces. ``unsigned`` learns of each leaf that a provider failed.
+        ``reissued`` returns how many leaves a rotation replaces. ``withheld`` learns of each recorded leaf that nobody gets.
         """
         self._log = log
-        self._unsigned = unsigned
         self._clock = clock
         self._entropy = entropy
         self._initial = initial
@@ -162,7 +161,8 @@ class Authority:
             clock=clock,
             entropy=entropy,
             datacenter=datacenter,
-            report_failure=self._report_failure,
+            report_failure=self._health.report_failure,
+            withheld=withheld,
         )
         self._initialization = Initialization(log, keys=self._keys, clock=clock, entropy=entropy)
         self._rotation = Rotation(
@@ -384,10 +384,6 @@ class Authority:
         if account in {ANONYMOUS_ID, UNKNOWN_ACCESSOR}:
             return f"service {service}"  # callers without a token of their own cannot be told apart
         return account
-
-    def _report_failure(self, batch: LeafBatch) -> None:
-        self._health.report_failure()
-        self._unsigned(batch)
 
     async def _signed(self, signing: Awaitable[tuple[IssuedLeaf | Failure, ...]]) -> LeavesSigned:
         try:

@@ -104,7 +104,7 @@ class Receipts:
         """Note that a leaf has left the cache."""
         self._write(leaf, "", "", None)
 
-    def note_unsigned(self, batch: LeafBatch) -> None:
+    def note_withheld(self, batch: LeafBatch | IssuedLeaf) -> None:
         """Note that one leaf of a recorded batch was not issued, so that nobody holds it."""
         self._tally(self._tallies.count(batch.root_id, batch.not_after, batch.index))
         self._pass_on()

@@ -107,9 +107,10 @@ class Issuance:
         clock: Clock,
         entropy: Entropy,
         datacenter: str,
-        report_failure: Callable[[LeafBatch], None],
+        report_failure: Callable[[], None],
+        withheld: Callable[[LeafBatch | IssuedLeaf], None],
     ) -> None:
-        """``report_failure`` is called for each leaf of a batch that an external provider did not sign."""
+        """``report_failure`` is called when an external provider fails, ``withheld`` for a recorded leaf that nobody gets."""
         self._log = log
         self._keys = keys
         self._checks = checks
@@ -117,6 +118,7 @@ class Issuance:
         self._entropy = entropy
         self._datacenter = datacenter
         self._report_failure = report_failure
+        self._withheld = withheld
         self._limiter = CSRLimiter(clock)
         self.runaways = self._limiter.runaways
         self._recorder = SerialRecorder(log, clock)
@@ -205,10 +207,12 @@ class Issuance:
             return result
         try:
             authorize(wanted.service)
+            if (refusal := key_refusal(self._log.state, wanted.public_key)) is not None:
+                raise refusal
         except CaserverError as exc:
+            self._withheld(result)
             return Failure.of(exc)
-        refusal = key_refusal(self._log.state, wanted.public_key)
-        return result if refusal is None else Failure.of(refusal)
+        return result
 
     def _check_key(self, key: ServiceKey, effective: Effective, authorize: _Authorize) -> _Wanted | CaserverError:
         try:
@@ -324,6 +328,8 @@ class Issuance:
             or (leaf if isinstance(leaf, CaserverError) else _issued(service, order, leaf, recorded))
             for service, order, leaf in zip(recorded.batch.services[own], orders[own], signed, strict=True)
         ]
+        for _ in (each for each in outcomes if isinstance(each, CaserverError)):
+            self._withheld(recorded.batch)
         request.settle(outcomes)
 
     async def _verified(self, issuer: Issuer, orders: Sequence[SigningOrder]) -> list[SignedLeaf | CaserverError]:
@@ -415,10 +421,12 @@ class Issuance:
             now = epoch_seconds(self._clock)
             leaf = check_external_leaf(signed.pem, order, issuer.pem, now=now)
         except Exception:
-            self._report_failure(batch)
+            self._report_failure()
+            self._withheld(batch)
             raise
         self._recorder.add((batch.not_after // HOUR, recorded.number, place), leaf.serial)
         if (refusal := denial(self._log.state, batch.services[place])) is not None:
+            self._withheld(batch)
             raise refusal
         issued = _issued(batch.services[place], order, SignedLeaf(leaf.pem, leaf.serial), recorded)
         return structs.replace(issued, not_before=leaf.not_before, not_after=leaf.not_after)

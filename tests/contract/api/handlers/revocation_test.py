@@ -347,6 +347,8 @@ async def test_a_request_that_waits_during_the_rotation_gets_no_leaf_under_the_n
     log.release()
 
     assert [(await asked).status, (await honest.renew()).status] == [status, 200]
+    await fleet.revoke({})
+    assert (await fleet.revoke({"service": "db"}))["RootIDs"] == []  # the dropped leaf has no unknown holder
 
 
 @pytest.mark.parametrize("is_finished", [False, True])
