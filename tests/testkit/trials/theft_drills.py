@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -90,9 +89,8 @@ def _join(terminal: Terminal, name: str) -> str:
 
 def _stolen(site: Site, files: Path) -> Forgery:
     """Copy a leaf under the active root with its key. All programs accept it."""
-    copy = shutil.copytree(files, site.servers.directory / f"stolen-{len(site.withdrawn)}")
     (root,) = (each for each in site.servers.leader().get("/v1/connect/ca/roots").json()["Roots"] if each["Active"])
-    stolen = Forgery(root["ID"], root["RootCert"], client_context(None, Pair(copy / "cert.pem", copy / "key.pem")))
+    stolen = Forgery(root["ID"], root["RootCert"], client_context(None, Pair(files / "cert.pem", files / "key.pem")))
     assert site.accepting(stolen) == PROGRAMS.keys(), "the stolen leaf is refused already, so it proves nothing"
     return stolen
 
