@@ -85,13 +85,13 @@ def stolen_server(directory: Path, *, pause: float) -> None:
             with _thief(disk) as thief:
                 leaf = partial(_leaf, thief, other["SecretID"], disk)
                 assert _accepting(mesh, leaf()) == len(SERVERS), "the thief is refused already, so this proves nothing"
-                remove, change, review, revoke, _vault, end, save, add = blocks(f"{RUNBOOK}#steps")
+                remove, change, review, delete, _vault, end, save, add = blocks(f"{RUNBOOK}#steps")
                 _forget(servers, stolen, folder / "admin.env")
                 admin.type(*remove, STOLEN=stolen.name)
                 _change_secret(servers, admin, *change)
                 _flow(mesh)
                 assert other["AccessorID"] in admin.type(*review)
-                admin.type(*revoke, ID=other["AccessorID"])
+                admin.type(*delete, ID=other["AccessorID"])
                 _revoke_all(servers, admin, *end)
                 admin.type(*save)
                 forgery = leaf()

@@ -17,6 +17,10 @@ from tests.testkit.trials.drill_site import PROGRAMS, Site
 HOST = "runbooks/stolen-host.md#steps"
 TOKEN = "runbooks/stolen-token.md#steps"
 REFUSED_WITHIN = 15.0  # seconds from the withdrawal to the reload of each program
+AGENT = (
+    "env -u CONSUL_HTTP_ADDR -u CONSUL_HTTP_TOKEN_FILE -u CASERVER_CLUSTER_SECRET_FILE "
+    "caserver workload -once -state-dir=state -service=shop -out=$PWD/out -join-file=join"
+)
 UNKNOWN = "unknown who else needs"
 
 
@@ -32,14 +36,14 @@ def stolen_host(site: Site) -> None:
     """A third host is stolen, with its key and its leaf."""
     node, ((look, revoke), *_) = site.servers.followers()[0], blocks(HOST)
     terminal = site.servers.on(node)
-    agent = _join(terminal, "shop-2")
+    _join(terminal, "shop-2")
     stolen = _stolen(site, terminal.home / "shop-2/out")
     assert "shop-2" in terminal.type(look)
 
     _revoke(site, node, [revoke], NAME="shop-2")
 
     _wait_for_refusals(site, stolen)
-    terminal.run(agent, fails=True)
+    _require_refusal(terminal, "shop-2")
 
 
 def stolen_token(site: Site) -> None:
@@ -48,7 +52,7 @@ def stolen_token(site: Site) -> None:
     terminal = site.servers.on(node)
     terminal.run("cp management.token stolen.token")
     terminal.run("caserver acl token create -description=backup -policy-name=global-management -out=second.token")
-    agent = _join(terminal, "intruder")
+    _join(terminal, "intruder")
     stolen = _stolen(site, terminal.home / "intruder/out")
 
     terminal.type(*replace)
@@ -71,20 +75,22 @@ def stolen_token(site: Site) -> None:
     _revoke(site, node, revoke)
 
     _wait_for_refusals(site, stolen)
-    terminal.run(agent, fails=True)
+    _require_refusal(terminal, "intruder")
     for file in ("stolen.token", "second.token"):
         assert "ACL not found" in terminal.run(f"caserver acl token list -token-file={file}", fails=True)
 
 
-def _join(terminal: Terminal, name: str) -> str:
-    """Let a host of the service ``shop`` join. Return the command with which it asks for a new leaf."""
+def _join(terminal: Terminal, name: str) -> None:
+    """Let a host of the service ``shop`` join, and get a leaf."""
     terminal.run(f"mkdir {name}; caserver acl join-token create -service=shop -host-name={name} -out={name}/join")
-    agent = (
-        f"cd {name}; rm -rf out; env -u CONSUL_HTTP_ADDR -u CONSUL_HTTP_TOKEN_FILE -u CASERVER_CLUSTER_SECRET_FILE "
-        "caserver workload -once -state-dir=state -service=shop -out=$PWD/out -join-file=join"
+    terminal.run(f"cd {name}; {AGENT}")
+
+
+def _require_refusal(terminal: Terminal, name: str) -> None:
+    """The agent of a host must be refused. It ends by itself only if it gets a new leaf."""
+    terminal.run(
+        f"cd {name}; touch log; {AGENT} > log 2>&1 & until grep -q 403 log; do kill -0 $!; sleep 0.1; done; kill $!"
     )
-    terminal.run(agent)
-    return agent
 
 
 def _stolen(site: Site, files: Path) -> Forgery:
