@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -13,9 +12,7 @@ from msgspec import Struct
 from caserver.agent.health import Validity
 from caserver.api.http.origin import Hosts, Restrictions
 from caserver.api.serving.server import Listener
-from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.agent_config import AgentConfig
-from caserver.config.interfaces import local_interfaces
 from caserver.config.listener_tls import read_certificate
 from caserver.config.tls_settings import TLSFiles
 from caserver.environment import SystemEntropy
@@ -78,15 +75,7 @@ def _version(file: Path) -> tuple[int, int, int] | None:
 def _issued(config: AgentConfig, tls: TLSFiles, keyring: Keyring, now: datetime) -> tuple[str, Secret] | None:
     if tls.cert_file is not None:
         return None
-    names = *filter(is_host, _own_names(config)), *tls.names
-    return HttpsCA(keyring).issue(names, now, SystemEntropy())
-
-
-def _own_names(config: AgentConfig) -> Iterator[str]:
-    yield from (config.node_name, config.own_address, "localhost", "127.0.0.1", "::1")
-    for each in config.listen.https:
-        if isinstance(each, str):
-            yield from (str(found.address) for found in local_interfaces()) if is_wildcard(each) else (each,)
+    return HttpsCA(keyring).issue(config.https_names(), now, SystemEntropy())
 
 
 def _listeners(config: AgentConfig, context: SSLContext | None) -> tuple[Listener, ...]:

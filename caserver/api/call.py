@@ -234,7 +234,7 @@ class Call(Struct, frozen=True):
         if address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL):
             address += f" of {node.node_name}"  # at another server, it is another machine
         with suppress(Unavailable):  # tokens cannot be checked, which does not matter while ACLs are off
-            return holder_of(node.gate.token(self.caller(node)), address)
+            return holder_of(node.gate.token(self.caller(node)), address, node.log.state.level)
         return holder_of(None, address)
 
     def is_pretty(self, node: NodeView) -> bool:

@@ -170,7 +170,10 @@ def _login_settings(command: LoginCommand, acl: ACLState) -> Mapping[str, object
             found = acl.binding_rules.get(subject)
         case SetHost() | DeleteHost():
             host = acl.host(subject)
-            return {} if host is None else {"services": host.services, "joined": host.expires_at is None}
+            if host is None:
+                return {}
+            optional = {name: value for name in ("name", "uses", "joined_with") if (value := getattr(host, name))}
+            return {"services": host.services, "joined": host.expires_at is None, **optional}
         case _:
             assert_never(command)
     return {} if found is None else {name: value for name, value in to_builtins(found).items() if "index" not in name}

@@ -1,4 +1,4 @@
-"""``caserver login`` and ``logout``, and the commands about auth methods, binding rules and hosts."""
+"""``caserver login`` and ``logout``, and the commands about auth methods and binding rules."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, contents, go_time
+from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain
@@ -50,7 +50,8 @@ def _log_out(parsed: Parsed, environ: Mapping[str, str]) -> None:
     API(parsed, environ).call("Error destroying token", "POST", "/v1/acl/logout", body=b"")
 
 
-def _rows(rows: Iterable[tuple[str, object]], *, indent: str = "") -> str:
+def labelled(rows: Iterable[tuple[str, object]], *, indent: str = "") -> str:
+    """Return one line for each name and value."""
     return "".join(f"{indent}{name + ':':<14}{value}\n" for name, value in rows)
 
 
@@ -74,7 +75,7 @@ def _method_text(method: Document, meta: bool) -> str:  # noqa: FBT001 - the sig
 
 
 def _methods_text(methods: Iterable[Document], meta: bool) -> str:  # noqa: FBT001
-    return "".join(f"{each['Name']}:\n{_rows(_method_rows(each, meta=meta), indent='   ')}" for each in methods)
+    return "".join(f"{each['Name']}:\n{labelled(_method_rows(each, meta=meta), indent='   ')}" for each in methods)
 
 
 def _method_document(acl: ACL, method: Document) -> Document:
@@ -138,11 +139,11 @@ def _rule_rows(rule: Document, *, meta: bool) -> list[tuple[str, object]]:
 
 
 def _rule_text(rule: Document, meta: bool) -> str:  # noqa: FBT001
-    return _rows([("ID", rule["ID"]), *_rule_rows(rule, meta=meta)])
+    return labelled([("ID", rule["ID"]), *_rule_rows(rule, meta=meta)])
 
 
 def _rules_text(rules: Iterable[Document], meta: bool) -> str:  # noqa: FBT001
-    return "".join(f"{each['ID']}:\n{_rows(_rule_rows(each, meta=meta), indent='   ')}" for each in rules)
+    return "".join(f"{each['ID']}:\n{labelled(_rule_rows(each, meta=meta), indent='   ')}" for each in rules)
 
 
 def _rule_document(acl: ACL, rule: Document) -> Document:
@@ -190,76 +191,9 @@ def _list_rules(acl: ACL) -> None:
 
 
 def _rule_id(acl: ACL) -> str:
-    return _id(acl, "binding rule")
-
-
-def _id(acl: ACL, kind: str) -> str:
     if not (given := acl.parsed.text("id")):
         raise CommandFailed("Must specify the -id parameter")
-    return acl.full_id(f"Error determining {kind} ID", kind, given)
-
-
-# Hosts ----------------------------------------------------------------------------------------------------------------
-
-
-def _host_rows(host: Document) -> list[tuple[str, object]]:
-    rows: list[tuple[str, object]] = [("Description", host["Description"]), ("Services", ", ".join(host["Services"]))]
-    if host["Joined"]:
-        return [*rows, ("Last Proof", go_time(host.get("LastProofTime", "")))]
-    return [*rows, ("Join Until", go_time(host.get("ExpirationTime", "")))]
-
-
-def _host_text(host: Document, _meta: bool) -> str:  # noqa: FBT001
-    proxies = ", ".join(f"{service}-sidecar-proxy" for service in host["Services"])
-    shown = [(name, host[name]) for name in ("ID", "Name", "JoinToken", "Join") if name in host]
-    return _rows([*shown, *_host_rows(host), ("Also Allows", proxies)])
-
-
-def _hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
-    return "".join(f"{each['ID']}:\n{_rows(_host_rows(each), indent='   ')}" for each in hosts)
-
-
-def _create_join_token(acl: ACL) -> None:
-    # Imported here because they load slowly.
-    from msgspec.structs import replace  # noqa: PLC0415
-
-    from caserver.client.join_string import is_server, parse_join  # noqa: PLC0415
-
-    services = acl.parsed.texts("service")
-    if not services:
-        raise CommandFailed("Missing required '-service' flag")
-    document: Document = {"Services": services, "Description": acl.parsed.text("description")}
-    if lifetime := acl.parsed.text("ttl"):
-        document["TTL"] = lifetime
-    if "host-name" in acl.parsed.given:
-        document["HostName"] = acl.parsed.text("host-name")
-    servers = tuple(acl.parsed.texts("server"))
-    if wrong := [each for each in servers if not is_server(each)]:
-        raise CommandFailed(
-            f'Invalid -server "{wrong[0]}": give the host and port of HTTPS, such as ca.example.com:8501'
-        )
-
-    def request() -> Document:
-        host: Document = acl.call("Failed to create the join token", "PUT", "join-token", document=document)
-        if "Join" not in host and (servers or "out" in acl.parsed.given):
-            acl.call("Failed to delete the join token", "DELETE", "host", host["ID"])
-            raise CommandFailed(
-                "This server makes no join strings: it has no HTTPS, or an older release\n"
-                "Set tls { auto = true } there, or use the JoinToken that this command prints without -out and -server"
-            )
-        if servers:
-            host["Join"] = replace(parse_join(host["Join"]), servers=servers, fixed=True).reveal()
-        return host
-
-    acl.create(request, _host_text, "Join", "JoinToken")
-
-
-def _delete_host(acl: ACL) -> None:
-    acl.delete("host", _id(acl, "host"))
-
-
-def _list_hosts(acl: ACL) -> None:
-    acl.show(acl.call("Failed to retrieve the list of hosts", "GET", "hosts"), _hosts_text)
+    return acl.full_id("Error determining binding rule ID", "binding rule", given)
 
 
 # Commands -------------------------------------------------------------------------------------------------------------
@@ -392,39 +326,5 @@ COMMANDS = (
         *_RULE_CONTENT,
         _NO_MERGE,
         *FORMAT,
-    ),
-    acl_command(
-        "join-token create",
-        "Create a token with which one host can join. The line Join has it together with the servers and their CA, for "
-        "`caserver workload -join-file`. The host then gets tokens for its services with its own key. Consul has no such command.",
-        "join-token create -service=web -service=db -out=web.join",
-        _create_join_token,
-        Flag("service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES),
-        Flag("host-name", "Name of the host in lists and commands. No other host may have it."),
-        DESCRIPTION,
-        Flag("ttl", "Time in which the host must join: 1m to 24h. The default is 1h."),
-        Flag(
-            "server",
-            "Fixed address at which the host reaches HTTPS. By default, it follows the list of servers.",
-            Takes.VALUES,
-            "host:port",
-        ),
-        OUT,
-        FORMAT[0],
-    ),
-    acl_command(
-        "host delete",
-        "Delete a host with its tokens, or a join token. The certificates of the host stay valid until they expire. "
-        "Consul has no such command.",
-        "host delete -id=3f0a1",
-        _delete_host,
-        Flag("id", "ID of the host. A unique prefix is enough."),
-    ),
-    acl_command(
-        "host list",
-        "List the hosts, and the join tokens that were not used yet. Consul has no such command.",
-        "host list",
-        _list_hosts,
-        FORMAT[0],
     ),
 )

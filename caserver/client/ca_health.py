@@ -11,6 +11,7 @@ from caserver.text.fields import go_duration
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _SERVERS_MIN = 3
+_HOSTS_NAMED = 3
 _READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 
 WARNINGS = {"CallerAtLimit"}  # codes with which the CA serves all other callers as usual
@@ -147,3 +148,21 @@ def check_production(health: Any, settings: Any) -> list[Check]:
         Check("production", problem, f"{remedy}; see caserver help production", is_warning=True)
         for problem, remedy in found
     ] or [Check("production", f"ACLs deny by default; {name} has HTTPS and automatic backups")]
+
+
+def check_hosts(status: Any) -> list[Check]:
+    """Return warnings about silent hosts and copied keys; nothing if no host has joined."""
+    total, found = status["Joined"], []
+    if status["Shared"]:
+        shared = [each.get("Name", each["ID"]) for each in status["Hosts"] if len(each.get("Machines", ())) > 1]
+        names = ", ".join(shared[:_HOSTS_NAMED]) + (", ..." if status["Shared"] > _HOSTS_NAMED else "")
+        remedy = "see caserver acl host list; give each machine its own join string, or revoke a stolen host"
+        found.append((f"several machines use the key of {status['Shared']} of {total}: {names}", remedy))
+    if status["MissingSinceRestore"]:
+        remedy = "running hosts do within half an hour; if the servers have new addresses, tell the hosts: caserver help restore"
+        found.append((f"{status['MissingSinceRestore']} of {total} have not logged in since the restore", remedy))
+    if status["Silent"]:
+        remedy = "check that they run and reach the servers; delete those that are gone: caserver acl host prune -h"
+        found.append((f"{status['Silent']} of {total} have not logged in for an hour", remedy))
+    fine = [Check("hosts", f"{total} joined, none is silent")] if total else []
+    return [Check("hosts", result, remedy, is_warning=True) for result, remedy in found] or fine

@@ -10,9 +10,10 @@ from pathlib import Path
 
 from caserver.client.client import Answer, UnexpectedResponse
 from caserver.client.host_keys import StoredKey, discard, new_key, pending_keys, usable_keys
+from caserver.client.machine import describe_machine
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.pki.certificates import format_time
-from caserver.pki.host_proof import SKEW_MAX, make_proof, wanted_time
+from caserver.pki.host_proof import SKEW_MAX, credential_of, make_proof, wanted_time
 
 PATH = "/v1/acl/join"
 _REFUSED = "login was refused"
@@ -36,13 +37,15 @@ class Proofs:
         """``call`` sends a request without a token."""
         self._call, self._clock = call, clock
         self.clocks = ""  # names both clocks if they differ
+        self._former: dict[str, str] = {}  # names the key that a join replaces
 
     def send(self, stored: StoredKey, join_token: str = "", *, age: int = 0) -> Answer:
         """Return the answer with a token; UnknownHost or another ClientError. The first proof is ``age`` seconds old."""
         at, left = epoch_seconds(self._clock) - age, _ATTEMPTS
         guesses: list[int] | None = None
         while True:
-            body = json.dumps({"Proof": make_proof(stored.key, at), "JoinToken": join_token}).encode()
+            proof = make_proof(stored.key, at, describe_machine(stored.file) | self._former)
+            body = json.dumps({"Proof": proof, "JoinToken": join_token}).encode()
             try:
                 answer = self._call("POST", PATH, body=body)
                 break
@@ -69,6 +72,8 @@ class Proofs:
         pending = pending_keys(key_file, join_token)
         if found := self._accepted(pending, join_token, host):
             return found
+        if present := usable_keys(key_file):
+            self._former = {"former": credential_of(present[0].key).hex()}
         stored = new_key(key_file, join_token, entropy) if len(pending) < _PENDING_MAX else pending[0]
         try:
             return stored, self.send(stored, join_token, age=1)  # the next login needs a later proof

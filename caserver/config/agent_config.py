@@ -15,10 +15,11 @@ import msgspec
 
 from caserver.config import sources
 from caserver.config.acl_settings import ACLSettings, read_acl
-from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6, is_loopback, is_wildcard, read_address
+from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6, is_host, is_loopback, is_wildcard, read_address
 from caserver.config.audit_settings import AuditSettings, read_audit
 from caserver.config.consul_keys import JOIN_KEYS
 from caserver.config.former_keys import RENAMED, without_sources
+from caserver.config.interfaces import local_interfaces
 from caserver.config.listeners import (
     HTTPSettings,
     Limits,
@@ -171,6 +172,14 @@ class AgentConfig(msgspec.Struct, frozen=True):
     def auto_tls(self) -> bool:
         """Whether this server issues the certificate of HTTPS itself."""
         return self.tls is not None and self.tls.cert_file is None
+
+    def https_names(self) -> tuple[str, ...]:
+        """Return the names for the certificate of HTTPS that this server issues itself."""
+        own = [self.node_name, self.own_address, "localhost", "127.0.0.1", "::1"]
+        for each in self.listen.https:
+            if isinstance(each, str):
+                own += [str(found.address) for found in local_interfaces()] if is_wildcard(each) else [each]
+        return *filter(is_host, own), *(self.tls.names if self.tls else ())
 
     def https_servers(self, listed: Sequence[str] = ()) -> tuple[str, ...]:
         """Return the ``listed`` hosts, or those of the settings, with this server's port of HTTPS; none without HTTPS."""

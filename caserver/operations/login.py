@@ -84,7 +84,7 @@ class LogOut(Request[Removed], frozen=True):
 
 @operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
 class CreateJoinToken(Request[HostWritten], frozen=True):
-    """Let a host join once, for some services."""
+    """Let a host join once, or several hosts, for some services."""
 
     host_id: str
     secret: Secret
@@ -92,6 +92,7 @@ class CreateJoinToken(Request[HostWritten], frozen=True):
     description: str
     lifetime: int  # seconds
     name: str | UnsetType = UNSET  # level 3
+    uses: int | UnsetType = UNSET  # level 3
 
 
 @operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the proof of the host
@@ -102,6 +103,16 @@ class Join(Request[TokenWritten], frozen=True):
     join_token: Secret | None  # needed until the host has joined
     accessor_id: str
     secret: Secret
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True, level=3)
+class UpdateHost(Request[HostWritten], frozen=True):
+    """Change a host or a join token; None keeps a member."""
+
+    host: str  # name or ID
+    services: tuple[str, ...] | None
+    name: str | None
+    description: str | None
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)

@@ -30,7 +30,7 @@ RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"  # of the ids of built-in
 HASH_BYTES = 32
 TOKENS_RESERVED = 2  # for each host: the one in use, and the next one
 _HOST_BYTES, _HOST_TOKEN_BYTES = 256, 380  # stored at most, without the services and the description of the host
-_HOST_OPTIONS = ("name",)  # members that only some hosts have
+HOST_OPTIONS = ("name", "uses", "joined_with", "follows", "contacts")  # members that only some hosts have
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 
@@ -235,10 +235,10 @@ def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token |
 
 
 def stored_size(item: Value) -> int:
-    """Return the bytes of an item in a stored state. For a host it is a bound that its proofs do not change."""
+    """Return the bytes of an item in a stored state. For a host it is a bound that only a new contact changes."""
     if not isinstance(item, Host):
         return len(encode(item)) + 1
-    optional = {name: value for name in _HOST_OPTIONS if (value := getattr(item, name)) is not UNSET}
+    optional = {name: value for name in HOST_OPTIONS if (value := getattr(item, name)) is not UNSET}
     return _HOST_BYTES + len(encode((item.description, item.services))) + (len(encode(optional)) if optional else 0)
 
 

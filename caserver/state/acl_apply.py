@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from operator import attrgetter
 from typing import TypeVar, assert_never
 
 from immutables import Map
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.state.acl import (
     ANONYMOUS_DESCRIPTION,
     ANONYMOUS_ID,
+    HOST_OPTIONS,
     MANAGEMENT_ID,
     ACLState,
     Policy,
+    ServiceIdentity,
     Token,
     reindexed,
     stored_size,
@@ -57,7 +60,7 @@ from caserver.state.removals import (
 from caserver.state.request_ids import refuse_duplicate, with_request
 
 MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other results are IDs, which have no space
-_INDEXED = attrgetter("id", "description", "services", "expires_at", "name")  # of a host
+_INDEXED = attrgetter("id", "description", "services", "expires_at", *HOST_OPTIONS)  # of a host
 
 Step = tuple[CAState, Result]
 StampedT = TypeVar("StampedT", Token, Policy, AuthMethod, BindingRule, Host)
@@ -85,13 +88,36 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
 
 
 def _changed(state: CAState, command: _Write, index: Index) -> Refused | _Changed:
-    if isinstance(command, SetHost) and state.level >= HOST_KEYS_LEVEL:  # the leader may have decided before a deletion
-        conflict = key_conflict(state, command.host.credential, command.host.services)
-        if conflict:
-            return Refused(Reason.STALE_INDEX, conflict)
+    if isinstance(command, SetHost) and state.level >= HOST_KEYS_LEVEL:
+        refusal = _refuse_key(state, command) or _refuse_login_change(state.acl, command)
+        if refusal is not None:
+            return refusal
+        acl, subject = _with_host(state.acl, command, index)
+        return (acl if command.token else with_host_services(acl, [command.host], index)), subject
     if isinstance(command, LoginCommand):
         return _refuse_login_change(state.acl, command) or _with_login_change(state.acl, command, index)
     return _refuse_token_change(state, command) or _with_token_change(state.acl, command, index)
+
+
+def _refuse_key(state: CAState, command: SetHost) -> Refused | None:
+    """Check the key of a join again: the leader may have decided before a deletion, or before the same join."""
+    host, owner = command.host, state.acl.hosts.get(command.host.credential)
+    if owner is not None and owner.id == host.id:
+        return None if command.former == host.credential else Refused(Reason.STALE_INDEX, "the host has joined")
+    conflict = key_conflict(state, host.credential, host.services)
+    return Refused(Reason.STALE_INDEX, conflict) if conflict else None
+
+
+def with_host_services(acl: ACLState, hosts: Iterable[Host], index: int) -> ACLState:
+    """Return ``acl`` in which the tokens of these hosts have the services of their host."""
+    new, gone = [], []
+    for host in hosts:
+        identities = tuple(map(ServiceIdentity, host.services))
+        for token in acl.tokens_in(acl.group(HOST_METHOD, host.id)):
+            if token.service_identities != identities:
+                new.append(replace(token, service_identities=identities, modify_index=index))
+                gone.append(token)
+    return with_tokens(acl, new, gone) if new else acl
 
 
 def _deleted_host(acl: ACLState, command: _Write) -> Host | None:
@@ -107,7 +133,7 @@ def with_only_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
     former, new = dict(acl.hosts.items()), []
     for key, host in hosts.items():
         if (known := former.get(key)) is host or (known and _INDEXED(known) == _INDEXED(host)):
-            del former[key]  # a proof changes nothing in the indexes
+            del former[key]
         else:
             new.append(host)
     left = reindexed(replace(acl, hosts=hosts), new, gone=list(former.values()))
@@ -317,7 +343,13 @@ def _with_host(acl: ACLState, command: SetHost, index: Index) -> _Changed:
     other = acl.hosts.get(host.credential)
     if other is not None and other.id != host.id:  # the same key joins again
         acl = with_tokens(acl, gone=acl.tokens_in(acl.group(HOST_METHOD, other.id)))
-    acl = with_hosts(acl, [_stamped(host, known, index)], [each for each in {known, other} if each is not None])
+    if known is None or known.uses is UNSET:
+        new = [_stamped(host, known, index)]
+    elif known.id == host.id:
+        new = [_stamped(replace(host, uses=known.uses), known, index)]
+    else:  # a use leaves the index of the join token as it is, so that simultaneous joins do not refuse each other
+        new = [_stamped(host, None, index), *([replace(known, uses=known.uses - 1)] if known.uses > 1 else ())]
+    acl = with_hosts(acl, new, [each for each in {known, other} if each is not None])
     return (acl, host.id) if token is None else (_with_token(acl, token, index), token.accessor_id)
 
 

@@ -7,12 +7,13 @@ unknown holder. So a lost receipt, whatever the cause, never makes a service cou
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from msgspec import Struct, field
 
 from caserver.state.acl import ANONYMOUS_ID, Token
-from caserver.state.hosts import host_title
+from caserver.state.contacts import is_shared, machines, successors
+from caserver.state.hosts import NAMES_LEVEL, host_title
 from caserver.state.ledger import BACKDATED, hour_is_over
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import HOUR, CAState, Index, LeafBatch, RootID
@@ -20,6 +21,7 @@ from caserver.state.removals import removals_of
 from caserver.state.value import Value
 
 _AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
+_NAMED_MAX = 3  # hosts in a reason
 
 
 class Receipt(Value, frozen=True, array_like=True, gc=False):
@@ -43,12 +45,12 @@ class Receipt(Value, frozen=True, array_like=True, gc=False):
         return LeafBatch(RootID(self.root_id), *times, (self.service,), (self.serial,), Index(self.index), BACKDATED)
 
 
-def holder_of(token: Token | None, address: str) -> str:
-    """Name a caller. The name outlasts a new login, and the address tells machines apart that share a token."""
+def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL) -> str:
+    """Name a caller. The name outlasts a new login, and the address tells machines apart that share a token or key."""
     if token is None or token.accessor_id == ANONYMOUS_ID:
         return f"address {address}"
     if token.auth_method == HOST_METHOD:
-        return f"host {token.subject}"
+        return f"host {token.subject} at {address}" if level >= NAMES_LEVEL else f"host {token.subject}"
     if token.auth_method:
         return f"login {token.auth_method}/{token.subject} at {address}"
     return f"token {token.accessor_id} at {address}"
@@ -62,6 +64,9 @@ class Census(Struct):
     unknown: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # root ID -> a leaf of unknown holders
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
     unlisted: dict[str, str] = field(default_factory=dict)  # root ID -> why the ledger may lack leaves under it
+    clones: dict[tuple[str, str], str] = field(
+        default_factory=dict
+    )  # service, root ID -> the host that makes it unknown
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
@@ -70,7 +75,11 @@ class Census(Struct):
     def doubt(self, root_ids: Collection[str] = ()) -> str:
         """Return why further holders may depend on these roots, by default on any; empty if all are known."""
         reasons = sorted({why for root_id, why in self.unlisted.items() if not root_ids or root_id in root_ids})
-        if any(not root_ids or leaves.keys() & root_ids for leaves in self.unknown.values()):
+        unknown = ((service, root_id) for service, leaves in self.unknown.items() for root_id in leaves)
+        causes = {self.clones.get(each, "") for each in unknown if not root_ids or each[1] in root_ids}
+        if hosts := sorted(causes - {""}):
+            reasons.append(f"several machines at one address use the key of host {', '.join(hosts[:_NAMED_MAX])}")
+        if "" in causes:
             reasons.append(
                 "some leaves have no record of their holders, as after a server failure or at cluster level 1"
             )
@@ -95,8 +104,9 @@ class Census(Struct):
         accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         latest = dict[tuple[str, str], Receipt]()
         arrived = dict[tuple[str, str], float]()  # first receipt under the active root
+        renamed = successors(state.acl)
         for done, each in enumerate(receipts, 1):
-            key = each.service, each.holder
+            key = each.service, self._holder(state, each, renamed, active, now)
             if not each.cache or (not each.holder and each.cache in heard):
                 accounted[each.index, each.service] += 1
             if each.holder and each.at >= latest.get(key, each).at:
@@ -111,7 +121,7 @@ class Census(Struct):
                 self.moved_at[each.service] = max(int(arrived[key]), self.moved_at.get(each.service, 0))
             elif each.not_after > now:
                 found = self.deleted if _is_deleted(state, each, deleted_tokens) else self.behind
-                found.setdefault(each.service, {})[_named(state, each.holder)] = each.batch
+                found.setdefault(each.service, {})[_named(state, key[1])] = each.batch
             if done % _AT_ONCE == 0:
                 yield
         yield from self._compare(state, accounted, active.union(complete), now)
@@ -120,6 +130,21 @@ class Census(Struct):
             for root in state.roots
             if not root.active and root.create_index <= state.restored_index and now < restored_at + root.leaf_ttl_max
         }
+
+    def _holder(
+        self, state: CAState, receipt: Receipt, renamed: Mapping[str, str], active: Collection[str], now: int
+    ) -> str:
+        """Return the holder of a receipt. A host may change its address, so that counts only if its key is shared."""
+        kind, name = _caller(receipt.holder)
+        if kind != "host":
+            return receipt.holder
+        if (host := state.acl.host(name)) is None or not is_shared(host):
+            return f"host {renamed.get(name, name)}"
+        addresses = [each.address for each in machines(host)]
+        if len(set(addresses)) < len(addresses) and receipt.root_id not in active and receipt.not_after > now:
+            self.unknown.setdefault(receipt.service, {})[receipt.root_id] = receipt.batch
+            self.clones[receipt.service, receipt.root_id] = host_title(host)
+        return receipt.holder
 
     def _compare(
         self, state: CAState, accounted: Counter[tuple[int, str]], skipped: set[str], now: int
@@ -157,4 +182,4 @@ def _is_deleted(state: CAState, receipt: Receipt, deleted_tokens: Collection[str
 
 def _named(state: CAState, holder: str) -> str:
     kind, name = _caller(holder)
-    return f"host {host_title(host)}" if kind == "host" and (host := state.acl.host(name)) else holder
+    return holder.replace(name, host_title(host), 1) if kind == "host" and (host := state.acl.host(name)) else holder

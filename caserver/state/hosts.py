@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 
+from msgspec.structs import replace
+
 from caserver.errors import Conflict, InvalidRequest, NotFound
-from caserver.state.acl import ACLState
+from caserver.state.acl import ACLState, new_id
 from caserver.state.login import Host
 from caserver.text.quoting import printable
 
@@ -43,6 +46,13 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
             f'a host or join token has the name "{name}" already; choose another name, '
             f"or first run: caserver acl host delete -id={others[0]}"
         )
+
+
+def member_of(join_token: Host, credential: bytes, now: int) -> Host:
+    """Return the host that a key becomes with a join token for several hosts. The same key always gets the same ID."""
+    host_id = new_id(hashlib.sha256(join_token.id.encode() + credential).digest()[:16])
+    host = Host(host_id, join_token.description, join_token.services, credential, now, None, joined_with=join_token.id)
+    return replace(host, name=f"{join_token.name}-{host_id.partition('-')[0]}") if join_token.name else host
 
 
 def host_title(host: Host) -> str:

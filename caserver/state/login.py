@@ -72,6 +72,18 @@ class BindingRule(Value, frozen=True):
     modify_index: int = 0
 
 
+class Contact(Value, frozen=True, array_like=True, gc=False):
+    """The proofs that one machine has sent for a host. Only the address is not the machine's own claim."""
+
+    address: str
+    label: str  # its host name; like the next three, empty for agents of former releases
+    release: str
+    disk: str  # stays after a restart; differs for a copy of the key in another directory or system
+    boot: str  # changes at each start of the system
+    first_at: int
+    at: int  # of the latest proof
+
+
 class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     """A host that may get tokens for its services, or may join with its join token until then."""
 
@@ -84,7 +96,11 @@ class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     proved_at: int = 0  # time of the latest accepted proof; the next one must be later
     create_index: int = 0
     modify_index: int = 0
-    name: str | UnsetType = UNSET  # given by an operator; level 3
+    name: str | UnsetType = UNSET  # given by an operator; level 3, as are the following
+    uses: int | UnsetType = UNSET  # hosts that a join token for several can still admit
+    joined_with: str | UnsetType = UNSET  # ID of such a join token
+    follows: tuple[bytes, int] | UnsetType = UNSET  # credential and last proof of the host that its machine was before
+    contacts: tuple[Contact, ...] | UnsetType = UNSET  # the latest first
 
     def __repr__(self) -> str:  # without the hash of the secret
         return f"Host({self.id!r}, services={self.services!r}, expires_at={self.expires_at!r})"

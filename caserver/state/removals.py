@@ -196,14 +196,15 @@ def predates_removal(snapshot: CAState, state: CAState) -> bool:
 def restored_hosts(state: CAState, snapshot: CAState) -> Map[bytes, Host]:
     """Return the hosts of the snapshot, without deleted ones and used join tokens.
 
-    A host that the cluster has too stays as it is. So it stays joined, and its earlier proofs stay used.
+    A host that the cluster has too stays as it is. So it stays joined, and its earlier proofs stay used. Only the cluster
+    knows the uses that a join token for several hosts has left, so that of a snapshot never returns.
     """
     removals, is_same_ca = removals_of(state), state.cluster_id == snapshot.cluster_id
     joined = {each.id: each for each in state.acl.hosts.values() if is_same_ca and each.expires_at is None}
     deleted, found = removals_of(snapshot).hosts, {}
     for host in snapshot.acl.hosts.values():
         present = joined.get(host.id) or (state.acl.hosts.get(host.credential) if is_same_ca else None)
-        is_used = host.expires_at is not None and host.id in removals.used_join_tokens
+        is_used = host.expires_at is not None and (host.id in removals.used_join_tokens or host.uses is not UNSET)
         is_forgotten = is_same_ca and host.created_at < removals.hosts_since
         if present is not None and present.id not in deleted:
             found[present.credential] = present

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.state.acl_apply import with_only_hosts
+from caserver.state.acl_apply import with_host_services, with_only_hosts
 from caserver.state.codec import with_lines
 from caserver.state.commands import (
     Applied,
@@ -27,6 +27,7 @@ from caserver.state.commands import (
     Result,
 )
 from caserver.state.given_roots import spent_certificates
+from caserver.state.hosts import NAMES_LEVEL
 from caserver.state.lifecycle import is_idle
 from caserver.state.model import (
     BarredRoot,
@@ -148,7 +149,10 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
     keeps_ca = is_revoking or predates_removal(snapshot, state) or predates_intermediate(snapshot, state)
     kept = _with_present_ca(state, snapshot) if keeps_ca else snapshot
     kept = replace(kept, pending_key=_pending_key(state, snapshot, kept), acl=without_revoked_tokens(kept.acl, state))
-    restored = _replaced(state, replace(kept, acl=with_only_hosts(kept.acl, restored_hosts(state, snapshot))), now)
+    acl = with_only_hosts(kept.acl, restored_hosts(state, snapshot))
+    if state.level >= NAMES_LEVEL:  # the tokens of the snapshot may have services that their host has lost since
+        acl = with_host_services(acl, acl.hosts.values(), kept.acl.index)
+    restored = _replaced(state, replace(kept, acl=acl), now)
     return with_removals(restored, merged_removals(state, snapshot, restored, now))
 
 

@@ -81,7 +81,7 @@ def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
     for host in acl.hosts.values():
         if host.expires_at is None or host.expires_at > now:
             kind: Kind = "host" if host.expires_at is None else "join token"
-            described = f"{host.description} ({', '.join(host.services)})".lstrip()
+            described = f"{host.name or host.description} ({', '.join(host.services)})".lstrip()
             yield ("host", host.id), _Item(kind, host.id, described, kind)
 
 

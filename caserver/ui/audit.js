@@ -12,7 +12,7 @@ const WORDS = new Map(Object.entries({
   'Set aclmode': 'Set ACL mode',
   'Change aclmode': 'Set ACL mode',
   Initialize: 'Initialize CA',
-  'Set host': 'Create join token',
+  'Set host': 'Set host or join token',
   'Prune roots': 'Remove old roots',
   'Raise level': 'Raise cluster level',
   Reseal: 'Seal with the new cluster secret',

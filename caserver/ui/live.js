@@ -100,7 +100,7 @@ async function followStatus(signal) {
     if (answer?.status === REFUSED) return; // and so would be the other parts
     if (answer?.ok) {
       const { Leader, Indexes } = answer.data;
-      if (Leader !== known.Leader) load('ready', 'health', 'upgrade');
+      if (Leader !== known.Leader) load('ready', 'health', 'upgrade', 'hosts');
       if (Indexes.Roots !== known.Indexes.Roots) load('ready', 'health', 'roots', 'forecast', 'configuration', 'audit');
       if (Indexes.Leaves !== known.Indexes.Leaves || known.Rotation || answer.data.Rotation) load('leaves'); // holders have no index
       known = answer.data;
@@ -114,7 +114,7 @@ async function followPulse(signal) {
   while (!signal.aborted) {
     await pause(PULSE, signal);
     await isVisible();
-    load('ready', ...(seen.status?.data ? ['health', 'upgrade', 'audit'] : ['roots']));
+    load('ready', ...(seen.status?.data ? ['health', 'upgrade', 'audit', 'hosts'] : ['roots']));
     if (seen.status?.data?.Leader) load('forecast'); // it depends on the time and on the provider, too
   }
 }

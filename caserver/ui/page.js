@@ -5,6 +5,7 @@
 import { drawAudit } from './audit.js';
 import { drawConfiguration, startConfiguration } from './configuration.js';
 import { $, fill, h, patch } from './dom.js';
+import { drawHosts, startHosts } from './hosts.js';
 import { contact, follow, needsLogin, seen } from './live.js';
 import { drawLogin, startLogin } from './login.js';
 import { drawRoots } from './roots.js';
@@ -31,6 +32,7 @@ function draw() {
   drawHead();
   drawLogin();
   drawRotation();
+  drawHosts();
   for (const [id, [part, drawSection]] of Object.entries(SECTIONS)) {
     $(id).hidden = part !== 'roots' && needsLogin();
     if (seen[part]?.data) drawSection();
@@ -71,6 +73,7 @@ function drawSoon() {
 
 startLogin();
 startServices();
+startHosts();
 startConfiguration();
 follow(drawSoon);
 setInterval(drawSoon, MINUTE / 6); // relative times

@@ -45,12 +45,16 @@ class _Joined(Struct, frozen=True):
     hosts: tuple[str, ...]  # of all join strings that were applied
     fixed: bool = False  # the join string allows no other servers
     inherited: tuple[str, ...] = ()  # as in ``Access``
+    ids: dict[str, str] = {}  # item of ``hosts`` -> the ID that this host got, if the join string was for several
 
     def __post_init__(self) -> None:
         if not (self.servers and self.hosts):
             raise ValueError("a list is empty")
         for each in self.authorities:
             fingerprint(each)  # ValueError if it is damaged
+
+    def id_at(self, place: int) -> str:
+        return self.ids.get(self.hosts[place], self.hosts[place])
 
 
 def has_joined(state_dir: Path) -> bool:
@@ -95,7 +99,9 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
         with _locked(state_dir):
             before = _read(state_dir, repair=True)  # another process may have joined meanwhile
             hosts = (*(each for each in (before.hosts if before else ()) if each != given.host), given.host)
-            _write(state_dir, _Joined(addresses, pems, found, hosts, given.fixed, inherited), key)
+            own, ids = answer.headers.get("X-Caserver-Host", given.host), before.ids if before else {}
+            ids = ids if own.startswith(given.host) else ids | {given.host: own}
+            _write(state_dir, _Joined(addresses, pems, found, hosts, given.fixed, inherited, ids), key)
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
     return answer
@@ -104,13 +110,13 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
 def host_id(state_dir: Path) -> str | None:
     """Return the ID of this host; None if it has not joined."""
     joined = _read(state_dir)
-    return joined.hosts[-1] if joined else None
+    return joined.id_at(-1) if joined else None
 
 
 def former_host(state_dir: Path) -> str:
     """Return what to tell the operator after a join; empty after the first one."""
     joined = _read(state_dir)
-    return former_host_hint(joined.hosts[-2]) if joined and len(joined.hosts) > 1 else ""
+    return former_host_hint(joined.id_at(-2)) if joined and len(joined.hosts) > 1 else ""
 
 
 def joined_access(access: Access, state_dir: Path) -> Access:

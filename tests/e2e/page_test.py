@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -12,8 +14,11 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Route, expect
 
+from caserver.client import Client, ClientSettings
 from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.pki.host_proof import make_proof
 from tests.testkit.builders.company import Company
+from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 from tests.testkit.programs.browser import CHROMIUM, running_browser
 
@@ -195,8 +200,23 @@ def test_changes_of_access_control_have_the_words_of_the_manual(tmp_path: Path, 
             expect(actions.first).to_be_visible()
             shown = set(actions.all_inner_texts())
 
-    assert {"Bootstrap ACLs", "Create join token", "Set token", "Initialize ACLs"} <= shown
+    assert {"Bootstrap ACLs", "Set host or join token", "Set token", "Initialize ACLs"} <= shown
     assert [each for each in shown if "acl" in each.replace("ACL", "").lower()] == []
+
+
+def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: Browser) -> None:
+    node, key = cluster.nodes[1], private_key("ec-256")
+    made = node.put("/v1/acl/join-token", {"Services": ["web"], "HostName": "web-1"}, token=MANAGEMENT).json()
+    proof = make_proof(key, int(time.time()), {"label": "<b>ca1</b>", "release": "9.9"})
+    body = json.dumps({"Proof": proof, "JoinToken": made["JoinToken"]}).encode()
+    Client(ClientSettings(address=node.url)).call("POST", "/v1/acl/join", body=body)
+
+    with opened(browser, node) as page:
+        hosts = page.get_by_role("region", name="Hosts")
+        expect(hosts.get_by_role("rowheader")).to_have_text("web-1 calls itself <b>ca1</b>")
+        expect(hosts.get_by_role("cell")).to_have_text([re.compile("^127"), "web", "9.9", re.compile("ago$")])
+        hosts.get_by_role("searchbox").fill("db")
+        expect(hosts).to_contain_text("No host matches")
 
 
 def test_the_rotation_period_is_shown_only_while_it_has_an_effect(tmp_path: Path, browser: Browser) -> None:

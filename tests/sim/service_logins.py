@@ -1,6 +1,6 @@
 """Clients that log in with JWTs, and hosts that join, while the cluster fails.
 
-A join token admits one key only. Tokens of a deleted auth method or host get no leaf, which ``service_tokens`` checks.
+A join token admits only its number of keys. Tokens of a deleted auth method or host get no leaf, which ``service_tokens`` checks.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from caserver.operations.login import (
     PutAuthMethod,
     RemoveAuthMethod,
     RemoveHost,
+    UpdateHost,
 )
 from caserver.pki.host_proof import make_proof
 from caserver.state.acl import new_id
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from tests.sim.service_tokens import TokenClients
 
 KEYS = ("own", "shared")  # a key for one join token, or the same for all, as in former releases
+USES = 2
 CONFIG = JWTConfig(
     bound_audiences=(jwts.AUDIENCE,), bound_issuer=jwts.ISSUER, jwt_validation_pub_keys=(jwts.public_pem(),)
 )
@@ -55,6 +57,7 @@ class LoginClients:
     tokens: TokenClients
     methods: list[Grant] = field(default_factory=list)
     join_tokens: list[JoinToken] = field(default_factory=list)
+    groups: dict[str, set[str]] = field(default_factory=dict)  # secret of a join token for several -> its hosts
 
     @property
     def kinds(self) -> tuple[tuple[Callable[[Life], Awaitable[None]], int], ...]:
@@ -65,7 +68,9 @@ class LoginClients:
             (self.delete_method, 1),
             (self.make_join_token, 2),
             (self.join, 5),
+            (self.update_host, 1),
             (self.delete_host, 1),
+            (self.join_group, 3),
         )
 
     def _id(self) -> str:
@@ -121,6 +126,28 @@ class LoginClients:
             used.keys.add(name)
         if len(used.keys) > 1:
             self.tokens.clients.setting.witness.fail(f"two keys joined with the join token of {used.host.service}")
+
+    async def join_group(self, life: Life) -> None:
+        """Join with a new key and a join token for several hosts, which not even a restore refills."""
+        chance = self.tokens.clients.chance
+        if not self.groups or chance.random() < 0.15:
+            secret = self._id()
+            await self.tokens.write(life, CreateJoinToken(self._id(), Secret(secret), ("group",), "", 86400, uses=USES))
+            self.groups[secret] = set()
+        secret, key = next(reversed(self.groups)), ec.derive_private_key(chance.randrange(2, 2**64), ec.SECP256R1())
+        proof = Secret(make_proof(key, int(life.node.clock.now().timestamp())))
+        answer = await self.tokens.write(life, Join(proof, Secret(secret), self._id(), Secret(self._id())))
+        self.groups[secret].add(answer.token.subject)
+        if len(self.groups[secret]) > USES:
+            self.tokens.clients.setting.witness.fail(f"a join token for {USES} hosts has admitted more")
+
+    async def update_host(self, life: Life) -> None:
+        """Rename a host, and give it a second service or take that away."""
+        if self.join_tokens:
+            chance = self.tokens.clients.chance
+            host = chance.choice(self.join_tokens).host
+            services = (host.service, "second")[: chance.choice((1, 2))]
+            await self.tokens.write(life, UpdateHost(host.id, services, f"host-{chance.randrange(9)}", None))
 
     async def delete_host(self, life: Life) -> None:
         """Delete a host, which ends all its tokens."""

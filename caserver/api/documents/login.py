@@ -1,9 +1,8 @@
-"""JSON bodies and answers of auth methods, binding rules, hosts and logins."""
+"""JSON bodies and answers of auth methods, binding rules and logins."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime
 from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
@@ -11,9 +10,9 @@ from msgspec.structs import replace
 
 from caserver.acl.auth_methods import ONLY_JWT, public_part
 from caserver.api.documents.acl import duration_seconds
-from caserver.api.documents.ca import UUID, Count, Document, Duration, decode, instant
+from caserver.api.documents.ca import UUID, Count, Document, Duration, decode
 from caserver.errors import InvalidRequest
-from caserver.state.login import AuthMethod, BindingRule, Host, JWTConfig
+from caserver.state.login import AuthMethod, BindingRule, JWTConfig
 from caserver.text.fields import format_go_duration
 
 LIFETIME = 3600  # seconds; of tokens without MaxTokenTTL, and of join tokens without TTL
@@ -116,54 +115,6 @@ class LoginRequest(Document, frozen=True):
     auth_method: str = ""
     bearer_token: Annotated[str, Meta(description="JWT")] = ""
     meta: Annotated[Mapping[str, str], Meta(description="For the description of the token.")] = {}
-
-
-class JoinTokenRequest(Document, frozen=True):
-    """Creates a join token."""
-
-    services: tuple[str, ...] = ()
-    description: str = ""
-    ttl: Annotated[
-        Duration | float, Meta(description="Time in which the host must join: 1m to 24h, by default 1h.")
-    ] = 0
-    host_name: Annotated[str | UnsetType, Meta(description="Name of the host: letters, digits, '.', '-' and '_'.")] = (
-        UNSET
-    )
-
-
-class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
-    """Host that gets tokens for its services."""
-
-    id: UUID
-    name: Annotated[str, Meta(description="Given by an operator.")] = ""
-    join_token: Annotated[str, Meta(description="Shown once, when it is created.")] = ""
-    join: Annotated[str, Meta(description="The same with the servers and their CAs, if they serve HTTPS.")] = ""
-    description: str
-    services: tuple[str, ...]
-    joined: bool
-    expiration_time: Annotated[datetime | None, Meta(description="Until then the host must join.")] = None
-    create_time: datetime
-    last_proof_time: Annotated[datetime | None, Meta(description="When the host last renewed its token.")] = None
-    create_index: Count
-    modify_index: Count
-
-    @classmethod
-    def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:
-        """Build the document."""
-        return cls(
-            id=host.id,
-            name=host.name or "",
-            join_token=join_token,
-            join=join,
-            description=host.description,
-            services=host.services,
-            joined=host.expires_at is None,
-            expiration_time=None if host.expires_at is None else instant(host.expires_at),
-            create_time=instant(host.created_at),
-            last_proof_time=instant(host.proved_at) if host.proved_at else None,
-            create_index=host.create_index,
-            modify_index=host.modify_index,
-        )
 
 
 class JoinRequest(Document, frozen=True):

@@ -1,11 +1,10 @@
-"""Handlers of logins: auth methods, binding rules and hosts, and the tokens that they give. The leader decides all of it."""
+"""Handlers of logins: auth methods and binding rules, and the tokens that they give. The leader decides all of it."""
 
 from __future__ import annotations
 
 import re
 from http import HTTPStatus
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
@@ -13,35 +12,25 @@ from caserver.api.documents.ca import decode
 from caserver.api.documents.login import (
     AuthMethodAnswer,
     BindingRuleAnswer,
-    HostAnswer,
     JoinRequest,
-    JoinTokenRequest,
     LoginRequest,
     decode_auth_method,
     decode_binding_rule,
-    seconds,
 )
 from caserver.api.freshness import reached
-from caserver.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed, written_token
-from caserver.api.handlers.connect_ca import https_servers
-from caserver.client.join_string import JoinString
+from caserver.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
 from caserver.errors import InvalidRequest
 from caserver.operations.login import (
     CreateBindingRule,
-    CreateJoinToken,
     Join,
     LogIn,
     LogOut,
     PutAuthMethod,
     RemoveAuthMethod,
     RemoveBindingRule,
-    RemoveHost,
     UpdateBindingRule,
 )
 from caserver.state.acl import new_id
-from caserver.state.hosts import NAMES_LEVEL
-from caserver.state.levels import require_level
-from caserver.state.login import Host
 from caserver.text.fields import Secret
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -158,42 +147,3 @@ async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule |
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.rule.modify_index)
     return json_reply(node, call, BindingRuleAnswer.of(answer.rule))
-
-
-# Hosts ----------------------------------------------------------------------------------------------------------------
-
-
-async def create_join_token(node: NodeView, call: Call) -> Reply:
-    """Create a token with which one host can join. Only this answer shows it."""
-    heading = "Bad request: join token decoding failed: "
-    given = decode(call.text, JoinTokenRequest, heading)
-    host_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
-    if given.host_name is not UNSET:
-        require_level(node.log.state, node.log.leadership, NAMES_LEVEL, "HostName")
-    lifetime = seconds(given.ttl, heading)
-    request = CreateJoinToken(host_id, secret, given.services, given.description, lifetime, given.host_name)
-    answer = await node.leader.execute(call.caller(node), request)
-    await reached(node, answer.host.modify_index)
-    return json_reply(
-        node, call, HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
-    )
-
-
-def _join(node: NodeView, host: Host, secret: Secret) -> str:
-    config = node.settings()
-    if not (servers := https_servers(node)):
-        return ""
-    known = node.https_ca.fingerprints if config.auto_tls else ()
-    return JoinString(servers, known, host.services, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
-
-
-async def list_hosts(node: NodeView, call: Call) -> Reply:
-    """Return the hosts, and the join tokens that were not used yet."""
-    acl = await read_acls(node, call)
-    hosts = sorted(acl.hosts.values(), key=lambda each: each.id)
-    return await list_reply(node, call, map(HostAnswer.of, hosts), acl)
-
-
-async def delete_host(node: NodeView, call: Call) -> Reply:
-    """Delete a host with its tokens, or an unused join token."""
-    return await removed(node, call, RemoveHost(id_of(call.tail, "host ID")))

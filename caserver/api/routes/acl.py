@@ -8,17 +8,16 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import ACL_READ, MANAGEMENT, Permission
 from caserver.api.documents.acl import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
+from caserver.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
 from caserver.api.documents.login import (
     AuthMethodAnswer,
     AuthMethodChange,
     BindingRuleAnswer,
     BindingRuleChange,
-    HostAnswer,
     JoinRequest,
-    JoinTokenRequest,
     LoginRequest,
 )
-from caserver.api.handlers import acl, login
+from caserver.api.handlers import acl, hosts, login
 from caserver.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Handler, Parameter, Route, needs
 from caserver.operations.acl import (
     ChangeACLMode,
@@ -38,6 +37,7 @@ from caserver.operations.login import (
     RemoveBindingRule,
     RemoveHost,
     UpdateBindingRule,
+    UpdateHost,
 )
 from caserver.operations.request import Request
 
@@ -113,9 +113,17 @@ _WHILE_ENABLED = (
     _put("/v1/acl/binding-rule/{id}", login.put_binding_rule, UpdateBindingRule, BindingRuleChange, BindingRuleAnswer),
     _delete("/v1/acl/binding-rule/{id}", login.delete_binding_rule, RemoveBindingRule),
     Route("POST", "/v1/acl/join", login.join, answer=TokenAnswer, takes=JoinRequest),
-    _put("/v1/acl/join-token", login.create_join_token, CreateJoinToken, JoinTokenRequest, HostAnswer),
-    _get("/v1/acl/hosts", login.list_hosts, ACL_READ, tuple[HostAnswer, ...]),
-    _delete("/v1/acl/host/{id}", login.delete_host, RemoveHost),
+    _put("/v1/acl/join-token", hosts.create_join_token, CreateJoinToken, JoinTokenRequest, HostAnswer),
+    _get("/v1/acl/hosts", hosts.list_hosts, ACL_READ, tuple[HostAnswer, ...]),
+    _get(
+        "/v1/acl/hosts/status",
+        hosts.get_hosts_status,
+        ACL_READ,
+        HostsStatus,
+        Parameter("search", "Only hosts with this text in name, ID, description, services, address or label."),
+    ),
+    _put("/v1/acl/host/{id}", hosts.put_host, UpdateHost, HostChange, HostAnswer),
+    _delete("/v1/acl/host/{id}", hosts.delete_host, RemoveHost),
 )
 ACL_ROUTES = (
     *(replace(each, protected=True) for each in _ALWAYS),

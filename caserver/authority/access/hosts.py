@@ -16,27 +16,30 @@ from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.acl.permissions import Caller
 from caserver.authority.access.acl_writes import ACLWrites
-from caserver.authority.access.limits import surplus
+from caserver.authority.access.limits import SIZE_NEAR, surplus
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
-from caserver.operations.login import CreateJoinToken, Join, RemoveHost
+from caserver.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
 from caserver.operations.request import Answer
 from caserver.operations.table import Handlers
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
 from caserver.state.acl import ACLState, ServiceIdentity, Token
 from caserver.state.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
-from caserver.state.hosts import check_name
+from caserver.state.contacts import CONTACTS_MAX, has_joined_again, with_contact
+from caserver.state.hosts import NAMES_LEVEL, check_name, find_host, member_of
 from caserver.state.log import Log, submit
-from caserver.state.login import HOST_METHOD, Host
+from caserver.state.login import HOST_METHOD, Contact, Host
 from caserver.state.model import CAState
 from caserver.state.removals import key_conflict
 from caserver.text.fields import format_go_duration
 
 TOKEN_LIFETIME = 3600  # seconds
 SERVICES_MAX = 100  # of one host
+USES_MAX = 10_000  # of one join token
+_GROUP_EXPIRES_MAX = 90 * 86400  # seconds; of a join token for several hosts, which stays in a launch template
 _NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file); then join again with the same token"
 
 
@@ -52,6 +55,7 @@ class Hosts:
         self.handlers: Handlers = {
             CreateJoinToken: partial(writes.manage, self._create_join_token),
             Join: self._join,
+            UpdateHost: partial(writes.manage, self._update),
             RemoveHost: partial(writes.manage, self._remove),
         }
 
@@ -61,8 +65,12 @@ class Hosts:
         check_description(request.description)
         if request.name is not UNSET:
             check_name(state.acl, request.name, request.host_id)
-        if not EXPIRES_MIN <= request.lifetime <= EXPIRES_MAX:
-            least, most = (format_go_duration(float(each)) for each in (EXPIRES_MIN, EXPIRES_MAX))
+        uses = 1 if request.uses is UNSET else request.uses
+        if not 1 <= uses <= USES_MAX:
+            raise InvalidRequest(f"Uses: {uses} is not valid; a join token admits 1 to {USES_MAX} hosts")
+        longest = EXPIRES_MAX if uses == 1 else _GROUP_EXPIRES_MAX
+        if not EXPIRES_MIN <= request.lifetime <= longest:
+            least, most = (format_go_duration(float(each)) for each in (EXPIRES_MIN, longest))
             raise InvalidRequest(f"TTL: a join token is valid for {least} to {most}")
         host = Host(
             id=request.host_id,
@@ -72,8 +80,22 @@ class Hosts:
             created_at=now,
             expires_at=now + request.lifetime,
             name=request.name,
+            uses=UNSET if uses == 1 else uses,
         )
         return SetHost(caller.request_id, now, host, b"", 0)
+
+    def _update(self, state: CAState, caller: Caller, request: UpdateHost) -> ACLCommand:
+        host = known = find_host(state.acl, request.host)
+        if request.services is not None:
+            _check_services(request.services)
+            host = replace(host, services=tuple(dict.fromkeys(request.services)))
+        if request.name is not None and request.name != known.name:
+            check_name(state.acl, request.name, host.id)
+            host = replace(host, name=request.name)
+        if request.description is not None:
+            check_description(request.description)
+            host = replace(host, description=request.description)
+        return SetHost(caller.request_id, self._writes.now, host, known.credential, known.modify_index)
 
     async def _join(self, caller: Caller, request: Join) -> Answer:
         answer = await self._writes.manage(self._token_of_proof, caller, request)
@@ -86,11 +108,15 @@ class Hosts:
     def _token_of_proof(self, state: CAState, caller: Caller, request: Join) -> ACLCommand:
         now = self._writes.now
         try:
-            credential, proved_at = checked_proof(request.proof.reveal(), now)
+            credential, proved_at, machine = checked_proof(request.proof.reveal(), now)
             former = self._former(state, caller, request, credential, proved_at)
         except NotVerified as exc:
             refusal = refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}")
             raise (PermissionDenied(f"{refusal.detail}: {exc}") if isinstance(exc, Untimely) else refusal) from None
+        host = former if former.uses is UNSET else member_of(former, credential, now)
+        host = replace(host, credential=credential, expires_at=None, proved_at=proved_at)
+        if state.level >= NAMES_LEVEL:
+            host = _with_machine(state, host, _address(caller), machine, is_join=former.expires_at is not None)
         token = Token(
             accessor_id=request.accessor_id,
             secret_hash=self._hasher.hash(state, request.secret),
@@ -101,9 +127,8 @@ class Hosts:
             created_at=now,
             expires_at=now + TOKEN_LIFETIME,
             auth_method=HOST_METHOD,
-            subject=former.id,
+            subject=host.id,
         )
-        host = replace(former, credential=credential, expires_at=None, proved_at=proved_at)
         return SetHost(caller.request_id, now, host, former.credential, former.modify_index, token)
 
     def _former(self, state: CAState, caller: Caller, request: Join, credential: bytes, proved_at: int) -> Host:
@@ -114,6 +139,8 @@ class Hosts:
         hosts, join_token, now = state.acl.hosts, request.join_token, self._writes.now
         known = hosts.get(credential)
         waiting = None if join_token is None else hosts.get(self._hasher.hash(state, join_token))
+        if known is not None and waiting is not None and known.joined_with == waiting.id:
+            waiting = None  # an agent sends its join token with each login
         if waiting is not None and waiting.expires_at is not None and waiting.expires_at > now:
             if not (conflict := key_conflict(state, credential, waiting.services)):
                 return waiting
@@ -132,6 +159,25 @@ class Hosts:
         if state.acl.host(request.host_id) is None:
             return Removed(state.index)
         return DeleteHost(caller.request_id, self._writes.now, request.host_id)
+
+
+def _with_machine(state: CAState, host: Host, address: str, machine: dict[str, str], *, is_join: bool) -> Host:
+    """Return the host with the contact of its latest proof."""
+    at = host.proved_at
+    contact = Contact(address, machine["label"], machine["release"], machine["disk"], machine["boot"], at, at)
+    with suppress(ValueError):  # not hexadecimal
+        former = state.acl.hosts.get(bytes.fromhex(machine["former"])) if is_join else None
+        if former is not None and has_joined_again(former, contact):
+            host = replace(host, follows=(former.credential, former.proved_at))
+    remember = max([TOKEN_LIFETIME, *(root.leaf_ttl_max for root in state.roots)])
+    most = CONTACTS_MAX if state.acl.lookup.size < SIZE_NEAR else 1
+    return replace(host, contacts=with_contact(host, contact, remember=remember, most=most))
+
+
+def _address(caller: Caller) -> str:
+    """Return the address of a caller without its port."""
+    remote = caller.source.partition(" ")[2]
+    return (remote.rpartition(":")[0] or remote).removeprefix("::ffff:")
 
 
 def _used_until(acl: ACLState, host: Host, now: int) -> int:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from caserver.errors import Conflict, InvalidRequest, RateLimited
 from caserver.state.acl import TOKENS_RESERVED, ACLState, Token, host_token_size, stored_size
 from caserver.state.commands import ACLCommand, SetAuthMethod, SetBindingRule, SetHost, SetPolicy, SetToken
-from caserver.state.login import HOST_METHOD
+from caserver.state.login import HOST_METHOD, Host
 from caserver.state.value import Value
 
 SIZE_MAX = 128 << 20  # bytes of hosts and tokens, as ``Lookup.size`` counts them
@@ -26,8 +26,8 @@ SUBJECT_TOKENS_MAX, SUBJECT_SIZE_MAX = 2000, 8 << 20  # of one subject of an aut
 def admitted(acl: ACLState, command: ACLCommand, pending: int) -> int:
     """Return the bytes that a command adds; Conflict or RateLimited beyond a limit. ``pending`` bytes are not applied yet."""
     match command:
-        case SetHost(host=host, token=None):
-            return _within(acl, stored_size(host) + TOKENS_RESERVED * host_token_size(host), pending)
+        case SetHost(host=host, token=token) if token is None or acl.host(host.id) is None:
+            return _within(acl, _with_reserved(host) - _with_reserved(acl.host(host.id)), pending)
         case SetHost(token=Token() as token):  # never refused: see ``surplus``
             return stored_size(token)
         case SetToken(token=token):
@@ -51,6 +51,10 @@ def surplus(acl: ACLState, host_id: str) -> Token | None:
 def size_problems(acl: ACLState) -> list[tuple[str, str]]:
     """Return code and reason of a problem if hosts and tokens are near their limit."""
     return [("TokensNearLimit", _usage(acl))] if acl.lookup.size >= SIZE_NEAR else []
+
+
+def _with_reserved(host: Host | None) -> int:
+    return 0 if host is None else stored_size(host) + TOKENS_RESERVED * host_token_size(host)
 
 
 def _usage(acl: ACLState) -> str:

@@ -105,8 +105,18 @@ def _check_cluster(api: API) -> list[Check]:
         *ca_health.check_expiry(forecast),
         *ca_health.check_secret(_keyring(api)),
         *check_service_names(_services(api)),
+        *_check_hosts(api),
         *ca_health.check_production(health, _settings(api)),
     ]
+
+
+def _check_hosts(api: API) -> list[Check]:
+    """Check the hosts; nothing without ACLs or acl:read, or on a server of a former release."""
+    from caserver.client.ca_health import check_hosts  # noqa: PLC0415 - as above
+
+    with contextlib.suppress(CommandFailed):
+        return check_hosts(api.get("", "/v1/acl/hosts/status", stale=""))
+    return []
 
 
 def _settings(api: API) -> Any:

@@ -167,6 +167,6 @@ def test_a_host_key_still_proves_its_host(sample, tmp_path):
     shutil.copy(sample.path / "host.key", tmp_path)
     proof = make_proof(read_key(tmp_path / "host.key").key, sample.facts["at"])
 
-    credential, _ = checked_proof(proof, now=sample.facts["at"])
+    credential, *_ = checked_proof(proof, now=sample.facts["at"])
 
     assert from_directory(sample).acl.hosts[credential].services == ("web",)

@@ -107,6 +107,7 @@ REQUESTS: list[Request[Any]] = [
     login.LogOut(),
     login.CreateJoinToken("h1", SECRET, ("web",), "", 60),
     login.Join(SECRET, None, "a1", SECRET),
+    login.UpdateHost("h1", ("web",), None, ""),
     login.RemoveHost("h1"),
 ]
 ANSWERS: list[Answer] = [

@@ -4,11 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.errors import InvalidRequest, NotFound
-from caserver.state.acl import ACLState, Token, with_hosts
+from caserver.state.acl import ACLState, ServiceIdentity, Token, with_hosts
+from caserver.state.codec import decode_state, encode_state
 from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
 from caserver.state.holders import Census, Receipt
-from caserver.state.hosts import find_host, host_title
-from caserver.state.login import Host
+from caserver.state.hosts import find_host, host_title, member_of
+from caserver.state.login import HOST_METHOD, Host
 from caserver.state.restore_apply import restored_state
 from tests.testkit.builders.states import DAY, NOW, applied, rotated
 from tests.unit.state.removals_test import A, B, at_level_3
@@ -59,6 +60,43 @@ def test_a_host_that_only_a_restore_has_lost_is_behind():
     state = applied(rotated_with(host("a1"), host("b2")), DeleteHost("delete", NOW, "b2"))
 
     assert census(restored_state(state, rotated_with(), NOW), "host a1", "host b2") == [["host a1"], ["host b2"]]
+
+
+def joined(state, key):
+    group = state.acl.host("group")
+    return applied(state, SetHost(key, NOW, member_of(group, key.encode(), NOW), b"group", group.modify_index))
+
+
+def test_a_restore_never_refills_a_join_token():
+    full = rotated_with(host("group", uses=2, expires_at=NOW + DAY))
+    half = joined(full, "one")
+
+    assert restored_state(half, full, NOW).acl.host("group").uses == 1
+    for state in (joined(half, "two"), rotated_with(), restored_state(half, rotated_with(), NOW)):
+        assert restored_state(state, full, NOW).acl.host("group") is None
+
+
+def test_an_update_that_was_decided_before_a_join_does_not_refill_a_join_token():
+    full = rotated_with(host("group", uses=3, expires_at=NOW + DAY))
+    group = full.acl.host("group")
+
+    state = applied(
+        joined(full, "one"), SetHost("update", NOW, replace(group, name="web"), b"group", group.modify_index)
+    )
+
+    assert (state.acl.host("group").name, state.acl.host("group").uses) == ("web", 2)
+
+
+def test_a_restore_gives_no_token_a_service_that_its_host_has_lost():
+    token = Token(
+        "t", b"t", "", (), (ServiceIdentity("web"),), True, NOW, NOW + DAY, auth_method=HOST_METHOD, subject="a1"
+    )
+    before = applied(rotated_with(), SetHost("join", NOW, host("a1"), b"", 0, token))
+    state = applied(before, SetHost("update", NOW, host("a1", services=("db",)), b"a1", before.index))
+
+    for each in (state, restored_state(state, before, NOW)):
+        assert each.acl.tokens["t"].service_identities == (ServiceIdentity("db"),)
+        assert each.acl.lookup == decode_state(b"".join(encode_state(each))).acl.lookup
 
 
 def test_a_deleted_token_is_not_behind_but_expired_tokens_and_logins_are():

@@ -254,6 +254,8 @@ async def test_the_client_joins_and_renews_its_token(world: World, tmp_path: Pat
     ("document", "text"),
     [
         ({}, "Services: name 1 to 100 services"),
+        ({"Services": ["web"], "Uses": 0}, "Uses: 0 is not valid"),
+        ({"Services": ["web"], "Uses": 2, "TTL": "2161h"}, "TTL: a join token is valid for 1m0s to 2160h0m0s"),
         ({"Services": ["Web"]}, 'Services: "Web" is not valid'),
         ({"Services": ["web"], "TTL": "1s"}, "TTL: a join token is valid for 1m0s to 24h0m0s"),
         ({"Services": ["web"], "TTL": "24h1s"}, "TTL: a join token is valid for 1m0s to 24h0m0s"),
@@ -286,3 +288,37 @@ async def test_a_host_keeps_the_name_of_its_join_token_and_no_other_gets_it(worl
 
     assert [each.status for each in answers] == [409, *[400] * 6]
     assert [(each["Name"], each["Joined"]) for each in await hosts(world)] == [("web-1", True)]
+
+
+async def test_a_join_token_admits_its_number_of_hosts_at_once(world: World) -> None:
+    group = await made(world, "web", HostName="web", Uses=6, TTL="720h")
+    keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(7)]
+    for later in range(3):  # an agent sends the token with each login
+        assert (await join(world, proof(world, later=later), group["JoinToken"])).status == 200
+    assert [each["Uses"] for each in await hosts(world) if not each["Joined"]] == [5]
+
+    answers = await asyncio.gather(*(join(world, proof(world, each), group["JoinToken"]) for each in keys))
+
+    assert sorted(each.status for each in answers) == [200] * 5 + [403] * 2
+    assert [each["Name"] == f"web-{each['ID'][:8]}" for each in await hosts(world)] == [True] * 6
+
+
+async def test_an_update_changes_the_token_that_a_host_has(world: World) -> None:
+    host = await made(world, "web", HostName="web-1")
+    token = json.loads((await join(world, proof(world), host["JoinToken"])).text)["SecretID"]
+    assert (await get(world, LEAF + "web", token)).status == 200
+    wrong = [("web", {"Services": ["db"]}), ("web-1", {"Services": []}), ("web-1", {"Name": ""})]
+    assert [(await put(world, f"/v1/acl/host/{name}", body)).status for name, body in wrong] == [404, 400, 400]
+
+    assert (await put(world, "/v1/acl/host/web-1", {"Services": ["db"]})).status == 200
+
+    for each in (token, json.loads((await join(world, proof(world, later=1))).text)["SecretID"]):
+        assert [(await get(world, LEAF + name, each)).status for name in ("web", "db")] == [403, 200]
+
+
+@pytest.mark.parametrize("machine", ["x", {"label": 1, "former": "?"}, {"label": "\u202e\x1b" * 500}])
+async def test_no_claim_about_the_machine_costs_a_login_or_much_space(world: World, machine: object) -> None:
+    shown = signed({"aud": "caserver/join", "iat": int(world.clock.now().timestamp()), "machine": machine}, KEY)
+
+    assert (await join(world, shown, (await made(world, "web"))["JoinToken"])).status == 200
+    assert (await hosts(world))[0]["Machines"][0]["Label"] in {"", "?" * 64}

@@ -125,6 +125,8 @@ LINES: dict[tuple[str, str], Line] = {
     ("POST", "/v1/acl/join"): Line("", body={"Unknown": 1}),
     ("PUT", "/v1/acl/join-token"): Line("acl:write", body={"Services": ["web"]}),
     ("GET", "/v1/acl/hosts"): Line("acl:read"),
+    ("GET", "/v1/acl/hosts/status"): Line("acl:read"),
+    ("PUT", "/v1/acl/host/"): Line("acl:write", f"/v1/acl/host/{UNUSED_ID}", {"Name": "x"}),
     ("DELETE", "/v1/acl/host/"): Line("acl:write", f"/v1/acl/host/{UNUSED_ID}"),
 }
 CALLS = [(route.method, route) for route in ROUTES]

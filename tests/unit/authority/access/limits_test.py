@@ -97,7 +97,7 @@ async def test_a_host_and_its_token_are_never_larger_than_they_are_counted(servi
     issued, old = await prove(leader, created), {"create_index": 10**12, "modify_index": 10**12}
 
     for each in (waiting, leader.log.state.acl.host(created.host_id)):
-        assert len(encode(replace(each, **old))) < stored_size(waiting)
+        assert len(encode(replace(each, **old))) < stored_size(replace(waiting, contacts=each.contacts))
     assert stored_size(replace(issued, **old)) <= host_token_size(waiting)
 
 

@@ -1,0 +1,113 @@
+"""Handlers of hosts and join tokens."""
+
+from __future__ import annotations
+
+from heapq import nsmallest
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caserver.api.call import Call, NodeView, Reply, json_reply
+from caserver.api.documents.ca import decode, instant
+from caserver.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
+from caserver.api.documents.login import seconds
+from caserver.api.freshness import reached
+from caserver.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
+from caserver.api.handlers.connect_ca import https_servers
+from caserver.client.join_string import JoinString
+from caserver.environment import epoch_seconds
+from caserver.operations.login import CreateJoinToken, RemoveHost, UpdateHost
+from caserver.state.acl import new_id
+from caserver.state.contacts import is_shared, is_silent, silence_doubt
+from caserver.state.hosts import NAMES_LEVEL
+from caserver.state.levels import require_level
+from caserver.state.login import Host
+from caserver.text.fields import Secret
+
+LISTED = 15  # hosts in the status
+_AT_ONCE = 2000  # hosts; a few milliseconds of work
+
+
+async def create_join_token(node: NodeView, call: Call) -> Reply:
+    """Create a token with which one host can join, or several. Only this answer shows it."""
+    heading = "Bad request: join token decoding failed: "
+    given = decode(call.text, JoinTokenRequest, heading)
+    host_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
+    name, uses, lifetime = given.host_name, UNSET if given.uses == 1 else given.uses, seconds(given.ttl, heading)
+    if name is not UNSET or uses is not UNSET:
+        require_level(node.log.state, node.log.leadership, NAMES_LEVEL, "Uses" if name is UNSET else "HostName")
+    request = CreateJoinToken(host_id, secret, given.services, given.description, lifetime, name, uses)
+    answer = await node.leader.execute(call.caller(node), request)
+    await reached(node, answer.host.modify_index)
+    document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
+    return json_reply(node, call, replace(document, server_names=_server_names(node)))
+
+
+def _join(node: NodeView, host: Host, secret: Secret) -> str:
+    config = node.settings()
+    if not (servers := https_servers(node)):
+        return ""
+    known = node.https_ca.fingerprints if config.auto_tls else ()
+    return JoinString(servers, known, host.services, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
+
+
+def _server_names(node: NodeView) -> tuple[str, ...]:
+    """Return the names in the certificate of this server, and those that the other servers always have in theirs."""
+    if not node.settings().auto_tls:
+        return ()
+    others = (text for name, each in node.log.leadership.addresses.items() for text in (name, each.host))
+    return tuple(dict.fromkeys((*node.settings().https_names(), *others)))
+
+
+async def list_hosts(node: NodeView, call: Call) -> Reply:
+    """Return the hosts, and the join tokens that were not used yet."""
+    acl = await read_acls(node, call)
+    hosts = sorted(acl.hosts.values(), key=lambda each: each.id)
+    return await list_reply(node, call, map(HostAnswer.of, hosts), acl)
+
+
+async def get_hosts_status(node: NodeView, call: Call) -> Reply:
+    """Return how many hosts are silent or share their key, and the first hosts."""
+    acl = await read_acls(node, call)
+    now, restored = epoch_seconds(node.clock), node.log.state.restored_index
+    search, found = call.options.flags.get("search", "").lower(), []
+    joined = shared = silent = missing = 0
+    for host in (each for each in acl.hosts.values() if each.expires_at is None):
+        has_clones, is_late = is_shared(host), is_silent(host, now)
+        joined, shared, silent = joined + 1, shared + has_clones, silent + is_late
+        missing += host.modify_index <= restored
+        if not search or search in _words(host):
+            found.append((not has_clones, not is_late, not host.name, host.name or "", host.id, host.credential))
+        if joined % _AT_ONCE == 0:
+            await node.clock.sleep(0)
+    document = HostsStatus(
+        time=instant(now),
+        joined=joined,
+        join_tokens=len(acl.hosts) - joined,
+        shared=shared,
+        silent=silent,
+        missing_since_restore=missing,
+        doubt=silence_doubt(acl, now) if silent else "",
+        matched=len(found),
+        hosts=tuple(HostAnswer.of(acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
+    )
+    return acl_reply(node, call, document, acl)
+
+
+def _words(host: Host) -> str:
+    machines = (f"{each.address} {each.label}" for each in host.contacts or ())
+    return " ".join((host.id, host.name or "", host.description, *host.services, *machines)).lower()
+
+
+async def put_host(node: NodeView, call: Call) -> Reply:
+    """Change the services, name or description of a host or join token. Its tokens follow at once."""
+    given = decode(call.text, HostChange, "Bad request: host decoding failed: ")
+    request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
+    await reached(node, answer.host.modify_index)
+    return json_reply(node, call, HostAnswer.of(answer.host))
+
+
+async def delete_host(node: NodeView, call: Call) -> Reply:
+    """Delete a host with its tokens, or an unused join token."""
+    return await removed(node, call, RemoveHost(id_of(call.tail, "host ID")))
