@@ -152,7 +152,9 @@ def check_production(health: Any, settings: Any) -> list[Check]:
 
 def check_hosts(status: Any) -> list[Check]:
     """Return warnings about silent hosts and copied keys; nothing if no host has joined."""
-    total, found = status["Joined"], []
+    if not (total := status.get("Joined")):
+        return []
+    found = []
     if status["Shared"]:
         shared = [each.get("Name", each["ID"]) for each in status["Hosts"] if len(each.get("Machines", ())) > 1]
         names = ", ".join(shared[:_HOSTS_NAMED]) + (", ..." if status["Shared"] > _HOSTS_NAMED else "")
@@ -164,5 +166,5 @@ def check_hosts(status: Any) -> list[Check]:
     if status["Silent"]:
         remedy = "check that they run and reach the servers; delete those that are gone: caserver acl host prune -h"
         found.append((f"{status['Silent']} of {total} have not logged in for an hour", remedy))
-    fine = [Check("hosts", f"{total} joined, none is silent")] if total else []
+    fine = [Check("hosts", f"{total} joined, none is silent")]
     return [Check("hosts", result, remedy, is_warning=True) for result, remedy in found] or fine

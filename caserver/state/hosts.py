@@ -55,6 +55,12 @@ def member_of(join_token: Host, credential: bytes, now: int) -> Host:
     return replace(host, name=f"{join_token.name}-{host_id.partition('-')[0]}") if join_token.name else host
 
 
+def open_join_token(acl: ACLState, host_id: str) -> Host | None:
+    """Return the join token that has admitted a host, if it can admit further ones."""
+    host = acl.host(host_id)
+    return acl.host(host.joined_with) if host is not None and host.joined_with else None
+
+
 def host_title(host: Host) -> str:
     """Return what messages call a host: its name, or its description and ID."""
     return host.name or (f"{printable(host.description)} ({host.id})" if host.description else host.id)

@@ -9,7 +9,7 @@ from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
 from caserver.state.acl import WRITE, ACLMode, Grant
 from caserver.state.holders import Census
-from caserver.state.hosts import find_host
+from caserver.state.hosts import find_host, host_title, open_join_token
 from caserver.state.lifecycle import is_replaceable, unexpired
 from caserver.state.model import CARoot, CAState, RootID, Stolen
 from caserver.state.removals import removals_of, withdrawn_ids
@@ -165,6 +165,9 @@ def other_ways(state: CAState, stolen: Stolen) -> list[str]:
     token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
     if stolen.kind == "service":
         return ["a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id"]
+    if stolen.kind == "host" and (join_token := open_join_token(state.acl, stolen.id)):
+        remedy = "create a new one for the group, and look for strangers among its hosts: caserver acl host list"
+        return [f"the join token {host_title(join_token)} ends, too, because the thief may have it; {remedy}"]
     if token is not None and token.auth_method:
         return [
             (

@@ -20,7 +20,7 @@ from caserver.operations.request import Request
 from caserver.state.acl import ACLState, ServiceIdentity, Token, new_id, with_hosts, with_tokens
 from caserver.state.collector import hide
 from caserver.state.commands import Initialize, RaiseLevel
-from caserver.state.login import HOST_METHOD, Host
+from caserver.state.login import HOST_METHOD, Contact, Host
 from caserver.state.machine import CAStateMachine
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
@@ -34,7 +34,9 @@ def with_fleet(acl: ACLState, size: int, now: int) -> ACLState:
     for number in range(size):
         key, service = hashlib.sha256(b"%d" % number).digest(), f"service-{number % 1000}"
         proved_at = now - number * 1800 // size
-        hosts.append(Host(new_id(key[:16]), f"node-{number}.example.com", (service,), key, now, None, proved_at, 1, 1))
+        name = f"node-{number}.example.com"
+        contact = Contact("10.100.100.100", name, "0.2.0", "0" * 8, "0" * 8, now, proved_at)
+        hosts.append(Host(new_id(key[:16]), name, (service,), key, now, None, proved_at, 1, 1, contacts=(contact,)))
         for at in (proved_at - 1800, proved_at):
             secret, identities = hashlib.sha256(b"%d %d" % (number, at)).digest(), (ServiceIdentity(service),)
             life = (at, at + 3600, HOST_METHOD, hosts[-1].id, 1, 1)

@@ -10,7 +10,7 @@ from caserver.internode.releases import Release
 from caserver.state.commands import ActivateRoot, BeginRevocation, IssueLeaves
 from caserver.state.removals import barred_roots
 from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
-from tests.contract.api.handlers.hosts_test import made
+from tests.contract.api.handlers.hosts_test import OTHER_KEY, join, made, proof
 from tests.contract.api.handlers.snapshot_test import unchunked
 from tests.contract.revoking import fleet_of, read
 from tests.testkit.builders.company import Company
@@ -418,3 +418,13 @@ async def test_a_cluster_below_the_level_says_how_to_reach_it():
         answer = await fleet.ask({"service": "web"})
 
         assert (answer.status, "upgrade finish" in answer.text, len(fleet.state.roots)) == (409, True, 1)
+
+
+async def test_the_thief_of_a_host_in_a_group_cannot_join_with_its_join_token(fleet):
+    world = fleet.world
+    group = (await made(world, "web", HostName="web", Uses=5))["JoinToken"]
+    read(await join(world, proof(world), group))
+    (name,) = (each.name for each in fleet.state.acl.hosts.values() if each.joined_with)
+
+    assert "the join token web ends, too" in (await fleet.ask({"host": name})).text
+    assert (await join(world, proof(world, OTHER_KEY), group)).status == 403

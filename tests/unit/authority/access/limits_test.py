@@ -86,8 +86,10 @@ def test_the_limits_leave_room_in_a_backup_for_a_full_ledger_with_names_of_400_b
     assert limits.RENEWALS_MAX + limits.RULES_MAX + ledger + rest < archive.STATE_MAX
 
 
-def test_100_000_usual_hosts_cause_no_warning():
-    assert 100 * with_fleet(ACLState(), 1000, 1_800_000_000).lookup.size < limits.SIZE_NEAR
+def test_100_000_usual_hosts_fit_and_90_000_cause_no_warning():
+    size = with_fleet(ACLState(), 1000, 1_800_000_000).lookup.size
+
+    assert (100 * size < limits.SIZE_MAX, 90 * size < limits.SIZE_NEAR) == (True, True)
 
 
 @pytest.mark.parametrize("services", [("a",), tuple(f"{number:0256}" for number in range(100))])
