@@ -105,8 +105,8 @@ def _check_cluster(api: API) -> list[Check]:
         *ca_health.check_expiry(forecast),
         *ca_health.check_secret(_keyring(api)),
         *check_service_names(_services(api)),
-        *_check_hosts(api),
         *ca_health.check_production(health, _settings(api)),
+        *_check_hosts(api),
     ]
 
 

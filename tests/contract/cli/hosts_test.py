@@ -17,8 +17,9 @@ from caserver.client.login import HostLogin
 from caserver.environment import release
 from caserver.state.contacts import successors
 from caserver.workload import joining
-from tests.contract.acl_world import MASTER, guarded
+from tests.contract.acl_world import MASTER, get, guarded
 from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
+from tests.contract.api.handlers.snapshot_test import unchunked
 from tests.contract.cli.acl_test import Session
 from tests.contract.cli.login_test import HOST
 from tests.contract.workload.joining_test import Machine, invitation
@@ -140,3 +141,14 @@ def test_a_server_that_the_certificate_lacks_causes_a_warning(server, warns, cap
 
         assert create(answers=(HOST | {"Join": string, "ServerNames": ["ca.example", "::1"]},)) == 0
     assert ("tls.names" in session.err) is warns
+
+
+async def test_doctor_counts_the_hosts_that_have_not_come_back_after_a_restore(world, run):
+    await with_two_hosts(world)
+    backup = unchunked((await get(world, "/v1/snapshot")).body)
+    assert "OK    hosts        2 joined" in await run("connect ca doctor", None)
+
+    assert (await world.fetch("PUT", "/v1/snapshot", {"X-Consul-Token": MASTER}, backup)).status == 200
+    assert (await join(world, proof(world, later=1))).status == 200
+
+    assert "1 of 2 have not logged in since the restore" in await run("connect ca doctor", None)
