@@ -378,3 +378,10 @@ def test_a_running_agent_repeats_a_join_that_found_no_server(tmp_path):
 
             wait_for("the join", lambda: f"host delete -id={former}" in agent.log or None)
             follows(cluster, tmp_path / "host")
+
+
+def test_an_address_that_the_certificate_lacks_causes_a_warning(single, tmp_path, capsys):
+    for name, warns in (("localhost", False), ("127.0.0.30", True)):
+        invited(single, tmp_path / "join", f"-server={name}:8501")
+
+        assert ("tls.names" in capsys.readouterr().err) is warns
