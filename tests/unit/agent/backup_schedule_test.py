@@ -24,8 +24,9 @@ from caserver.node.snapshots import verify
 from caserver.operations.ca import ChangeDenial, DistrustRoot, MakeCSR, RotateRoot, SignLeaves, WithdrawRoot
 from caserver.state.acl import Token
 from caserver.state.codec import decode_state
-from caserver.state.commands import Applied, DeleteHost, DeleteToken, SetHost, SetToken
+from caserver.state.commands import Applied, BeginRevocation, DeleteHost, DeleteToken, SetHost, SetToken
 from caserver.state.login import HOST_METHOD, Host
+from caserver.state.model import Stolen
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.rigs.assembled import agent_settings, assembled
 from tests.testkit.rigs.nodes import DAY, KEYRING, WithoutHandshakes, csr_for, initial_configuration
@@ -166,6 +167,17 @@ async def test_each_decision_is_saved_soon(tmp_path):
             commit(rig.log, kind, **members)
             await rig.clock.advance(1)
             assert saved_state(tmp_path).index == rig.log.state.index
+
+
+async def test_a_revocation_is_saved_once_before_any_root_changes(tmp_path):
+    async with started(tmp_path) as rig:
+        await rig.server.node.leader.execute(Caller(), SignLeaves((csr_for("web"),)))
+        state = rig.log.state
+        commit(rig.log, BeginRevocation, state.roots_index, Stolen("service", "web"), (state.active_root.id,))
+        await rig.clock.advance(5)
+
+    assert saved_state(tmp_path).revocation.stolen == (Stolen("service", "web"),)
+    assert list(files(tmp_path)) == [1, 2]
 
 
 async def test_leaves_proofs_logins_and_a_restart_cause_no_backup(tmp_path):
