@@ -229,7 +229,7 @@ async def test_a_new_process_gets_all_receipts_and_evicted_ones_are_unknown():
             assert len(census.behind) + len(census.unknown) == 3 * PAGE
 
 
-@pytest.mark.parametrize(("method", "names"), [("", 4), ("platform", 2), ("(host)", 1)])
+@pytest.mark.parametrize(("method", "names"), [("", 4), ("platform", 2), ("(host)", 2)])
 def test_a_holder_outlasts_its_login_and_a_shared_token_has_several(method, names):
     tokens = [Token(accessor, b"", "", (), (), True, 0, None, method, "subject") for accessor in "ab"]
     assert len({holder_of(token, address) for token in tokens for address in ("192.0.2.1", "192.0.2.2")}) == names
