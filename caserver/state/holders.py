@@ -120,7 +120,8 @@ class Census(Struct):
             if each.root_id in active:
                 self.moved_at[each.service] = max(int(arrived[key]), self.moved_at.get(each.service, 0))
             elif each.not_after > now:
-                found = self.deleted if _is_deleted(state, each, deleted_tokens) else self.behind
+                is_over = _is_deleted(state, each, deleted_tokens) or _lacks_service(state, *key)
+                found = self.deleted if is_over else self.behind
                 found.setdefault(each.service, {})[_named(state, key[1])] = each.batch
             if done % _AT_ONCE == 0:
                 yield
@@ -178,6 +179,14 @@ def _is_deleted(state: CAState, receipt: Receipt, deleted_tokens: Collection[str
     if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
         return receipt.index > state.restored_index or name in removals_of(state).hosts
     return kind == "token" and name in deleted_tokens and name not in state.acl.tokens  # a restore may bring it back
+
+
+def _lacks_service(state: CAState, service: str, holder: str) -> bool:
+    """Return whether a host may no longer get leaves of a service, after an update or a new join."""
+    (kind, name), mode = _caller(holder), state.acl.mode
+    if kind != "host" or not (mode and mode.enabled) or mode.default_allow or (host := state.acl.host(name)) is None:
+        return False
+    return service not in host.services and service.removesuffix("-sidecar-proxy") not in host.services
 
 
 def _named(state: CAState, holder: str) -> str:

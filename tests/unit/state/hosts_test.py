@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.errors import InvalidRequest, NotFound
-from caserver.state.acl import ACLState, ServiceIdentity, Token, with_hosts
+from caserver.state.acl import ACLMode, ACLState, ServiceIdentity, Token, with_hosts
 from caserver.state.codec import decode_state, encode_state
 from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
 from caserver.state.holders import Census, Receipt
@@ -25,11 +25,11 @@ def rotated_with(*hosts):
     return state
 
 
-def census(state, *holders):
+def census(state, *holders, service="web"):
     found = Census()
-    receipts = [Receipt("web", 1, A, 1, NOW, NOW + DAY, each, "", NOW, NOW) for each in holders]
+    receipts = [Receipt(service, 1, A, 1, NOW, NOW + DAY, each, "", NOW, NOW) for each in holders]
     list(found.take(state, receipts, heard=(), restored_at=0, now=NOW))
-    return [list(each.get("web", ())) for each in (found.behind, found.deleted)]
+    return [list(each.get(service, ())) for each in (found.behind, found.deleted)]
 
 
 def test_a_host_is_found_by_its_name_or_its_whole_id():
@@ -54,6 +54,17 @@ def test_a_deleted_host_is_not_behind():
     state = applied(rotated_with(host("a1", name="web-1"), host("b2")), DeleteHost("delete", NOW, "b2"))
 
     assert census(state, "host a1", "host b2") == [["host web-1"], ["host b2"]]
+
+
+@pytest.mark.parametrize(
+    ("services", "allows", "is_behind"), [(("db",), False, False), (("db",), True, True), (("db", "web"), False, True)]
+)
+@pytest.mark.parametrize("service", ["web", "web-sidecar-proxy"])
+def test_a_host_is_behind_only_with_a_service_that_it_may_renew(service, services, allows, is_behind):
+    state = rotated_with(host("a1", services=services))
+    state = replace(state, acl=replace(state.acl, mode=ACLMode(enabled=True, default_allow=allows)))
+
+    assert bool(census(state, "host a1", service=service)[0]) is is_behind
 
 
 def test_a_host_that_only_a_restore_has_lost_is_behind():
