@@ -21,6 +21,7 @@ def _host_rows(host: Document) -> list[tuple[str, object]]:
         rows.append(("Join Until", go_time(host.get("ExpirationTime", ""))))
         return [*rows, ("Uses Left", host["Uses"])] if "Uses" in host else rows
     rows.append(("Last Proof", go_time(host.get("LastProofTime", ""))))
+    rows += [("Joined With", host["JoinedWith"])] if "JoinedWith" in host else []
     machines = host.get("Machines", [])
     for each in machines[:1]:
         rows += [(name, each[name]) for name in ("Address", "Label", "Release") if each[name]]

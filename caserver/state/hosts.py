@@ -17,6 +17,7 @@ NAME_MAX = 100  # characters
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SHOWN = 5  # IDs in a message
+_MARK = 8  # last digits of an ID, which hosts share with their join token for several
 _LIST = "`caserver acl host list` shows names and IDs"
 
 
@@ -50,15 +51,17 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
 
 def member_of(join_token: Host, credential: bytes, now: int) -> Host:
     """Return the host that a key becomes with a join token for several hosts. The same key always gets the same ID."""
-    host_id = new_id(hashlib.sha256(join_token.id.encode() + credential).digest()[:16])
+    digest = hashlib.sha256(join_token.id.encode() + credential).digest()
+    host_id = new_id(digest[:16])[:-_MARK] + join_token.id[-_MARK:]
     host = Host(host_id, join_token.description, join_token.services, credential, now, None, joined_with=join_token.id)
     return replace(host, name=f"{join_token.name}-{host_id.partition('-')[0]}") if join_token.name else host
 
 
-def open_join_token(acl: ACLState, host_id: str) -> Host | None:
-    """Return the join token that has admitted a host, if it can admit further ones."""
-    host = acl.host(host_id)
-    return acl.host(host.joined_with) if host is not None and host.joined_with else None
+def same_group(acl: ACLState, host_id: str) -> list[Host]:
+    """Return the join token that has admitted a host, if it is still open, and its other hosts. The host may be deleted."""
+    mark = host_id[-_MARK:]
+    found = (each for each in acl.hosts.values() if (each.uses or each.joined_with) and each.id.endswith(mark))
+    return [each for each in found if each.id != host_id]
 
 
 def host_title(host: Host) -> str:

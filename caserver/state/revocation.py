@@ -14,7 +14,7 @@ from caserver.pki.key_marks import mark_of_key, mark_of_serial
 from caserver.state.acl import ACLState, with_hosts, with_tokens
 from caserver.state.acl_apply import apply_acl
 from caserver.state.commands import Applied, BeginRevocation, DeleteHost, DeleteToken, Reason, Refused, Result
-from caserver.state.hosts import open_join_token
+from caserver.state.hosts import same_group
 from caserver.state.lifecycle import unexpired
 from caserver.state.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.state.removals import removals_of, with_removals
@@ -39,8 +39,9 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         after, result = apply_acl(state, deletion)
         if isinstance(result, Refused):
             return state, result
-    if command.stolen.kind == "host" and (join_token := open_join_token(state.acl, command.stolen.id)):
-        after = replace(after, acl=with_hosts(after.acl, gone=[join_token]))  # the stolen machine may still have it
+    group = same_group(state.acl, command.stolen.id) if command.stolen.kind == "host" else []
+    if join_tokens := [each for each in group if each.uses]:
+        after = replace(after, acl=with_hosts(after.acl, gone=join_tokens))  # the stolen machine may still have it
     return replace(
         with_removals(after, _remembered(after, command)),
         index=index,

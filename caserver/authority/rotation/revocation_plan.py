@@ -9,8 +9,9 @@ from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
 from caserver.state.acl import WRITE, ACLMode, Grant
 from caserver.state.holders import Census
-from caserver.state.hosts import find_host, host_title, open_join_token
+from caserver.state.hosts import find_host, host_title, same_group
 from caserver.state.lifecycle import is_replaceable, unexpired
+from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
 from caserver.state.removals import removals_of, withdrawn_ids
 from caserver.state.revocation import revoked_roots
@@ -55,6 +56,8 @@ def _known(state: CAState, wanted: Stolen, now: int) -> Stolen:
     name, removals = wanted.id, removals_of(state)
     if wanted.kind == "host" and not (name in removals.hosts and state.acl.host(name) is None):
         return _joined_host(state, name)
+    if wanted.kind == "host" and any(each.joined_with == name for each in state.acl.hosts.values()):
+        raise InvalidRequest("this was a join token; revoke each of its stolen hosts: see `caserver acl host list`")
     if wanted.kind == "token" and name not in state.acl.tokens and name not in (removals.tokens or ()):
         raise InvalidRequest(f"no token has this accessor ID; see `caserver acl token list`; {_BY_SERVICE}")
     if wanted.kind == "service" and not _is_service(state, name, now):
@@ -165,9 +168,8 @@ def other_ways(state: CAState, stolen: Stolen) -> list[str]:
     token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
     if stolen.kind == "service":
         return ["a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id"]
-    if stolen.kind == "host" and (join_token := open_join_token(state.acl, stolen.id)):
-        remedy = "create a new one for the group, and look for strangers among its hosts: caserver acl host list"
-        return [f"the join token {host_title(join_token)} ends, too, because the thief may have it; {remedy}"]
+    if stolen.kind == "host":
+        return _group_warnings(same_group(state.acl, stolen.id))
     if token is not None and token.auth_method:
         return [
             (
@@ -185,6 +187,20 @@ def other_ways(state: CAState, stolen: Stolen) -> list[str]:
             )
         return found
     return []
+
+
+def _group_warnings(group: list[Host]) -> list[str]:
+    found = [
+        f"the join token {host_title(each)} ends, too, because the thief may have it; create a new one for the group"
+        for each in group
+        if each.uses
+    ]
+    if others := len(group) - len(found):
+        found.append(
+            f"other hosts with the same join token: {others}. The thief may have joined some of them; "
+            "look for them with `caserver acl host list`, and revoke them, too"
+        )
+    return found
 
 
 def _grants(state: CAState, policies: tuple[str, ...]) -> list[Grant]:

@@ -10,7 +10,7 @@ from caserver.internode.releases import Release
 from caserver.state.commands import ActivateRoot, BeginRevocation, IssueLeaves
 from caserver.state.removals import barred_roots
 from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
-from tests.contract.api.handlers.hosts_test import OTHER_KEY, join, made, proof
+from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, join, made, proof
 from tests.contract.api.handlers.snapshot_test import unchunked
 from tests.contract.revoking import fleet_of, read
 from tests.testkit.builders.company import Company
@@ -420,11 +420,46 @@ async def test_a_cluster_below_the_level_says_how_to_reach_it():
         assert (answer.status, "upgrade finish" in answer.text, len(fleet.state.roots)) == (409, True, 1)
 
 
-async def test_the_thief_of_a_host_in_a_group_cannot_join_with_its_join_token(fleet):
-    world = fleet.world
-    group = (await made(world, "web", HostName="web", Uses=5))["JoinToken"]
-    read(await join(world, proof(world), group))
-    (name,) = (each.name for each in fleet.state.acl.hosts.values() if each.joined_with)
+async def group_of(fleet, uses, *keys):
+    """Return a join token for several hosts, and the ID of the first one."""
+    world, group = fleet.world, await made(fleet.world, "web", HostName="web", Uses=uses)
+    answers = [await join(world, proof(world, each), group["JoinToken"]) for each in keys]
+    return group, fleet.state.acl.tokens[read(answers[0])["AccessorID"]].subject
 
-    assert "the join token web ends, too" in (await fleet.ask({"host": name})).text
-    assert (await join(world, proof(world, OTHER_KEY), group)).status == 403
+
+async def delete(fleet, host_id):
+    read(await fleet.world.fetch("DELETE", f"/v1/acl/host/{host_id}", HEADERS))
+
+
+@pytest.mark.parametrize("was_deleted", [False, True])
+async def test_the_thief_of_a_host_in_a_group_cannot_join_with_its_join_token(fleet, was_deleted):
+    world, (group, stolen) = fleet.world, await group_of(fleet, 5, KEY)
+    other = await made(world, "db", Uses=5)
+    if was_deleted:
+        await delete(fleet, stolen)
+
+    assert "the join token web ends, too" in (await fleet.ask({"host": stolen})).text
+    joins = [await join(world, proof(world, OTHER_KEY), each["JoinToken"]) for each in (group, other)]
+    assert [each.status for each in joins] == [403, 200]
+
+
+async def test_the_other_hosts_of_a_used_up_join_token_may_belong_to_the_thief(fleet):
+    _, stolen = await group_of(fleet, 2, KEY, OTHER_KEY)
+
+    assert "other hosts with the same join token: 1" in (await fleet.ask({"host": stolen})).text
+
+
+async def test_a_deleted_join_token_does_not_stand_for_its_hosts(fleet):
+    group, _ = await group_of(fleet, 5, KEY)
+    await delete(fleet, group["ID"])
+
+    answer = await fleet.ask({"host": group["ID"]})
+
+    assert (answer.status, "revoke each" in answer.text, len(fleet.state.roots)) == (400, True, 1)
+
+
+async def test_a_revocation_does_not_wait_for_a_host_that_has_lost_the_service(fleet):
+    await fleet.host("web-1")
+    read(await put(fleet.world, "/v1/acl/host/web-1", {"Services": ["db"]}))
+
+    assert (await fleet.revoke({"service": "web"}))["RootIDs"] == []
