@@ -105,7 +105,7 @@ class _Entry:
     renew_at: float = 0.0  # wall clock, epoch seconds
     retry_at: float = -math.inf  # monotonic; after a failure, no reader waits for another attempt before this
     waiting: list[asyncio.Future[_Held]] | None = None  # for the request in progress; None if there is none
-    readers: int = 0  # calls in progress
+    readers: dict[object, Caller] = field(default_factory=dict)  # by call in progress
     renewed: asyncio.Event | None = None  # only while readers wait for a newer leaf
 
 
@@ -193,7 +193,7 @@ class LeafCache:
         permission = SERVICE_WRITE.of(service)
         await self._gate.require(caller, permission, operation="leaf")
         entry = self._entry(caller, service)
-        entry.readers += 1
+        entry.readers[call := object()] = caller
         try:
             read = functools.partial(self._read, entry, on_block, after=after, wait=wait, current=current)
             found = await self._read_for(caller, entry, read)
@@ -202,7 +202,7 @@ class LeafCache:
             await self._delivering(caller, found.leaf)
             return found
         finally:
-            entry.readers -= 1
+            del entry.readers[call]
             if entry.held is None and entry.waiting is None and not entry.readers:
                 self._drop(entry)
 
@@ -504,11 +504,19 @@ class LeafCache:
             await limit.acquire()  # first: an entry that is due could be dropped during the wait
             entry = await self._next_due()
             if entry.held is not None and entry.waiting is None and not self._is_unread(entry):
+                entry.caller = self._renewer(entry)
                 self._new_leaf(entry).add_done_callback(functools.partial(_renewed, limit))
                 continue
             limit.release()
             if self._is_unread(entry):
                 self._drop(entry)
+
+    def _renewer(self, entry: _Entry) -> Caller:
+        """Return the last reader, or a waiting one if that token has ended or was just refused: it does not ask itself."""
+        callers = [entry.caller, *entry.readers.values()]
+        if entry.held is not None and entry.retry_at > entry.held.received:
+            callers.sort(key=lambda each: each.token == entry.asked_for.token)
+        return next((each for each in callers if self._gate.allows(each, entry.permission)), entry.caller)
 
     def _is_unread(self, entry: _Entry) -> bool:
         """Whether nobody has read the leaf for a whole lifetime, or the token of the last reader has ended."""

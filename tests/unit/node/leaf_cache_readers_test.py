@@ -73,3 +73,18 @@ async def test_a_leaf_that_was_dropped_before_its_renewal_is_not_renewed() -> No
         await settle()
 
         assert (idle.service in rig.cache._entries, idle.held) == (False, None)
+
+
+async def test_the_limit_of_the_last_reader_does_not_keep_a_new_leaf_from_a_waiting_one() -> None:
+    async with running() as rig:
+        good, busy = (Caller(token=Secret(each)) for each in ("good", "busy"))
+        first = await rig.cache.leaf(good, "web")
+        waiting = asyncio.ensure_future(rig.cache.leaf(good, "web", after=first.index))
+        await settle()
+        await rig.cache.leaf(busy, "web")
+        rig.signer.failure, rig.signer.denies = RateLimited("Rate limit reached, try again later"), "busy"
+        rig.log.rotate("r2")
+        for _ in range(50):
+            await rig.clock.advance(1)
+
+        assert waiting.result().index > first.index
