@@ -185,6 +185,7 @@ class Authority:
             reissued=reissued,
             gate=gate,
             tokens=tokens,
+            guard=self.clock_guard,
             clock=clock,
         )
         self._signing_request = SigningRequest(

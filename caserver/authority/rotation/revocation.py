@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from caserver.acl.gate import Gate, admit
 from caserver.acl.permissions import MANAGEMENT, Caller
 from caserver.authority.access.tokens import Tokens
+from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.rotation import revocation_plan as plans
 from caserver.authority.rotation.former_roots import TakeCensus
 from caserver.authority.rotation.rotation import Rotation
@@ -34,7 +35,7 @@ from caserver.state.commands import BeginRevocation, Refused
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Stolen
 from caserver.state.reissue import renew_window
-from caserver.state.revocation import begin_revocation
+from caserver.state.revocation import begin_revocation, revoked_roots
 
 NAMED_MAX = 100  # holders in a report
 
@@ -57,6 +58,7 @@ class Revocations:
         reissued: Callable[[CAState], int],
         gate: Gate,
         tokens: Tokens,
+        guard: ClockGuard,
         clock: Clock,
     ) -> None:
         """``take`` executes a step as if the caller had sent it. ``reissued`` is the number of leaves that a rotation replaces."""
@@ -67,6 +69,7 @@ class Revocations:
         self._reissued = reissued
         self._gate = gate
         self._tokens = tokens
+        self._guard = guard
         self._clock = clock
         self._turn = asyncio.Lock()  # two callers must not both find that the root needs a rotation
 
@@ -84,7 +87,8 @@ class Revocations:
                 await self._begin(caller, command)
                 report = await self._continue(caller, request)
         if command is None:
-            return report
+            is_repeated = request.stolen and revoked_roots(before) and caller.request_id not in before.requests
+            return replace(report, warnings=(plans.REPEATED, *report.warnings)) if is_repeated else report
         steps, warnings = _first_steps(before, command.stolen), plans.other_ways(before, command.stolen)
         return replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
 
@@ -99,6 +103,7 @@ class Revocations:
         deletes = request.stolen.kind in {"host", "token"}
         admit(self._gate, caller, request.operation.permission, operation="Revoke")  # again, after the wait
         admit(self._gate, caller, MANAGEMENT if deletes else None, operation="Revoke")
+        self._guard.require()  # the time decides which leaves are live, and which roots accept them
         now = epoch_seconds(self._clock)
         if (stolen := plans.newly_stolen(state, request.stolen, now)) is None:
             return None

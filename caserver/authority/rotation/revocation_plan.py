@@ -19,6 +19,10 @@ from caserver.state.revocation import revoked_roots
 _SHOWN_MAX = 64  # characters of an unknown name
 _NAMED_MAX = 5  # services with unknown holders
 _BY_SERVICE = "if it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
+REPEATED = (
+    "this continues an earlier revocation, and does not end leaves under the new root; if the same name was stolen "
+    "again, run the command once more after it has finished"
+)
 _LIMITS = (
     "connections that are open stay open; restart the services that the thief may have called",
     (

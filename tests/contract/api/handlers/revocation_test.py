@@ -463,3 +463,38 @@ async def test_a_revocation_does_not_wait_for_a_host_that_has_lost_the_service(f
     read(await put(fleet.world, "/v1/acl/host/web-1", {"Services": ["db"]}))
 
     assert (await fleet.revoke({"service": "web"}))["RootIDs"] == []
+
+
+async def test_a_waiting_reader_gets_its_new_leaf_although_the_thief_has_read_last(fleet):
+    world, path = fleet.world, "/v1/agent/connect/ca/leaf/web"
+    honest, thief = await fleet.token(), await fleet.token()
+    index = read(await get(world, path, honest.token))["ModifyIndex"]
+    waiting = asyncio.ensure_future(get(world, f"{path}?index={index}", honest.token))
+    await settle()
+    read(await get(world, path, thief.token))
+
+    read(await fleet.ask({"accessor-id": thief.id}))
+    await world.clock.advance(31)
+    await asyncio.wait([waiting], timeout=5)
+
+    assert read(waiting.result())["ModifyIndex"] > index
+
+
+async def test_no_revocation_begins_with_a_wrong_clock(fleet):
+    """All leaves would seem expired, so their keys would get further leaves."""
+    await fleet.token()
+    await fleet.codes()
+    fleet.world.clock.set_wall(7 * 86400)
+
+    answer = await fleet.ask({"service": "web"})
+
+    assert ("wall clock" in answer.text, count(fleet, BeginRevocation)) == (True, 0)
+
+
+@pytest.mark.parametrize("query", [{"service": "web"}, {"all": "true"}, {"host": "web-1"}])
+async def test_a_repeated_name_warns_that_newer_leaves_stay(fleet, query):
+    await fleet.host("web-1")
+
+    answers = [await fleet.ask(each) for each in (query, query, {})]
+
+    assert ["stolen again" in each.text for each in answers] == [False, True, False]
