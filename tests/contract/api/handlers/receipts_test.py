@@ -131,6 +131,17 @@ async def test_a_loop_does_not_hide_a_leaf_whose_receipt_is_lost():
         assert "payments" in (await servers.census()).unknown
 
 
+async def test_a_full_tally_does_not_hide_the_readers_of_a_cache_that_has_crashed():
+    async with cluster() as world:
+        servers = Servers(world)
+        servers.tables["n2"].note_cached(*servers.record("db"), is_new=True, spare=False)
+        await servers.exchange()
+        servers.restart("n2")
+        await put(world, "rotate")
+
+        assert "db" in (await servers.census()).unknown
+
+
 async def test_the_window_follows_the_holders_and_not_their_renewals():
     async with cluster() as world:
         servers = Servers(world, most=100_000)

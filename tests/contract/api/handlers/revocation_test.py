@@ -8,6 +8,7 @@ import pytest_asyncio
 from caserver.cli.flags import CommandFailed
 from caserver.internode.releases import Release
 from caserver.state.commands import ActivateRoot, BeginRevocation, IssueLeaves
+from caserver.state.model import Stolen
 from caserver.state.removals import barred_roots
 from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
 from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, join, made, proof
@@ -498,3 +499,26 @@ async def test_a_repeated_name_warns_that_newer_leaves_stay(fleet, query):
     answers = [await fleet.ask(each) for each in (query, query, {})]
 
     assert ["stolen again" in each.text for each in answers] == [False, True, False]
+
+
+async def test_the_expiry_below_a_company_covers_leaves_that_the_backup_lacks(fleet):
+    await go_below_a_company(fleet)
+    backup = await save(fleet)
+    await fleet.token()
+    async with fleet_of(seed=2, cluster_id="838f036d-2872-2c69-9558-000000000002") as new:
+        await restore(new, backup)
+        await made(new.world, "web")
+
+        read(await new.ask({"service": "web"}))
+
+        assert new.state.revocation.valid_until >= fleet.state.active_root.leaf_not_after_max
+
+
+async def test_roots_stay_compromised_when_a_host_joins_their_interrupted_revocation(fleet):
+    await fleet.host("web-1")
+    state, now = fleet.state, int(fleet.world.clock.now().timestamp())
+    fleet.world.leader_log.commit(BeginRevocation("1", now, state.roots_index, Stolen("all"), (state.active_root.id,)))
+
+    await fleet.revoke({"host": "web-1"})
+
+    assert barred_roots(fleet.state)[state.active_root.id].distrusted
