@@ -257,3 +257,18 @@ def test_the_former_script_tells_addresses_from_names(tmp_path):
     names = extensions.get_extension_for_class(SubjectAlternativeName).value
     assert [str(each.value) for each in names] == hosts
     assert names.get_values_for_type(DNSName) == ["ca1", "10.0.0.1.example", "1.cafe"]
+
+
+@pytest.mark.parametrize("step", ["ExecStartPre", "ExecReload"])  # after an upgrade of the unit, a reload comes first
+def test_the_unit_copies_the_secret_to_where_the_server_can_read_it(tmp_path: Path, step: str) -> None:
+    unit = (DEPLOY / "caserver.service").read_text()
+    unit = re.sub(r"/(etc/caserver|run)/", f"{tmp_path}/", unit).replace("-o caserver", f"-o {os.getuid()}")
+    (tmp_path / "cluster_secret").write_text("secret")
+
+    for command in re.findall(rf"(?m)^{step}=\+(.*)$", unit):
+        assert "-D" not in command.split(), "uutils gives a directory the mode of the file"
+        subprocess.run(command.split(), check=True, umask=0o077)
+
+    copy = Path(re.findall(r"SECRET_FILE=(.*)", unit)[0])
+    modes = [each.stat().st_mode & 0o777 for each in (copy.parent, copy)]
+    assert (copy.read_text(), modes) == ("secret", [0o755, 0o400])
