@@ -54,18 +54,21 @@ async def own_backups(config: AgentConfig, keyring: Keyring, *, clock: Clock, di
     if directory is None or config.data_dir is None:
         return {}
 
-    def read() -> dict[str, Backup | None]:
-        return {ca: BackupFiles(directory, f"{node}-{ca}", keyring).newest(_TRIED) for ca in series_in(directory, node)}
+    def read(series: set[str]) -> dict[str, Backup | None]:
+        return {ca: BackupFiles(directory, f"{node}-{ca}", keyring).newest(_TRIED) for ca in series}
 
+    is_founding = _is_founding(config, config.data_dir)
     try:
-        found = await within(clock, READ_WITHIN, disk.run(read))
+        reading = disk.run(read, await within(clock, READ_WITHIN, disk.run(series_in, directory, node)))
+        # A large backup takes long to verify. A server without a CA has nothing to serve meanwhile.
+        found = await (reading if is_founding else within(clock, READ_WITHIN, reading))
     except OSError as exc:
         reason = exc.strerror or f"no answer within {READ_WITHIN:g} s"
         _log.warning("cannot compare data_dir with the backups", dir=str(directory), error=reason)
         return {}
     backups = {ca: each for ca, each in found.items() if each is not None}
     # A generated secret is lost with data_dir, so then the name of a file must do.
-    if (backups if config.cluster_secrets else found) and _is_founding(config, config.data_dir):
+    if (backups if config.cluster_secrets else found) and is_founding:
         raise Contradicted(
             f"{config.data_dir} has no CA, but {directory} has backups of {node}, so a start would create a second CA. "
             f"{_REMEDY}. For a new CA, move the backups away"

@@ -103,6 +103,23 @@ async def test_a_hanging_disk_only_delays_the_start(tmp_path, history):
     assert await reading == {}
 
 
+async def test_a_server_without_a_ca_waits_for_backups_that_take_long_to_verify(tmp_path, history):
+    clock = ManualClock()
+
+    class Slow(InlineWorkers):
+        async def run(self, function, *args):
+            if isinstance(found := function(*args), dict):
+                await clock.sleep(2 * READ_WITHIN)
+            return found
+
+    reading = asyncio.ensure_future(own_backups(settings(tmp_path), KEYRING, clock=clock, disk=Slow()))
+    await settle()
+    await clock.advance(2 * READ_WITHIN)
+
+    with pytest.raises(Contradicted, match="second CA"):
+        await reading
+
+
 @pytest.mark.parametrize("days", [-9, 0, 9])
 async def test_a_leader_with_an_older_state_changes_and_signs_nothing(tmp_path, history, backups, days):
     log, before, clock = replayed(history[0]), files(tmp_path / "backups"), ManualClock()
