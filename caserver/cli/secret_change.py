@@ -98,7 +98,8 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
         wanted, data_dir = after_round(lines, secret, number), config.data_dir or Path(places.DATA)
         key_ids = _keyring(wanted, path).key_ids
         _write(path, wanted)
-        if fault := _reload(lambda: read_history(data_dir).held == key_ids, timeout):
+        # A server that has only ever had one secret writes no history.
+        if fault := _reload(lambda: (read_history(data_dir).held or key_ids[:1]) == key_ids, timeout):
             _write(path, lines)  # otherwise the next start would use what the reload has refused
             _reload(lambda: True, timeout)
             raise CommandFailed(f"{config.node_name} did not take the secret, and {path} is as before: {fault}")
@@ -149,6 +150,7 @@ class _Change:
         self._held: set[str] = set()  # keys of the servers at the start of this run
 
     def run(self) -> None:
+        is_continued = (self._folder / NEXT).exists()
         self._begin()
         self._note(1)
         self._send(1)
@@ -168,6 +170,11 @@ class _Change:
         say(f"The cluster has only key {self._key}. Copy {self._folder}/https-ca.pem to the clients that have one.")
         say(f"Old backups and audit trails need {self._folder / FORMER}. Delete it together with them.")
         say(older_roots_text(keyring).rstrip())
+        if is_continued:
+            complain(
+                "Warning: an earlier run made this secret. If a server or the folder was stolen since then, run this "
+                "command again: the thief has this secret, too."
+            )
 
     def _begin(self) -> None:
         """Check the arguments against the cluster, and make the secret unless an earlier run has."""

@@ -88,3 +88,40 @@ def test_a_repeated_change_keeps_its_secret(file, tmp_path, capsys):
 
     assert file.read_text() == f"{OLD}\n{new}"
     assert new.strip() not in "".join(capsys.readouterr())
+
+
+def test_a_change_that_an_earlier_run_began_says_that_a_thief_may_have_its_secret(file, tmp_path, capsys):
+    def status(*keys):
+        return json.dumps({"Nodes": [{"Node": "ca1", "Keys": keys}], "Keys": [{"ID": keys[0]}]})
+
+    new = Keyring([decode_secret(NEW)]).key_ids[0]
+    (tmp_path / "ssh").write_text("#!/bin/sh\n")
+    (tmp_path / "next.secret").write_text(NEW)
+    with scripted_server() as server:
+        server.answers_in_turn(status(KEY, new))
+        server.answers(status(new))
+        flags = [f"-http-addr={server.address}", f"-dir={tmp_path}"]
+
+        assert main(["operator", "keyring", "change", *flags, "a"], {"PATH": os.environ["PATH"]}) == 0
+
+    assert "stolen since then, run this command again" in capsys.readouterr().err
+    assert (file.read_text(), (tmp_path / "next.secret").exists()) == (f"{NEW}\n", False)
+    assert (tmp_path / "former.secrets").read_text().split() == [NEW, OLD]
+
+
+def test_a_server_that_was_added_after_the_last_round_passes_a_repetition(file, tmp_path, monkeypatch):
+    (tmp_path / "systemctl").write_text("#!/bin/sh\n")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(OLD.encode())))
+    command = ["operator", "keyring", "set", f"-config-file={tmp_path}/agent.hcl", "-round=1", "-timeout=1ms"]
+
+    assert main(command, {"CASERVER_CLUSTER_SECRET_FILE": str(file)}) == 0
+
+
+def test_a_round_that_the_server_does_not_confirm_is_taken_back(file, tmp_path, monkeypatch, capsys):
+    (tmp_path / "systemctl").write_text("#!/bin/sh\n")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(NEW.encode())))
+    command = ["operator", "keyring", "set", f"-config-file={tmp_path}/agent.hcl", "-round=1", "-timeout=1ms"]
+
+    assert main(command, {"CASERVER_CLUSTER_SECRET_FILE": str(file)}) == 1
+
+    assert ("After an upgrade" in capsys.readouterr().err, file.read_text()) == (True, f"{OLD}\n")
