@@ -332,6 +332,11 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]
             f"Warning: the backup has ACLs {mode}, so any client gets leaves; before you open the port of HTTPS, run "
             "`caserver acl enable -default-policy=deny`"
         )
+    if len(config.cluster_secrets) > 1:
+        complain(
+            f"Warning: the servers accept all {len(config.cluster_secrets)} secrets, also a former or stolen one; when "
+            "they run, follow `caserver operator keyring status` to drop all but the first"
+        )
     if _SECRET_FILE.name in parsed.given and "datacenter" not in parsed.given:
         complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
     saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else "an unknown time"

@@ -217,5 +217,5 @@ def _unknown_key(key: str, keyring: Keyring) -> InvalidArchive:
     return InvalidArchive(
         f"the snapshot is sealed with key {key}, but cluster_secret has only "
         f"{', '.join(keyring.key_ids)}: list the secret of the cluster that saved it after the current one on every "
-        "server, restart them, and restore again"
+        "server, reload them, and restore again"
     )

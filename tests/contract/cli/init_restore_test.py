@@ -53,7 +53,9 @@ def test_the_secret_alone_is_enough_also_as_a_former_one(lost, tmp_path, flags, 
 
     assert len(loaded(tmp_path / "new/new1").cluster_secrets) == 2
     assert Path("new/https-ca.pem").read_text().count("BEGIN") == 2
-    assert ("the datacenter is dc1" in capsys.readouterr().err) == (not flags)
+    warnings = capsys.readouterr().err
+    assert ("the datacenter is dc1" in warnings) == (not flags)
+    assert "the servers accept all 2 secrets" in warnings
 
 
 async def test_a_backup_that_admits_everybody_causes_a_warning(lost, tmp_path, capsys):
