@@ -12,6 +12,7 @@ from caserver.cli.flags import Command, CommandFailed, Parsed, UsageError
 from caserver.cli.output import complain, say
 from caserver.client.client import variable
 from caserver.client.files import replacing
+from caserver.text.text_files import read_text
 
 
 def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -26,6 +27,7 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
         return ACL(_with(parsed, {"token-file": str(file)}), environ)
 
     try:
+        read_text(path)  # with an empty file, the cluster would seem to have lost the token
         old, new = _accessor(using(path)), _accessor(using(pending)) if pending.exists() else ""
         if not (old or new):
             raise CommandFailed(f"The cluster does not know the token in {given}; see `caserver help lost-token`")

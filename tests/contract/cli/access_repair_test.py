@@ -56,6 +56,13 @@ def test_a_refusal_leaves_the_file_as_it_is(file, answers, says, capsys):
     assert tokens(file) == {"token": "old-secret"}
 
 
+def test_an_empty_file_is_named_as_the_fault(file, capsys):
+    file.write_text("\n")
+
+    assert replace(file, UNKNOWN) == (1, [])
+    assert "it is empty" in capsys.readouterr().err
+
+
 def test_a_review_reads_each_policy_and_auth_method_and_goes_on_after_a_refusal(capsys):
     with scripted_server() as server:
         server.answers_in_turn('[{"ID": "00000000-0000-0000-0000-000000000001"}]', '[{"Name": "pods"}]')
