@@ -83,8 +83,10 @@ async def test_a_new_token_is_not_requested_twice(capsys):
     assert "the change may have been made" in capsys.readouterr().err
 
 
-def test_a_write_is_not_repeated_where_a_server_may_ignore_its_key(capsys):
+@pytest.mark.parametrize("headers", [{}, {"X-Caserver-Level": "2"}])
+def test_a_write_is_not_repeated_where_a_server_may_ignore_its_key(capsys, headers):
     with scripted_server() as first, scripted_server() as older:
+        older.headers = headers
         first.answers("outcome unknown, read before repeating", 503)
         assert main(["connect", "ca", "allow", "web"], shell(first.address, older.address)) == 1
 

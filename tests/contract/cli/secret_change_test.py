@@ -9,6 +9,7 @@ import os
 import pytest
 
 from caserver.cli import main
+from caserver.internode.https_ca import HttpsCA
 from caserver.internode.keyring import Keyring, decode_secret
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.processes.cluster import keygen
@@ -125,3 +126,15 @@ def test_a_round_that_the_server_does_not_confirm_is_taken_back(file, tmp_path, 
     assert main(command, {"CASERVER_CLUSTER_SECRET_FILE": str(file)}) == 1
 
     assert ("After an upgrade" in capsys.readouterr().err, file.read_text()) == (True, f"{OLD}\n")
+
+
+def test_a_secret_that_only_an_outdated_folder_has_does_not_return_to_the_clients(file, tmp_path):
+    (tmp_path / "gone").mkdir()
+    (tmp_path / "gone/cluster_secret").write_text(keygen())
+    (tmp_path / "next.secret").write_text(NEW)
+    (tmp_path / "https-ca.pem").touch()
+
+    assert change(tmp_path, KEY, "a", "b") == 1
+
+    trusted = HttpsCA(Keyring([decode_secret(OLD), decode_secret(NEW)])).pems
+    assert (tmp_path / "https-ca.pem").read_text() == "".join(trusted)

@@ -27,6 +27,7 @@ class Scripted:
     status: int = 200
     body: str = "{}"
     asked: list[Asked] = field(default_factory=list)
+    headers: dict[str, str] = field(default_factory=dict)  # of every answer
 
     @property
     def address(self) -> str:
@@ -58,6 +59,8 @@ def scripted_server() -> Iterator[Scripted]:
             self.send_response(status)
             self.send_header("Content-Length", str(len(answer)))
             self.send_header("X-Consul-Index", "7")
+            for name, value in script.headers.items():
+                self.send_header(name, value)
             self.end_headers()
             self.wfile.write(answer)
 

@@ -170,6 +170,12 @@ async def test_a_later_restore_explains_a_backup_that_is_ahead(history, backups)
     assert replace(backup, restored_index=restored.index + 1).is_ahead_of(restored)  # a copy from before a restore
 
 
+async def test_a_backup_of_another_log_of_the_same_ca_is_not_ahead(history, backups):
+    (backup,), state = backups.values(), replayed(history[0]).state
+
+    assert not backup.is_ahead_of(replace(state, first_cluster_id="of a cluster that began with another CA"))
+
+
 async def test_backups_from_before_a_restore_or_import_do_not_count_but_later_ones_do(tmp_path, history):
     for has_vote in (False, True):
         mark(tmp_path, cluster_id="c", initialised=has_vote)

@@ -55,6 +55,17 @@ async def test_one_key_does_not_confuse_different_requests():
         assert not world.log.state.denied
 
 
+async def test_the_key_of_another_caller_does_not_swallow_a_write():
+    async with guarded() as world:
+        other = (await made_token(world, 'operator = "write"'))["SecretID"]
+        await world.fetch("PUT", f"{CA}/deny?service=web", {"X-Consul-Token": other, "Idempotency-Key": "k"}, b"")
+        assert world.log.state.denied
+        await put(world, f"{CA}/allow?service=web")
+
+        await keyed(world, f"{CA}/deny?service=web")
+        assert world.log.state.denied
+
+
 async def test_each_new_token_has_a_secret_that_works():
     async with guarded() as world:
         for _ in range(2):
