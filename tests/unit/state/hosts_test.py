@@ -5,8 +5,9 @@ from msgspec.structs import replace
 
 from caserver.errors import InvalidRequest, NotFound
 from caserver.state.acl import ACLMode, ACLState, ServiceIdentity, Token, with_hosts
+from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
+from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, Refused, SetHost, SetToken
 from caserver.state.holders import Census, Receipt
 from caserver.state.hosts import find_host, host_title, member_of
 from caserver.state.login import HOST_METHOD, Host
@@ -76,6 +77,16 @@ def test_a_host_that_only_a_restore_has_lost_is_behind():
 def joined(state, key):
     group = state.acl.host("group")
     return applied(state, SetHost(key, NOW, member_of(group, key.encode(), NOW), b"group", group.modify_index))
+
+
+def test_two_joins_of_one_key_that_were_decided_together_take_one_use():
+    full = rotated_with(host("group", uses=3, expires_at=NOW + DAY))
+    group = full.acl.host("group")
+    late = SetHost("late", NOW, member_of(group, b"one", NOW), b"group", group.modify_index)
+
+    state, result = apply(joined(full, "one"), late)
+
+    assert (type(result), state.acl.host("group").uses) == (Refused, 2)
 
 
 def test_a_restore_never_refills_a_join_token():
