@@ -99,8 +99,8 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
         with _locked(state_dir):
             before = _read(state_dir, repair=True)  # another process may have joined meanwhile
             hosts = (*(each for each in (before.hosts if before else ()) if each != given.host), given.host)
-            own, ids = answer.headers.get("X-Caserver-Host", given.host), before.ids if before else {}
-            ids = ids if own.startswith(given.host) else ids | {given.host: own}
+            own, ids = answer.headers.get("X-Caserver-Member"), before.ids if before else {}
+            ids = ids | {given.host: own} if own else ids
             _write(state_dir, _Joined(addresses, pems, found, hosts, given.fixed, inherited, ids), key)
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc

@@ -262,7 +262,15 @@ async def written_token(node: NodeView, call: Call, request: Request[TokenWritte
         answer.token, node.log.state.acl, secret=shown, bootstrap=isinstance(request, BootstrapACL)
     )
     is_host = answer.token.auth_method == HOST_METHOD
-    return json_reply(node, call, document, {"X-Caserver-Host": answer.token.subject} if is_host else None)
+    return json_reply(node, call, document, _host_headers(node, answer.token.subject) if is_host else None)
+
+
+def _host_headers(node: NodeView, host_id: str) -> dict[str, str]:
+    """Agents of 0.2.0 accept a join only if ``X-Caserver-Host`` has the ID in their join string."""
+    host = node.log.state.acl.host(host_id)
+    if host is not None and host.joined_with:
+        return {"X-Caserver-Host": host.joined_with, "X-Caserver-Member": host_id}
+    return {"X-Caserver-Host": host_id}
 
 
 async def _written_policy(node: NodeView, call: Call, request: Request[PolicyWritten]) -> Reply:

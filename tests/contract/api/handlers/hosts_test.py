@@ -303,6 +303,14 @@ async def test_a_join_token_admits_its_number_of_hosts_at_once(world: World) -> 
     assert [each["Name"] == f"web-{each['ID'][:8]}" for each in await hosts(world)] == [True] * 6
 
 
+async def test_an_agent_of_a_former_release_recognizes_its_join_with_a_token_for_several(world: World) -> None:
+    group = await made(world, "web", Uses=2)
+
+    answer = await join(world, proof(world), group["JoinToken"])
+
+    assert answer.headers["X-Caserver-Host"] == group["ID"]  # otherwise it discards its key, and takes another use
+
+
 async def test_an_update_changes_the_token_that_a_host_has(world: World) -> None:
     host = await made(world, "web", HostName="web-1")
     token = json.loads((await join(world, proof(world), host["JoinToken"])).text)["SecretID"]
