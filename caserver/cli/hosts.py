@@ -133,7 +133,7 @@ def _delete_host(acl: ACL) -> None:
     host_id = _host_id(acl)
     acl.delete("host", host_id)
     complain(
-        "Note: the leaves that the host has got stay valid until they expire. If it was stolen, run: "
+        "Note: if the host had joined, its leaves stay valid until they expire. If it was stolen, run: "
         f"caserver connect ca revoke -host={host_id}"
     )
 
