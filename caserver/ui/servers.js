@@ -1,8 +1,9 @@
-// Section "Servers": their health as the leader sees it.
+// Section "Servers": their health as the leader sees it, and the last backup.
 
+import { serverTime } from './api.js';
 import { answer, column, fill, h, table } from './dom.js';
 import { seen } from './live.js';
-import { SECOND, duration, goDuration, plural, sentence, stamp } from './words.js';
+import { SECOND, duration, goDuration, plural, relative, sentence, stamp } from './words.js';
 
 export function drawServers() {
   const { Servers: servers, FailureTolerance: tolerance } = seen.health.data;
@@ -13,8 +14,19 @@ export function drawServers() {
   fill('servers',
     answer(`${healthy} of ${servers.length} healthy`, leader ? `${leader.Name} is the leader` : 'no leader',
       servers.length > 1 && `tolerates ${plural(tolerance, 'failure')}`, upgrade && `cluster level ${upgrade.Level}`),
-    [table('Servers', columns, servers.map((each) => row(each, last))),
+    [table('Servers', columns, servers.map((each) => row(each, last))), backups(),
       upgrade?.Hint && h('p', { class: 'soft' }, sentence(upgrade.Hint).split('`').map((text, i) => (i % 2 ? h('code', null, text) : text)))]);
+}
+
+/** Each server writes its own backups; this is about the one that serves the page. */
+function backups() {
+  const { Backups: own, Node: node } = seen.status?.data ?? {};
+  if (!own) return null;
+  if (!own.Enabled) return h('p', { class: 'soft note' }, `Automatic backups are off on ${node}.`);
+  const fails = seen.ready?.data?.Degraded?.some(({ Code, Reason }) => Code === 'BackupOverdue' && Reason.startsWith(`${node} `));
+  const at = Date.parse(own.LastAt), last = own.LastAt ? [stamp(at), `, ${relative(Math.min(at, serverTime() - 1))}`] : 'none yet';
+  return h('p', { class: `note ${fails ? 'warn' : 'soft'}` },
+    fails ? `Automatic backups fail on ${node}. Last good one: ` : `Last automatic backup on ${node}: `, last, '.');
 }
 
 function row(server, last) {

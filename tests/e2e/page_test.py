@@ -33,7 +33,8 @@ expect.set_options(timeout=15_000)
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("page"), settings={"acl": ACL_SETTINGS}).start_ready() as found:
+    settings = {"acl": ACL_SETTINGS, "snapshot": {"dir": str(tmp_path_factory.mktemp("backups"))}}
+    with Cluster(tmp_path_factory.mktemp("page"), settings=settings).start_ready() as found:
         for number in range(SERVICES):
             found.nodes[0].get(f"/v1/agent/connect/ca/leaf/service-{number:02}", token=MANAGEMENT).json()
         yield found
@@ -129,6 +130,22 @@ def test_an_unfinished_upgrade_is_a_hint_beside_the_servers(cluster: Cluster, br
         page.unroute_all(behavior="wait")
 
 
+def test_the_last_backup_and_its_failure_are_shown(cluster: Cluster, browser: Browser) -> None:
+    node = cluster.nodes[0]
+
+    def failing(route: Route) -> None:
+        problem = {"Code": "BackupOverdue", "Reason": f"{node.name} cannot write a backup"}
+        route.fulfill(json={**route.fetch().json(), "Degraded": [problem]})
+
+    wait_for("a backup", lambda: node.get("/v1/connect/ca/status", token=MANAGEMENT).json()["Backups"]["LastAt"])
+    with opened(browser, node) as page:
+        servers = page.get_by_role("region", name="Servers")
+        expect(servers).to_contain_text(re.compile(rf"Last automatic backup on {node.name}: .* ago\."))
+        page.route("**/v1/status/ready", failing)
+        expect(servers).to_contain_text(f"Automatic backups fail on {node.name}. Last good one: ")
+        page.unroute_all(behavior="wait")
+
+
 def test_a_refused_login_and_an_automatic_step_read_as_such(cluster: Cluster, browser: Browser) -> None:
     def refused(route: Route) -> None:
         found = route.fetch().json()
@@ -196,6 +213,7 @@ def test_changes_of_access_control_have_the_words_of_the_manual(tmp_path: Path, 
         node.put("/v1/acl/token", {"Description": "web"}, token=token).json()
         with opened(browser, node, token=token) as page:
             expect(page.get_by_role("region", name="Audit")).to_contain_text("None refused")  # nor the page itself
+            expect(page.get_by_role("region", name="Servers")).to_contain_text("Automatic backups are off on n1.")
             actions = page.get_by_role("region", name="Audit").get_by_role("rowheader")
             expect(actions.first).to_be_visible()
             shown = set(actions.all_inner_texts())

@@ -150,6 +150,20 @@ class Indexes(Document, frozen=True):
     leaves: Count
 
 
+class BackupStatus(Document, frozen=True):
+    """The automatic backups of the server that answers."""
+
+    enabled: bool
+    last_at: Annotated[datetime | None, Meta(description="When the last good one was written.")]
+
+    @classmethod
+    def of(cls, node: NodeView) -> BackupStatus:
+        """Build the document."""
+        age = node.telemetry.backup_age()
+        last_at = None if age is None else instant(round(node.clock.now().timestamp() - age))
+        return cls(node.settings().snapshot.dir is not None, last_at)
+
+
 class CAStatus(Document, frozen=True):
     """Roots, number of leaves, and the rotation in progress."""
 
@@ -166,6 +180,7 @@ class CAStatus(Document, frozen=True):
     csr_waits: Annotated[bool, Meta(description="Whether a CSR waits for its chain.")]
     rotation: RotationStatus | None
     indexes: Indexes
+    backups: BackupStatus
 
 
 class ServiceStatus(Document, frozen=True):
@@ -272,6 +287,7 @@ def _status(
         roots=tuple(RootStatus.of(state, root, listed.get(root.id), now, unsigned[root.id]) for root in roots),
         rotation=None if found is None else RotationStatus.of(state, found, census, leadership, now),
         indexes=Indexes(roots=state.roots_index, leaves=state.leaves_index),
+        backups=BackupStatus.of(node),
     )
 
 
