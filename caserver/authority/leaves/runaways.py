@@ -10,7 +10,7 @@ from caserver.state.hosts import host_title
 from caserver.state.reissue import HOLDER_LEAVES_MAX
 
 LASTS = 60.0  # seconds at the limit after which a caller is reported
-PAUSE = 10.0  # seconds without a refusal after which a caller has left the limit
+PAUSE = 30.0  # seconds without a refusal after which a caller has left the limit; a loop of agents pauses after each
 _NAMED_MAX = 3
 
 

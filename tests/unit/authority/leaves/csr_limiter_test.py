@@ -11,6 +11,7 @@ from itertools import accumulate
 import pytest
 
 from caserver.authority.leaves.csr_limiter import CSRLimiter
+from caserver.authority.leaves.runaways import Runaways
 from caserver.errors import RateLimited
 from caserver.state.model import Effective
 from tests.testkit.doubles.fakes import ManualClock
@@ -154,3 +155,13 @@ def test_only_a_caller_that_gets_many_leaves_at_the_limit_is_reported(callers: i
             limiter.admit(str(number % callers), effective)
 
     assert [each.caller for each in limiter.runaways.found(clock.monotonic())] == named
+
+
+def test_a_loop_that_pauses_after_its_refusals_is_named():
+    runaways = Runaways()
+    for now in range(0, 81, 20):
+        runaways.refused("loop", now)
+        for _ in range(50):
+            runaways.admitted("loop")
+
+    assert [[each.caller for each in runaways.found(now)] for now in (85, 115)] == [["loop"], []]
