@@ -238,7 +238,8 @@ def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str
         )
     source, config = [*configs.items()][-1]
     if differing := [name for name, each in configs.items() if each.cluster_secrets != config.cluster_secrets]:
-        raise CommandFailed(f"{differing[0]} and {source} have different cluster secrets; correct them, or, {remedy}")
+        fault = f"{differing[0]} and {source} have different cluster secrets"
+        raise CommandFailed(f"{fault}; delete the folders of removed servers and correct the others, or, {remedy}")
     is_closed = config.acl.enabled and not config.acl.default_allow and not (config.tls and config.tls.verify_incoming)
     if not (config.peers and config.auto_tls and config.https_servers() and is_closed):
         raise CommandFailed(
