@@ -22,6 +22,7 @@ class Takes(Enum):
 
     VALUE = auto()
     VALUES = auto()  # the flag may be repeated
+    ONE = auto()  # a second value is an error, because to ignore the first one would do harm
     NOTHING = auto()  # a switch; also accepts =true and =false
 
 
@@ -146,9 +147,11 @@ def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
 
 
 def _add(given: dict[str, str | list[str] | bool], flag: Flag, value: str) -> None:
+    if flag.takes is Takes.ONE and flag.name in given:
+        raise UsageError(f"-{flag.name} may be given only once")
     if flag.choices and value not in flag.choices:
         raise UsageError(f'invalid value "{value}" for -{flag.name}: use {" or ".join(flag.choices)}')
-    if flag.takes is Takes.VALUE:
+    if flag.takes is not Takes.VALUES:
         given[flag.name] = value
         return
     values = given.setdefault(flag.list_of or flag.name, [])

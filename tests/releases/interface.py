@@ -70,7 +70,9 @@ def commands(table):
             yield f"command {command.words} API-OPTIONS"
         for flag in flags.values():
             words = "API-OPTIONS" if flag.name in shared else command.words
-            values = {"NOTHING": [""], "VALUE": ["=VALUE"], "VALUES": ["=VALUE", "=VALUE..."]}[flag.takes.name]
+            values = {"NOTHING": [""], "VALUE": ["=VALUE"], "ONE": ["=VALUE"], "VALUES": ["=VALUE", "=VALUE..."]}[
+                flag.takes.name
+            ]
             values += [f"={each}" for each in getattr(flag, "choices", ())]
             yield from (f"command {words} -{flag.name}{each}" for each in values)
 

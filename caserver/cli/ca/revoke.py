@@ -47,7 +47,7 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 def _query(parsed: Parsed) -> dict[str, str]:
     """Return the part of a request that names the stolen identity; it is empty for ``-continue``."""
-    given = [(name, value) for name in _NAMES for value in parsed.texts(name)]
+    given = [(name, parsed.text(name)) for name in _NAMES if name in parsed.given]
     given += [(name, "true") for name in ("all", "continue") if parsed.switch(name)]
     if len(given) != 1:
         raise UsageError("give exactly one of -host, -service, -accessor-id, -all and -continue")
@@ -101,7 +101,8 @@ class Run:
         Also return the seconds that programs may still need to load the new root. Hosts get it at the rotation, but a holder
         that moves after the window may have got it just now.
         """
-        waited, idle, overdue, loading = 0, 0, 0, self._settle
+        is_overdue = self._force and not report["ReissueSeconds"]  # the operator has waited already
+        waited, idle, overdue, loading = 0, STALLED_AFTER * is_overdue, 0, self._settle
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
             if waited % _SHOWN_EVERY == 0:
                 self._tell(_progress(report))
@@ -169,10 +170,10 @@ def _plan_text(report: Report) -> str:
 
 def _result_text(report: Report) -> str:
     if report["RootIDs"]:
-        advice = (
-            "Repair these holders (caserver help host-problem), or check them with `caserver connect ca doctor -tls`. Then "
-            f"run:\n  {_CONTINUE}\nTo cut them off until they have new leaves, add -force."
-        )
+        repair = f"Repair these holders (caserver help host-problem). Then run:\n  {_CONTINUE}\n"
+        check = "Check that your services have new leaves, as with `caserver connect ca doctor -tls`.\n"
+        force = f"To cut off those that are left, until they have new leaves, run:\n  {_CONTINUE} -force"
+        advice = (repair if report["Behind"] else "") + (check if report["Unknown"] else "") + force
         head = "Not finished: services still accept the stolen leaves."
         return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is behind"), advice, *_warnings(report)])
     head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves as soon as they have loaded the new trust bundle."
@@ -200,19 +201,20 @@ COMMANDS = (
     Command(
         words="connect ca revoke",
         description="End the leaves of a stolen host, token or key. The command deletes the host or token, rotates the root, "
-        "waits until the honest holders have new leaves, and withdraws the old roots. Repeat it after an interruption.\n\n"
+        "waits until the honest holders have new leaves, and withdraws the old roots. Repeat it after an interruption. "
+        "For several hosts or tokens, delete the others first: one revocation ends all their leaves.\n\n"
         "It cannot end open connections, or reach programs that do not reload their roots. Below your company's root or "
         "with Vault, it stops new leaves, and says when the stolen ones expire. The exit code is 1 while it is unfinished.",
         example="caserver connect ca revoke -host=web-1",
         flags=api_flags(
-            Flag("host", "Name or ID of a stolen host.", takes=Takes.VALUES, placeholder="name"),
+            Flag("host", "Name or ID of a stolen host.", takes=Takes.ONE, placeholder="name"),
             Flag(
                 "service",
                 "Service whose key was copied. Its holders keep working.",
-                takes=Takes.VALUES,
+                takes=Takes.ONE,
                 placeholder="name",
             ),
-            Flag("accessor-id", "Accessor ID of a stolen token.", takes=Takes.VALUES, placeholder="id"),
+            Flag("accessor-id", "Accessor ID of a stolen token.", takes=Takes.ONE, placeholder="id"),
             Flag(
                 "all", "The keys of the CA were stolen: distrust and withdraw all present roots.", takes=Takes.NOTHING
             ),

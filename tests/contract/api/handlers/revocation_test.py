@@ -111,7 +111,9 @@ async def test_a_holder_that_stays_behind_is_named_and_cut_off_only_by_force(fle
     assert await fleet.accepts(stopped.chain)
     assert await fleet.codes() == ["RevocationUnfinished"]
 
+    began = fleet.world.clock.monotonic()
     report = await fleet.revoke({"host": "web-1"}, force=True)
+    assert fleet.world.clock.monotonic() - began == 7 + 7  # it does not wait for that holder again
     assert (report["RootIDs"], report["Behind"], count(fleet, ActivateRoot)) == ([], [behind], 2)
     assert [await fleet.accepts(each.chain) for each in (thief, stopped, running)] == [False, False, True]
 

@@ -66,7 +66,7 @@ def run(answers, asked):
     [
         ([], "exactly one"),
         (["-host=a", "-service=b"], "exactly one"),
-        (["-host=a", "-host=b"], "exactly one"),
+        (["-host=a", "-host=b"], "only once"),
         (["-all", "-continue"], "exactly one"),
         (["-host="], "-host is empty"),
         (["-host=a", "-leave-root"], "needs -all"),
