@@ -18,6 +18,7 @@ SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a pro
 STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
 OUTAGE_MAX = 90  # attempts, a second apart; after a jump of its clock, a leader pauses for 60 s
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
+_LOOK = 7  # seconds without progress after which -force goes on; they count towards -settle
 _SHOWN_EVERY = 5  # seconds between two lines of progress
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
@@ -101,8 +102,9 @@ class Run:
         Also return the seconds that programs may still need to load the new root. Hosts get it at the rotation, but a holder
         that moves after the window may have got it just now.
         """
-        is_overdue = self._force and not report["ReissueSeconds"]  # the operator has waited already
-        waited, idle, overdue, loading = 0, STALLED_AFTER * is_overdue, 0, self._settle
+        # With -force after the window, the operator has waited already. Only look whether holders are still moving.
+        idle = STALLED_AFTER - _LOOK if self._force and not report["ReissueSeconds"] else 0
+        waited, overdue, loading = 0, 0, self._settle
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
             if waited % _SHOWN_EVERY == 0:
                 self._tell(_progress(report))

@@ -141,3 +141,20 @@ def test_an_outage_is_waited_for():
 def test_other_failures_end_the_command(answers, advice):
     with pytest.raises(CommandFailed, match=advice):
         run(list(answers), [])
+
+
+@pytest.mark.parametrize("settle", [0, 7])
+def test_force_after_the_window_still_waits_for_holders_that_keep_moving(settle):
+    """As after an outage that has outlasted the window, or at the signing limit."""
+    pauses, cut_off = [], []
+
+    def send(query):
+        behind = max(0, 20 - int(sum(pauses)) // 2)
+        if query.get("step") == "withdraw":
+            cut_off.append(behind)
+            return DONE
+        return READY | {"HoldersBehind": behind, "MayWithdraw": not behind or "force" in query}
+
+    Run(send, pauses.append, lambda _: None, force=True, settle=settle).finish({})
+
+    assert cut_off == [0]
