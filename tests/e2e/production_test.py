@@ -155,15 +155,16 @@ def test_the_folder_of_another_server_is_refused(site: Site) -> None:
     assert "has the address of ca1, not of ca2" in site["ca1"].attempt("caserver install cluster/ca2").stdout
 
 
-def test_a_second_service_needs_a_join_string_for_both(site: Site) -> None:
+def test_a_second_service_needs_an_update_of_the_host(site: Site) -> None:
     first, web = site["ca1"], site["web"]
-    install = "caserver install -join-file=db.join -service=db -out=/srv/db"
-    for services, code in (("-service=db", 1), ("-service=db -service=web", 0)):
-        first.run(f"caserver acl join-token create {services} -out=db.join")
-        copy(site, first, f"scp db.join {web.address}:")
+    first.run("caserver acl join-token create -service=db -out=db.join")
+    copy(site, first, f"scp db.join {web.address}:")
+    assert web.attempt("caserver install -join-file=db.join -service=db -out=/srv/db").returncode == 1
+    assert not web.path("/srv/db/cert.pem").is_symlink()
 
-        assert web.attempt(install).returncode == code
-        assert web.path("/srv/db/cert.pem").is_symlink() == (code == 0)
+    first.run(re.search(r"`(caserver acl host update .*?)`", section("guides/services.md#other-services"))[1])
+    web.run("caserver install -service=db -out=/srv/db")
+    assert web.path("/srv/db/cert.pem").is_symlink()
 
 
 def test_the_agent_restarts_without_the_join_file_and_nginx_follows_a_rotation(site: Site) -> None:
@@ -219,6 +220,8 @@ def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
         site[name].run("\n".join(start))
 
     first.run(". cluster/admin.env")
+    wait_for("a warning", lambda: "not logged in since the restore" in first.attempt(DOCTOR).stdout or None, within=90)
+    site["web"].run("systemctl restart caserver-workload")  # instead of half an hour until its next login
     wait_until_healthy(first)
     assert first.run(roots) == before
     first.run("\n".join(finish))
