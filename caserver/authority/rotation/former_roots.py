@@ -304,7 +304,7 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         "holders whose leaf proxies will reject": [" on ".join(each) for each in behind],
         "services that may break": sorted(unknown - broken),
         "leaves that end with it, and get no successor": sorted(
-            f"{service} on {holder} (deleted)"
+            f"{service} on {holder}"
             for service, leaves in census.deleted.items()
             for holder, leaf in leaves.items()
             if leaf.root_id not in unaffected
