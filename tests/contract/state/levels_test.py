@@ -25,7 +25,7 @@ def test_the_declarations_of_a_level_keep_their_bytes(level):
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_commands_of_a_level_keep_their_effect(level):
-    assert levels.behaviour_faults(level)[:3] == [], RECIPE
+    assert levels.behaviour_faults(level) == [], RECIPE
 
 
 def test_every_declaration_belongs_to_a_level():

@@ -38,6 +38,7 @@ from tests.testkit.builders import acl_states, states
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
 RELEASED = 2  # levels up to this one are never recorded again
 RUNS, STEPS = 100, 100
+_FAULTS_MAX = 3
 _UNSET = " (may be unset)"
 
 
@@ -112,14 +113,16 @@ def recorded_runs(level: int) -> list[Any]:
 
 
 def behaviour_faults(level: int) -> list[str]:
-    """Return the first command of each sequence that has other bytes or another effect than it had."""
-    faults = []
+    """Return the first command that has other bytes or another effect than it had, of up to three sequences."""
+    faults = list[str]()
     for first, steps in recorded_runs(level):
         machine = CAStateMachine(codec.decode_state(first.encode()))
         for step in steps:
             if (found := _step(machine, codec.decode_command(step[0].encode()))) != step:
                 faults.append(f"recorded {step}, now {found}")
                 break
+        if len(faults) == _FAULTS_MAX:
+            break
     return faults
 
 
