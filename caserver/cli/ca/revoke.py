@@ -20,6 +20,7 @@ OUTAGE_MAX = 90  # attempts, a second apart; after a jump of its clock, a leader
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
 _LOOK = 7  # seconds without progress after which -force goes on; they count towards -settle
 _SHOWN_EVERY = 5  # seconds between two lines of progress
+_HOLDERS_PER_SECOND, _PAUSE_MAX = 250, 15  # the pause between two requests grows with the holders that are behind
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
 _CONTINUE = "caserver connect ca revoke -continue"
@@ -104,17 +105,18 @@ class Run:
         """
         # With -force after the window, the operator has waited already. Only look whether holders are still moving.
         idle = STALLED_AFTER - _LOOK if self._force and not report["ReissueSeconds"] else 0
-        waited, overdue, loading = 0, 0, self._settle
+        quiet, overdue, loading = _SHOWN_EVERY, 0, self._settle
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
-            if waited % _SHOWN_EVERY == 0:
+            if quiet >= _SHOWN_EVERY:
+                quiet = 0
                 self._tell(_progress(report))
-            self._pause(1)
-            before, report, waited = report, self._ask({}), waited + 1
+            self._pause(seconds := _until_next_look(report))
+            before, report, quiet = report, self._ask({}), quiet + seconds
             has_moved, window = report["HoldersBehind"] < before["HoldersBehind"], report["ReissueSeconds"]
-            idle = 0 if has_moved or window != before["ReissueSeconds"] else idle + 1
-            overdue = 0 if window else overdue + 1
+            idle = 0 if has_moved or window != before["ReissueSeconds"] else idle + seconds
+            overdue = 0 if window else overdue + seconds
             is_new = (has_moved and overdue > _LATE) or report["RootIDs"] != before["RootIDs"]
-            loading = self._settle if is_new else max(0, loading - 1)
+            loading = self._settle if is_new else max(0, loading - seconds)
         return report, loading
 
     def _withdraw(self, report: Report, loading: float) -> Report:
@@ -155,6 +157,14 @@ class Run:
             self._tell(f"Done: {step}")
         self._warnings |= dict.fromkeys(report["Warnings"])
         return report
+
+
+def _until_next_look(report: Report) -> int:
+    """Return the seconds until the next request. The leader counts all holders for it, and is busy with their leaves."""
+    seconds: int = min(
+        1 + report["HoldersBehind"] // _HOLDERS_PER_SECOND, _PAUSE_MAX, report["ReissueSeconds"] or _LATE
+    )
+    return seconds
 
 
 def _progress(report: Report) -> str:

@@ -123,6 +123,16 @@ def test_json_is_alone_in_the_output(server, capsys):
     )
 
 
+def test_a_large_fleet_is_counted_less_often_and_the_end_of_its_window_is_not_missed():
+    left = [(10000, 40), (7000, 25), (2000, 10), (900, 1), (900, 0), (10, 0)]
+    waiting = [READY | {"MayWithdraw": False, "HoldersBehind": n, "ReissueSeconds": s} for n, s in left]
+    answers, pauses = iter([*waiting, READY, READY, DONE]), []
+
+    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
+
+    assert pauses == [15, 15, 9, 1, 3, 1]
+
+
 def test_an_outage_is_waited_for():
     asked = []
 
