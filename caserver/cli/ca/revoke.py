@@ -21,6 +21,7 @@ _LATE = 3  # seconds after the window from which a holder was not merely the las
 _LOOK = 7  # seconds without progress after which -force goes on; they count towards -settle
 _SHOWN_EVERY = 5  # seconds between two lines of progress
 _HOLDERS_PER_SECOND, _PAUSE_MAX = 250, 15  # the pause between two requests grows with the holders that are behind
+_WINDOW_LEFT = 15  # seconds; half of the shortest reissue window
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
 _CONTINUE = "caserver connect ca revoke -continue"
@@ -129,6 +130,7 @@ class Run:
             if seconds:
                 self._tell(f"Waiting {seconds:g} s until services have loaded {files}.")
                 self._pause(seconds)
+            if seconds > _WINDOW_LEFT:  # after a shorter wait, the window of a further rotation stops the step
                 report = self._ask({})
             if report["RootIDs"] == roots:
                 report = self._ask({"step": step} | ({"force": "true"} if self._force else {}))

@@ -133,6 +133,19 @@ def test_a_large_fleet_is_counted_less_often_and_the_end_of_its_window_is_not_mi
     assert pauses == [15, 15, 9, 1, 3, 1]
 
 
+def test_a_revocation_that_began_during_a_long_wait_gets_its_own_waits():
+    joined, asked = READY | {"RootIDs": ["bb", "aa"]}, []
+    answers = iter([READY, READY, READY, *[joined] * 4, DONE])
+
+    def send(query):
+        asked.append(query.get("step"))
+        return next(answers)
+
+    Run(send, lambda _: None, lambda _: None, force=False, settle=60).finish({})
+
+    assert asked == [None, None, "shorten", None, None, "shorten", None, "withdraw"]
+
+
 def test_an_outage_is_waited_for():
     asked = []
 
