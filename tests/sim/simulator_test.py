@@ -19,6 +19,16 @@ STEPS = 60  # in the default tiers; scripts/sim runs longer ones
 SEEDS = range(1, 25)
 SEEDS_PER_BUG = 150  # the first few usually find it; a change of the product changes the runs of all seeds
 SEEDS_PER_BUG_IN_CHANGES = 40  # about one run in six finds the rarest
+# Seeds that found a rare bug lately. They are tried first; an outdated one only costs its run.
+LUCKY = {
+    "a barrier without a quorum": 8,
+    "a leader that counts answers of an earlier term": 6,
+    "removal without a look at the others": 15,
+}
+
+
+def seeds_for(bug: str, count: int) -> list[int]:
+    return sorted(range(1, count + 1), key=lambda seed: seed != LUCKY.get(bug))
 
 
 def nodes_for(seed: int) -> int:
@@ -57,13 +67,13 @@ def test_changes_of_the_servers_break_no_invariant(seed: int):
 
 @pytest.mark.parametrize("bug", PLANTED_IN_CHANGES)
 def test_a_planted_bug_in_changes_of_the_servers_is_found(bug: str):
-    seeds = range(1, SEEDS_PER_BUG_IN_CHANGES + 1)
+    seeds = seeds_for(bug, SEEDS_PER_BUG_IN_CHANGES)
 
     assert any(simulate(seed, steps=STEPS, parts=PLANTED_IN_CHANGES[bug], members=True).violation for seed in seeds)
 
 
 def find(bug: str) -> Report | None:
-    for seed in range(1, SEEDS_PER_BUG + 1):
+    for seed in seeds_for(bug, SEEDS_PER_BUG):
         report = simulate(seed, steps=STEPS, nodes=5 if seed % 2 else 3, parts=PLANTED[bug])
         if report.violation:
             return report
