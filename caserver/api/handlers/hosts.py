@@ -25,6 +25,7 @@ from caserver.state.login import Host
 from caserver.text.fields import Secret
 
 LISTED = 15  # hosts in the status
+_ID_PART = 8  # characters from which a search looks into IDs; many of them contain a word like "db"
 _AT_ONCE = 2000  # hosts; a few milliseconds of work
 
 
@@ -76,7 +77,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
         has_clones, is_late = is_shared(host), is_silent(host, now)
         joined, shared, silent = joined + 1, shared + has_clones, silent + is_late
         missing += host.modify_index <= restored
-        if not search or search in _words(host):
+        if not search or search in _words(host) or (len(search) >= _ID_PART and search in host.id):
             found.append((not has_clones, not is_late, not host.name, host.name or "", host.id, host.credential))
         if joined % _AT_ONCE == 0:
             await node.clock.sleep(0)
@@ -96,7 +97,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
 
 def _words(host: Host) -> str:
     machines = (f"{each.address} {each.label}" for each in host.contacts or ())
-    return " ".join((host.id, host.name or "", host.description, *host.services, *machines)).lower()
+    return " ".join((host.name or "", host.description, *host.services, *machines)).lower()
 
 
 async def put_host(node: NodeView, call: Call) -> Reply:

@@ -330,3 +330,13 @@ async def test_no_claim_about_the_machine_costs_a_login_or_much_space(world: Wor
 
     assert (await join(world, shown, (await made(world, "web"))["JoinToken"])).status == 200
     assert (await hosts(world))[0]["Machines"][0]["Label"] in {"", "?" * 64}
+
+
+async def test_a_search_finds_an_id_only_by_a_long_part():
+    async with guarded() as world:
+        host = await made(world, "zoo")
+        await join(world, proof(world, private_key("ec-256")), host["JoinToken"])
+        letters = next(part for part in host["ID"].split("-")[1:] if not part.isdecimal())
+        answers = [await get(world, f"/v1/acl/hosts/status?search={each}") for each in (letters, host["ID"][:8], "zo")]
+
+    assert [json.loads(each.text)["Matched"] for each in answers] == [0, 1, 1]
