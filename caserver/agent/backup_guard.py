@@ -53,15 +53,21 @@ async def own_backups(config: AgentConfig, keyring: Keyring, *, clock: Clock, di
     directory, node = config.snapshot.dir, config.node_name
     if directory is None or config.data_dir is None:
         return {}
-
-    def read(series: set[str]) -> dict[str, Backup | None]:
-        return {ca: BackupFiles(directory, f"{node}-{ca}", keyring).newest(_TRIED) for ca in series}
-
     is_founding = _is_founding(config, config.data_dir)
+
+    async def newest(files: BackupFiles) -> Backup | None:
+        contents = files.contents()
+        for _ in range(_TRIED):
+            reading = disk.run(lambda: next(contents, None))
+            # A server without a CA has nothing to serve meanwhile.
+            content = await (reading if is_founding else within(clock, READ_WITHIN, reading))
+            if content and (backup := await disk.run(files.accepted, *content)):  # may take long, but cannot hang
+                return backup
+        return None
+
     try:
-        reading = disk.run(read, await within(clock, READ_WITHIN, disk.run(series_in, directory, node)))
-        # A large backup takes long to verify. A server without a CA has nothing to serve meanwhile.
-        found = await (reading if is_founding else within(clock, READ_WITHIN, reading))
+        series = await within(clock, READ_WITHIN, disk.run(series_in, directory, node))
+        found = {ca: await newest(BackupFiles(directory, f"{node}-{ca}", keyring)) for ca in sorted(series)}
     except OSError as exc:
         reason = exc.strerror or f"no answer within {READ_WITHIN:g} s"
         _log.warning("cannot compare data_dir with the backups", dir=str(directory), error=reason)

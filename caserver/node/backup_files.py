@@ -6,11 +6,11 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
+from itertools import starmap
 from pathlib import Path
-from typing import BinaryIO
 
 import structlog
 from msgspec import Struct
@@ -25,6 +25,7 @@ from caserver.state.decisions import AccessSum, Decisions, decisions
 from caserver.state.model import CAState
 
 RESERVE = 2 * archive.STATE_MAX  # bytes that stay free, because the journal or the audit trail may use the same disk
+_READ_MAX = archive.ARCHIVE_MAX + 1  # bytes; the last one shows that a file is too large
 
 _log = structlog.get_logger(__name__)
 
@@ -78,11 +79,24 @@ class BackupFiles(Struct, frozen=True):
     series: str  # names the server and the CA
     keyring: Keyring
 
-    def newest(self, among: int | None = None) -> Backup | None:
-        """Return the newest backup that a restore accepts, ``among`` the last files; OSError if the directory fails."""
-        for _, path in self._numbered(".snap")[::-1][:among]:
-            with suppress(InvalidArchive, OSError, ValueError), path.open("rb") as file:
-                return self._verified(path, file)
+    def newest(self) -> Backup | None:
+        """Return the newest backup that a restore accepts; OSError if the directory fails."""
+        return next(filter(None, starmap(self.accepted, self.contents())), None)
+
+    def contents(self) -> Iterator[tuple[Path, bytes]]:
+        """Read one file after the other, newest first, and skip unreadable ones; OSError if the directory fails."""
+        for _, path in reversed(self._numbered(".snap")):
+            try:
+                with path.open("rb") as file:
+                    data = file.read(_READ_MAX)
+            except OSError:
+                continue
+            yield path, data
+
+    def accepted(self, path: Path, data: bytes) -> Backup | None:
+        """Verify the content of a file, without using the disk; None if a restore refuses it."""
+        with suppress(InvalidArchive, OSError, ValueError):
+            return self._verified(path, data)
         return None
 
     def add(
@@ -109,7 +123,7 @@ class BackupFiles(Struct, frozen=True):
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             with open(file.fileno(), "rb", closefd=False) as stored:  # without the buffer of the writer
                 stored.seek(0)
-                backup = self._verified(path, stored)
+                backup = self._verified(path, stored.read(_READ_MAX))
         if last is not None and not backup.continues(last):
             with suppress(FileNotFoundError):
                 kept = last.path.rename(last.path.with_stem(f"{last.path.stem}-before-restore"))
@@ -131,8 +145,7 @@ class BackupFiles(Struct, frozen=True):
             (int(match[1]), path) for path in self.directory.iterdir() if (match := name.fullmatch(path.name))
         )
 
-    def _verified(self, path: Path, file: BinaryIO) -> Backup:
-        data = file.read(archive.ARCHIVE_MAX + 1)
+    def _verified(self, path: Path, data: bytes) -> Backup:
         if len(data) > archive.ARCHIVE_MAX:
             raise InvalidArchive(
                 f"a restore accepts only {archive.ARCHIVE_MAX >> 20} MiB; delete unused hosts and tokens"

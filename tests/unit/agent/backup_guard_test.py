@@ -14,7 +14,7 @@ from caserver.config.snapshot_settings import SnapshotSettings
 from caserver.environment import InlineWorkers
 from caserver.errors import NotLeader
 from caserver.internode.keyring import Keyring
-from caserver.node.backup_files import BackupFiles, series_in
+from caserver.node.backup_files import Backup, BackupFiles, series_in
 from caserver.operations.ca import RotateRoot
 from caserver.raft.storage.data_dir import FIRST_STATE, MARKER_FILE
 from caserver.state.model import CAState
@@ -103,21 +103,39 @@ async def test_a_hanging_disk_only_delays_the_start(tmp_path, history):
     assert await reading == {}
 
 
-async def test_a_server_without_a_ca_waits_for_backups_that_take_long_to_verify(tmp_path, history):
+async def read_slowly(directory, slow):
+    """Read the backups; each step whose result is of the type ``slow`` takes longer than the timeout."""
     clock = ManualClock()
 
     class Slow(InlineWorkers):
         async def run(self, function, *args):
-            if isinstance(found := function(*args), dict):
+            if isinstance(found := function(*args), slow):
                 await clock.sleep(2 * READ_WITHIN)
             return found
 
-    reading = asyncio.ensure_future(own_backups(settings(tmp_path), KEYRING, clock=clock, disk=Slow()))
+    reading = asyncio.ensure_future(own_backups(settings(directory), KEYRING, clock=clock, disk=Slow()))
     await settle()
+    assert not reading.done()
     await clock.advance(2 * READ_WITHIN)
+    return await reading
 
+
+@pytest.mark.parametrize("slow", [tuple, Backup], ids=["to read", "to verify"])
+async def test_a_server_without_a_ca_waits_for_backups_that_take_long(tmp_path, history, slow):
     with pytest.raises(Contradicted, match="second CA"):
-        await reading
+        await read_slowly(tmp_path, slow)
+
+
+async def test_a_server_with_a_ca_waits_for_the_verification_but_not_for_the_disk(tmp_path, backups):
+    assert await read_slowly(tmp_path, Backup) == backups != {}
+    assert await read_slowly(tmp_path, tuple) == {}
+
+
+async def test_a_damaged_backup_does_not_hide_the_one_before(tmp_path, backups):
+    before, last = (files(tmp_path / "backups")[number] for number in (1, 2))
+    last.write_bytes(last.read_bytes()[:-100])
+
+    assert [each.path for each in (await read(tmp_path)).values()] == [before]
 
 
 @pytest.mark.parametrize("days", [-9, 0, 9])
