@@ -82,6 +82,7 @@ def stolen_server(directory: Path, *, pause: float) -> None:
             stolen = servers.leader()
             other = json.loads(admin.type("caserver acl token create -service-identity=shop -format=json"))
             disk = _steal(servers, stolen, token)
+            admin.type("caserver acl disable")  # the thief has the management token, too
             with _thief(disk) as thief:
                 leaf = partial(_leaf, thief, other["SecretID"], disk)
                 assert _accepting(mesh, leaf()) == len(SERVERS), "the thief is refused already, so this proves nothing"
@@ -224,6 +225,7 @@ def _add(servers: FromInit, admin: Admin, node: Node, folder: Path, commands: li
     init, copy, install, add = commands
     assert (copy, install) == ("scp -rp cluster/NEW root@ADDRESS:", "ssh root@ADDRESS caserver install NEW")
     servers.lose(node)
+    shutil.rmtree(folder / node.name)
     admin.type(init, NEW="ca4", ADDRESS=node.address)
     _start(servers, node, folder / "ca4")
     admin.type(add, NEW="ca4", ADDRESS=node.server_address)

@@ -21,6 +21,7 @@ AGENT = (
     "env -u CONSUL_HTTP_ADDR -u CONSUL_HTTP_TOKEN_FILE -u CASERVER_CLUSTER_SECRET_FILE "
     "caserver workload -once -state-dir=state -service=shop -out=$PWD/out -join-file=join"
 )
+DOCTOR = "caserver connect ca doctor"
 UNKNOWN = "unknown who else needs"
 
 
@@ -39,21 +40,26 @@ def stolen_host(site: Site) -> None:
     _join(terminal, "shop-2")
     stolen = _stolen(site, terminal.home / "shop-2/out")
     assert "shop-2" in terminal.type(look)
+    terminal.run(check := f"{DOCTOR} -cert=shop-2/out/cert.pem")
 
     _revoke(site, node, [revoke], NAME="shop-2")
 
     _wait_for_refusals(site, stolen)
+    site.recovered()
+    terminal.run(DOCTOR)
+    terminal.run(check, fails=True)
     _require_refusal(terminal, "shop-2")
 
 
 def stolen_token(site: Site) -> None:
-    """With the management token, the thief makes a token and a host."""
+    """With the management token, the thief makes a token and a host, and turns ACLs off."""
     node, (replace, (review, delete_token, delete_host), revoke) = site.servers.followers()[0], blocks(TOKEN)
     terminal = site.servers.on(node)
     terminal.run("cp management.token stolen.token")
     terminal.run("caserver acl token create -description=backup -policy-name=global-management -out=second.token")
     _join(terminal, "intruder")
     stolen = _stolen(site, terminal.home / "intruder/out")
+    terminal.run("caserver acl disable")
 
     terminal.type(*replace)
     site.servers.token = (terminal.home / "management.token").read_text().strip()
@@ -111,12 +117,14 @@ def _revoke(site: Site, node: Node, commands: list[str], **values: str) -> None:
         typing = pool.submit(terminal.type, *commands, fails=None, within=2 * MOVED_WITHIN, **values)
         site.wait_for("the rotation", lambda: typing.done() or _active_root(node) != before)
         assert not typing.done(), typing.result()
+        assert "revoke -continue" in terminal.run(DOCTOR, fails=True)
         servers.kill(leader)
         site.alerted("CaserverDegraded", code="RevocationUnfinished")
         servers.start(leader)
         site.wait_for("the end of the command", typing.done, within=2 * MOVED_WITHIN)
     printed = typing.result()
-    if UNKNOWN in printed:  # the ledger lacks leaves after the restores of other drills
+    is_restored = node.get("/v1/connect/ca/roots").headers["x-caserver-restored"] != "0"
+    if is_restored and UNKNOWN in printed:  # the ledger lacks leaves after the restores of other drills
         assert "Not finished" in printed, printed
         printed = terminal.type(*force, within=MOVED_WITHIN)
     assert "Revoked: " in printed, printed
