@@ -171,7 +171,13 @@ def other_ways(state: CAState, stolen: Stolen) -> list[str]:
     """Say how the thief may still get new leaves. ``state`` is that before the revocation."""
     token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
     if stolen.kind == "service":
-        return ["a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id"]
+        return [
+            "a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id",
+            (
+                "a program that sends its own CSR must make a new key; the servers cannot refuse a copied key whose leaf "
+                "came from Vault or an earlier release"
+            ),
+        ]
     if stolen.kind == "host":
         return _group_warnings(same_group(state.acl, stolen.id))
     if token is not None and token.auth_method:

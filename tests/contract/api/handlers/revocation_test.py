@@ -68,7 +68,10 @@ async def test_the_stolen_leaf_ends_and_honest_leaves_work_throughout(flag, lead
         assert [await fleet.accepts(each.chain) for each in honest] == [True, True]
         assert (await victim.renew()).status == (200 if flag in {"service", "all"} else 403)
         assert [each.distrusted for each in barred_roots(fleet.state).values()] == [flag == "all"]
-        assert "connections that are open" in " ".join(report["Warnings"])
+        warnings = " ".join(report["Warnings"])
+        assert "connections that are open" in warnings
+        assert "read roots only at their start" in warnings
+        assert ("must make a new key" in warnings) == (flag == "service")
         assert fleet.world.clock.now().timestamp() - fleet.state.active_root.activated_at == 30 + 7
 
 

@@ -133,6 +133,15 @@ def test_a_large_fleet_is_counted_less_often_and_the_end_of_its_window_is_not_mi
     assert pauses == [15, 15, 9, 1, 3, 1]
 
 
+def test_the_progress_counts_holders_and_seconds():
+    waiting = READY | BEHIND | {"MayWithdraw": False, "ReissueSeconds": 12}
+    answers, lines = iter([waiting, waiting, READY, READY, DONE]), []
+
+    Run(lambda _: next(answers), lambda _: None, lines.append, force=False, settle=0).finish({})
+
+    assert lines == ["Waiting for new leaves; holders behind: 3; others are unknown; running holders move within 12 s."]
+
+
 def test_a_revocation_that_began_during_a_long_wait_gets_its_own_waits():
     joined, asked = READY | {"RootIDs": ["bb", "aa"]}, []
     answers = iter([READY, READY, READY, *[joined] * 4, DONE])
