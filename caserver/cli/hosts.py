@@ -185,8 +185,9 @@ _SELECT = (Flag("id", "ID of the host. A unique prefix is enough."), Flag("name"
 COMMANDS = (
     acl_command(
         "join-token create",
-        "Create a token with which one host can join. The line Join has it together with the servers and their CA, for "
-        "`caserver workload -join-file`. The host then gets tokens for its services with its own key. Consul has no such command.",
+        "Create a token with which one host can join, or several with -uses. The line Join has it together with the servers "
+        "and their CA, for `caserver workload -join-file`. The host then gets tokens for its services with its own key. "
+        "Consul has no such command.",
         "join-token create -service=web -service=db -host-name=web-1 -out=web.join",
         _create_join_token,
         Flag("service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES),

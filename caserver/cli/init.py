@@ -344,7 +344,7 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]
     return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, (
         f"The servers begin with the CA {snapshot.state.trust_domain}, as saved at {saved}.\n"
         "The old servers must not run any more. Repeat every later deletion, denial and withdrawal.\n"
-        "Hosts keep calling the old addresses: move their DNS names, or give each host a new join string.\n"
+        "Hosts keep calling the old addresses: move their DNS names, or set `servers` in the file of each agent.\n"
     )
 
 
@@ -410,7 +410,7 @@ COMMANDS = (
         "Name one, three or five servers, each with the IP address or DNS name that the others connect to. With a DNS "
         "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
         "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver agent "
-        f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the first server, {_CA} and {_TOKEN}.\n\n"
+        f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the servers, {_CA} and {_TOKEN}.\n\n"
         "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
         "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
         "The file of a single first server gets the new blocks, too, so that it never starts alone again.\n\n"
