@@ -132,3 +132,10 @@ def test_a_deleted_token_is_not_behind_but_expired_tokens_and_logins_are():
     assert census(state, *holders) == [holders[:2], holders[2:]]
     assert census(restored_state(state, rotated_with(), NOW), *holders) == [holders[:2], holders[2:]]
     assert census(restored_state(state, before, NOW), *holders) == [holders, []]
+
+
+def test_a_machine_that_joined_again_without_a_service_is_not_behind_with_it():
+    state = rotated_with(host("a1"), host("b2", services=("db",), follows=(b"a1", 0)))
+    state = replace(state, acl=replace(state.acl, mode=ACLMode(enabled=True, default_allow=False)))
+
+    assert census(state, "host a1") == [[], ["host b2"]]
