@@ -527,3 +527,11 @@ async def test_roots_stay_compromised_when_a_host_joins_their_interrupted_revoca
     await fleet.revoke({"host": "web-1"})
 
     assert barred_roots(fleet.state)[state.active_root.id].distrusted
+
+
+async def test_the_other_hosts_of_a_group_outlast_the_revocation_of_one(fleet):
+    world, (_, stolen) = fleet.world, await group_of(fleet, 5, KEY, OTHER_KEY)
+
+    await fleet.revoke({"host": stolen})
+
+    assert [(await join(world, proof(world, each))).status for each in (KEY, OTHER_KEY)] == [403, 200]
