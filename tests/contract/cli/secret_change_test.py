@@ -138,3 +138,24 @@ def test_a_secret_that_only_an_outdated_folder_has_does_not_return_to_the_client
 
     trusted = HttpsCA(Keyring([decode_secret(OLD), decode_secret(NEW)])).pems
     assert (tmp_path / "https-ca.pem").read_text() == "".join(trusted)
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_only_force_drops_the_old_secret_while_a_host_may_lack_the_new_ca(file, tmp_path, capsys, force):
+    new = Keyring([decode_secret(NEW)]).key_ids[0]
+    status = {
+        "Nodes": [{"Node": "ca1", "Keys": [new, KEY]}],
+        "Keys": [{"ID": new}, {"ID": KEY, "Removable": True}],
+        "HostsBehind": [{"Name": "web-1", "Services": ["web"]}],
+        "NextStep": "Round 3 of 3",
+    }
+    (tmp_path / "ssh").write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/sent\n')
+    (tmp_path / "next.secret").write_text(NEW)
+    with scripted_server() as server:
+        server.answers(json.dumps(status))
+        flags = [f"-http-addr={server.address}", f"-dir={tmp_path}", "-timeout=1ns", *["-force"] * force]
+
+        main(["operator", "keyring", "change", *flags, "a"], {"PATH": os.environ["PATH"]})
+
+    assert ("-round=3" in (tmp_path / "sent").read_text(), OLD not in file.read_text()) == (force, force)
+    assert force or "web-1 (web)" in capsys.readouterr().err
