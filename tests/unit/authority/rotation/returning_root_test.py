@@ -313,3 +313,16 @@ async def test_the_next_leader_completes_a_return_and_the_audit_trail_names_it(n
         assert root_id not in barred_roots(following.state)
     begin = BeginReturn("r", 0, 0, 0, announced.change.configuration, readmits=announced.change.readmits)
     assert described(begin, announced, announced, KEYRING)["readmitted"] == (root_id,)
+
+
+async def test_an_intermediate_below_another_root_of_the_same_issuing_ca_counts(node, company):
+    issuing, other = company.below(), Company.root(company.now, "Other")
+    await install(node, replace(issuing, pem=other.cross_sign(issuing.pem)), other.pem, days=300)
+    await node.change(RotateRoot())
+    await passes(node, 11 * DAY)
+    await install(node, today(node, company), days=10)
+    await theft(node)
+    await passes(node, 11 * DAY)
+
+    with pytest.raises(InvalidConfig, match=date(company, 300)):
+        await back(node, issuing, company.pem)
