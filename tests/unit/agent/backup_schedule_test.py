@@ -346,3 +346,16 @@ def test_invalid_settings_are_named(block, key):
 
 def test_a_generated_secret_causes_a_warning():
     assert any("backups are useless without the secret" in each for each in load('dir = "b"').warnings)
+
+
+@pytest.mark.parametrize("update", [{"services": ("db",)}, {"name": "web-1"}])
+async def test_an_update_of_a_host_is_saved_soon(tmp_path, update):
+    async with started(tmp_path) as rig:
+        commit(rig.log, SetHost, host=HOST, former=b"", expect=0)
+        await rig.clock.advance(1)
+        known = rig.log.state.acl.host("h")
+
+        commit(rig.log, SetHost, host=replace(known, **update), former=b"key", expect=known.modify_index)
+        await rig.clock.advance(1)
+
+        assert saved_state(tmp_path).acl.host("h") == rig.log.state.acl.host("h") != known
