@@ -108,3 +108,14 @@ async def test_a_loop_is_named_to_operators_and_does_not_delay_a_rotation(capsys
         assert (planned["Leaves"], planned["ReissueSeconds"], await window(world)) == (3, 30, 30)
         await world.clock.advance(PAUSE + 1)
         assert await degraded(world, "/v1/status/ready") == {}
+
+
+@pytest.mark.parametrize(
+    ("loop", "other"), [({"sub": "a"}, {"sub": "b", "service": "web"}), ({"sub": ""}, {"sub": "", "service": "db"})]
+)
+async def test_a_login_at_the_limit_takes_no_leaf_from_another_one_of_its_auth_method(loop, other):
+    async with guarded(config=LIMITED) as world:
+        token, pem = await logins(world, **loop), csr(world, "web")
+        assert not all([await is_signed(world, await token(), pem) for _ in range(4 * RATE)])
+
+        assert await is_signed(world, (await token_of(world, **other))["SecretID"], csr(world, other["service"]))
