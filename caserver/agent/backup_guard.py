@@ -6,8 +6,8 @@ Only backups with the name of this server count, and only those that a restore a
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +21,7 @@ from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Workers, first, within
 from caserver.errors import CaserverError, Corrupt, NotLeader, Unavailable
 from caserver.internode.keyring import Keyring
-from caserver.node.backup_files import Backup, BackupFiles, ca_name, series_in
+from caserver.node.backup_files import Backup, BackupFiles, ca_name, content, series_in
 from caserver.operations.request import Answer, Request
 from caserver.raft.storage.data_dir import DATA_FILES, FIRST_STATE, marker_hint
 from caserver.state.log import Log
@@ -48,38 +48,44 @@ class Contradicted(Corrupt):
 async def own_backups(config: AgentConfig, keyring: Keyring, *, clock: Clock, disk: Workers) -> OwnBackups:
     """Read the newest backups of this server; none if their disk fails.
 
-    Contradicted if there are some, and the server would initialize a CA.
+    Contradicted if the server would initialize a CA beside files with its name, unless a restore would refuse them.
     """
     directory, node = config.snapshot.dir, config.node_name
     if directory is None or config.data_dir is None:
         return {}
-    is_founding = _is_founding(config, config.data_dir)
 
     async def newest(files: BackupFiles) -> Backup | None:
-        contents = files.contents()
-        for _ in range(_TRIED):
-            reading = disk.run(lambda: next(contents, None))
-            # A server without a CA has nothing to serve meanwhile.
-            content = await (reading if is_founding else within(clock, READ_WITHIN, reading))
-            if content and (backup := await disk.run(files.accepted, *content)):  # may take long, but cannot hang
+        for path in (await within(clock, READ_WITHIN, disk.run(files.paths)))[:_TRIED]:
+            data = await within(clock, READ_WITHIN, disk.run(content, path))
+            if backup := await disk.run(files.accepted, path, data):  # may take long, but cannot hang
                 return backup
         return None
 
-    try:
+    series, backups = set[str](), dict[str, Backup]()
+    with _warning_of(directory):
         series = await within(clock, READ_WITHIN, disk.run(series_in, directory, node))
-        found = {ca: await newest(BackupFiles(directory, f"{node}-{ca}", keyring)) for ca in sorted(series)}
-    except OSError as exc:
-        reason = exc.strerror or f"no answer within {READ_WITHIN:g} s"
-        _log.warning("cannot compare data_dir with the backups", dir=str(directory), error=reason)
-        return {}
-    backups = {ca: each for ca, each in found.items() if each is not None}
-    # A generated secret is lost with data_dir, so then the name of a file must do.
-    if (backups if config.cluster_secrets else found) and is_founding:
+    for ca in sorted(series):
+        with _warning_of(directory):
+            if backup := await newest(BackupFiles(directory, f"{node}-{ca}", keyring)):
+                backups[ca] = backup
+            elif config.cluster_secrets:  # a generated secret is lost with data_dir, so it proves nothing
+                series.remove(ca)
+    if series and _is_founding(config, config.data_dir):
         raise Contradicted(
             f"{config.data_dir} has no CA, but {directory} has backups of {node}, so a start would create a second CA. "
             f"{_REMEDY}. For a new CA, move the backups away"
         )
     return backups
+
+
+@contextmanager
+def _warning_of(directory: Path) -> Iterator[None]:
+    """Turn a failure or timeout of the disk into a warning."""
+    try:
+        yield
+    except OSError as exc:
+        reason = exc.strerror or f"no answer within {READ_WITHIN:g} s"
+        _log.warning("cannot compare data_dir with the backups", dir=str(directory), error=reason)
 
 
 def _is_founding(config: AgentConfig, data_dir: Path) -> bool:

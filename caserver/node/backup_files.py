@@ -6,10 +6,9 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
-from itertools import starmap
 from pathlib import Path
 
 import structlog
@@ -50,6 +49,12 @@ def series_in(directory: Path, server: str) -> set[str]:
         return set()
 
 
+def content(path: Path) -> bytes:
+    """Read a file, up to the limit of a restore."""
+    with path.open("rb") as file:
+        return file.read(_READ_MAX)
+
+
 class Backup(Struct, frozen=True):
     """A file that a restore accepts."""
 
@@ -81,17 +86,15 @@ class BackupFiles(Struct, frozen=True):
 
     def newest(self) -> Backup | None:
         """Return the newest backup that a restore accepts; OSError if the directory fails."""
-        return next(filter(None, starmap(self.accepted, self.contents())), None)
+        for path in self.paths():
+            with suppress(OSError):
+                if backup := self.accepted(path, content(path)):
+                    return backup
+        return None
 
-    def contents(self) -> Iterator[tuple[Path, bytes]]:
-        """Read one file after the other, newest first, and skip unreadable ones; OSError if the directory fails."""
-        for _, path in reversed(self._numbered(".snap")):
-            try:
-                with path.open("rb") as file:
-                    data = file.read(_READ_MAX)
-            except OSError:
-                continue
-            yield path, data
+    def paths(self) -> list[Path]:
+        """Return the files, newest first; OSError if the directory fails."""
+        return [path for _, path in reversed(self._numbered(".snap"))]
 
     def accepted(self, path: Path, data: bytes) -> Backup | None:
         """Verify the content of a file, without using the disk; None if a restore refuses it."""

@@ -120,15 +120,24 @@ async def read_slowly(directory, slow):
     return await reading
 
 
-@pytest.mark.parametrize("slow", [tuple, Backup], ids=["to read", "to verify"])
-async def test_a_server_without_a_ca_waits_for_backups_that_take_long(tmp_path, history, slow):
+@pytest.mark.parametrize("slow", [bytes, Backup], ids=["to read", "to verify"])
+async def test_no_second_ca_is_created_beside_backups_that_take_long(tmp_path, history, slow):
     with pytest.raises(Contradicted, match="second CA"):
         await read_slowly(tmp_path, slow)
 
 
 async def test_a_server_with_a_ca_waits_for_the_verification_but_not_for_the_disk(tmp_path, backups):
     assert await read_slowly(tmp_path, Backup) == backups != {}
-    assert await read_slowly(tmp_path, tuple) == {}
+    assert await read_slowly(tmp_path, bytes) == {}
+
+
+async def test_no_second_ca_is_created_beside_backups_that_cannot_be_opened(tmp_path, history):
+    for each in files(tmp_path / "backups").values():
+        each.unlink()
+        each.mkdir()  # root could open a file without permissions
+
+    with pytest.raises(Contradicted, match="second CA"):
+        await read(tmp_path)
 
 
 async def test_a_damaged_backup_does_not_hide_the_one_before(tmp_path, backups):
