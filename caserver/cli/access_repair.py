@@ -31,7 +31,8 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
         old, new = _accessor(using(path)), _accessor(using(pending)) if pending.exists() else ""
         if not (old or new):
             raise CommandFailed(f"The cluster does not know the token in {given}; see `caserver help lost-token`")
-        if new in ("", old):
+        is_continued = new not in ("", old)
+        if not is_continued:
             with replacing(pending) as file:
                 clone = using(path).call("Failed to create the new token", "PUT", "token", old, "clone", document={})
                 file.write(f"{clone['SecretID']}\n".encode())
@@ -45,6 +46,10 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except OSError as exc:
         raise CommandFailed(f"Cannot replace {given}: {exc}; correct that, and repeat the command") from exc
     say(f"{given} has the new token {new}. The old one is deleted, so replace every copy of this file.")
+    if is_continued:
+        complain(
+            f"Warning: an earlier run made this token. If {pending} was stolen since then, run this command again."
+        )
 
 
 def _accessor(acl: ACL) -> str:

@@ -40,11 +40,12 @@ def test_the_new_token_deletes_the_old_one_and_takes_its_file(file, capsys):
 
 
 @pytest.mark.parametrize(("old", "writes"), [(OLD, [("/v1/acl/token/old", "new-secret")]), (UNKNOWN, [])])
-def test_a_repetition_continues_whether_or_not_the_deletion_took_effect(file, old, writes):
+def test_a_repetition_continues_whether_or_not_the_deletion_took_effect(file, old, writes, capsys):
     assert replace(file, OLD, NEW, ("No cluster leader", 500))[0] == 1
     assert tokens(file) == {"token": "old-secret", "token.next": "new-secret"}
 
     assert replace(file, old, NEW, DELETED) == (0, writes)
+    assert "an earlier run made this token" in capsys.readouterr().err
     assert tokens(file) == {"token": "new-secret"}
 
 
