@@ -16,7 +16,7 @@ from caserver.text.fields import go_duration
 
 SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
-OUTAGE_MAX = 90  # attempts, a second apart; after a jump of its clock, a leader pauses for 60 s
+OUTAGE_MAX = 90  # attempts, a second apart
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
 _LOOK = 7  # seconds without progress after which -force goes on; they count towards -settle
 _SHOWN_EVERY = 5  # seconds between two lines of progress
@@ -104,8 +104,9 @@ class Run:
         Also return the seconds that programs may still need to load the new root. Hosts get it at the rotation, but a holder
         that moves after the window may have got it just now.
         """
-        # With -force after the window, the operator has waited already. Only look whether holders are still moving.
-        idle = STALLED_AFTER - _LOOK if self._force and not report["ReissueSeconds"] else 0
+        # With -force after the window, the operator has waited already. Only look whether holders are still moving,
+        # unless some are unknown: their moves do not show.
+        idle = STALLED_AFTER - _LOOK if self._force and not (report["ReissueSeconds"] or report["Unknown"]) else 0
         quiet, overdue, loading = _SHOWN_EVERY, 0, self._settle
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
             if quiet >= _SHOWN_EVERY:
@@ -115,7 +116,7 @@ class Run:
             before, report, quiet = report, self._ask({}), quiet + seconds
             has_moved, window = report["HoldersBehind"] < before["HoldersBehind"], report["ReissueSeconds"]
             idle = 0 if has_moved or window != before["ReissueSeconds"] else idle + seconds
-            overdue = 0 if window else overdue + seconds
+            overdue = 0 if window else overdue + max(0, seconds - before["ReissueSeconds"])
             is_new = (has_moved and overdue > _LATE) or report["RootIDs"] != before["RootIDs"]
             loading = self._settle if is_new else max(0, loading - seconds)
         return report, loading
@@ -157,6 +158,10 @@ class Run:
                 self._pause(1)
         for step in escaped(report["Steps"]):
             self._tell(f"Done: {step}")
+        for warning in escaped([each for each in report["Warnings"] if each not in self._warnings]):
+            self._tell(
+                f"Warning: {warning}"
+            )  # now: some need action before the end, and an interruption would lose them
         self._warnings |= dict.fromkeys(report["Warnings"])
         return report
 
@@ -189,11 +194,12 @@ def _result_text(report: Report) -> str:
         force = f"To cut off those that are left, until they have new leaves, run:\n  {_CONTINUE} -force"
         advice = (repair if report["Behind"] else "") + (check if report["Unknown"] else "") + force
         head = "Not finished: services still accept the stolen leaves."
-        return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is behind"), advice, *_warnings(report)])
+        return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is behind"), advice])
     head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves as soon as they have loaded the new trust bundle."
     if report["ValidUntil"]:
         head = f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
-    return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is cut off"), *_warnings(report)])
+    reminder = ["The warnings above say what is left to do."] if report["Warnings"] else []
+    return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is cut off"), *reminder])
 
 
 def _stolen(report: Report) -> str:

@@ -190,3 +190,38 @@ def test_force_after_the_window_still_waits_for_holders_that_keep_moving(settle)
     Run(send, pauses.append, lambda _: None, force=True, settle=settle).finish({})
 
     assert cut_off == [0]
+
+
+def test_force_gives_unknown_holders_their_time_because_nobody_sees_them_move():
+    pauses = []
+
+    def send(query):
+        return DONE if query.get("step") == "withdraw" else READY | {"Unknown": "lost", "MayWithdraw": "force" in query}
+
+    Run(send, pauses.append, lambda _: None, force=True, settle=0).finish({})
+
+    assert sum(pauses) == 45
+
+
+@pytest.mark.parametrize(("hosts", "window"), [(100, 30), (10_000, 40), (10_000, 57)])
+def test_holders_that_move_within_the_window_cause_only_one_wait(hosts, window):
+    pauses = []
+
+    def send(query):
+        left = max(0, window - int(sum(pauses)))
+        moving = {"HoldersBehind": hosts * left // window, "ReissueSeconds": left, "MayWithdraw": not left}
+        return DONE if query.get("step") == "withdraw" else READY | moving
+
+    Run(send, pauses.append, lambda _: None, force=False, settle=7).finish({})
+
+    assert sum(pauses) == window + 7
+
+
+def test_an_interruption_loses_no_warning(server, capsys):
+    server.answers_in_turn(*[json.dumps(READY | {"Warnings": ["mind \x1b this"]})] * 2)
+    server.answers("Permission denied", 403)
+
+    assert revoke(server, "-host=web-1", "-settle=0s") == 1
+
+    shown = capsys.readouterr().out
+    assert (shown.count("Warning: mind"), "\x1b" in shown) == (1, False)
