@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -62,6 +63,13 @@ def same_group(acl: ACLState, host_id: str) -> list[Host]:
     mark = host_id[-_MARK:]
     found = (each for each in acl.hosts.values() if (each.uses or each.joined_with) and each.id.endswith(mark))
     return [each for each in found if each.id != host_id]
+
+
+def open_join_tokens(acl: ACLState, host_ids: Iterable[str]) -> list[Host]:
+    """Return the join tokens that have admitted one of these hosts, and have uses left. The hosts may be deleted."""
+    marks = {each[-_MARK:] for each in host_ids}
+    found = (each for each in acl.hosts.values() if each.uses and each.id[-_MARK:] in marks)
+    return sorted(found, key=lambda each: each.id)
 
 
 def host_title(host: Host) -> str:

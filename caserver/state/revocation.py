@@ -14,7 +14,7 @@ from caserver.pki.key_marks import mark_of_key, mark_of_serial
 from caserver.state.acl import ACLState, with_hosts, with_tokens
 from caserver.state.acl_apply import apply_acl
 from caserver.state.commands import Applied, BeginRevocation, DeleteHost, DeleteToken, Reason, Refused, Result
-from caserver.state.hosts import same_group
+from caserver.state.hosts import open_join_tokens
 from caserver.state.lifecycle import unexpired
 from caserver.state.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.state.removals import removals_of, with_removals
@@ -28,6 +28,12 @@ def revoked_roots(state: CAState) -> list[CARoot]:
     return [root for root in state.roots if root.id in state.revocation.root_ids] if state.revocation else []
 
 
+def latest_deletions(state: CAState) -> tuple[bytes, str]:
+    """Return the credential of the last deleted host, and the accessor ID of the last deleted token."""
+    removals = removals_of(state)
+    return (removals.host_keys or (b"",))[-1], (removals.tokens or ("",))[-1]
+
+
 def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState, Result]:
     """Stop new leaves for the thief, and store what is left to do."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
@@ -39,13 +45,12 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         after, result = apply_acl(state, deletion)
         if isinstance(result, Refused):
             return state, result
-    group = same_group(state.acl, command.stolen.id) if command.stolen.kind == "host" else []
-    if join_tokens := [each for each in group if each.uses]:
+    if command.stolen.kind == "host" and (join_tokens := open_join_tokens(after.acl, [command.stolen.id])):
         after = replace(after, acl=with_hosts(after.acl, gone=join_tokens))  # the stolen machine may still have it
     return replace(
         with_removals(after, _remembered(after, command)),
         index=index,
-        revocation=_joined(state, command),
+        revocation=replace(_joined(state, command), deletions=latest_deletions(after)),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "revoked")),
     ), Applied(index)
 

@@ -77,6 +77,9 @@ class Revocations:
         """Take the steps up to ``request.step`` that are left; InvalidRequest for an unknown name, which changes nothing."""
         async with self._turn:
             await self._log.barrier()
+            # The time decides which leaves are live. Not Unavailable: a caller would retry until the guard accepts the jump.
+            if fault := self._guard.fault():
+                raise Conflict(f"{fault}; then repeat the command")
             if self._log.state.change is not None and not request.dry_run:
                 await self._rotation.resume()
             before = self._log.state
@@ -86,10 +89,12 @@ class Revocations:
             else:
                 await self._begin(caller, command)
                 report = await self._continue(caller, request)
-        if command is None:
-            is_repeated = request.stolen and revoked_roots(before) and caller.request_id not in before.requests
-            return replace(report, warnings=(plans.REPEATED, *report.warnings)) if is_repeated else report
-        steps, warnings = _first_steps(before, command.stolen), plans.other_ways(before, command.stolen)
+        stolen = command.stolen if command else request.stolen and plans.repeated(before, request.stolen)
+        if stolen is None:
+            return report
+        steps, warnings = _first_steps(before, stolen) if command else [], plans.other_ways(before, stolen)
+        if command is None and revoked_roots(before) and caller.request_id not in before.requests:
+            warnings.insert(0, plans.REPEATED)
         return replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
 
     def _beginning(self, state: CAState, caller: Caller, request: Revoke) -> BeginRevocation | None:
@@ -103,7 +108,6 @@ class Revocations:
         deletes = request.stolen.kind in {"host", "token"}
         admit(self._gate, caller, request.operation.permission, operation="Revoke")  # again, after the wait
         admit(self._gate, caller, MANAGEMENT if deletes else None, operation="Revoke")
-        self._guard.require()  # the time decides which leaves are live, and which roots accept them
         now = epoch_seconds(self._clock)
         if (stolen := plans.newly_stolen(state, request.stolen, now)) is None:
             return None

@@ -8,13 +8,14 @@ from caserver.authority.rotation.former_roots import vouching
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
 from caserver.state.acl import WRITE, ACLMode, Grant
+from caserver.state.contacts import successors
 from caserver.state.holders import Census
-from caserver.state.hosts import find_host, host_title, same_group
+from caserver.state.hosts import find_host, host_title, open_join_tokens, same_group
 from caserver.state.lifecycle import is_replaceable, unexpired
 from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
 from caserver.state.removals import removals_of, withdrawn_ids
-from caserver.state.revocation import revoked_roots
+from caserver.state.revocation import latest_deletions, revoked_roots
 
 _SHOWN_MAX = 64  # characters of an unknown name
 _NAMED_MAX = 5  # services with unknown holders
@@ -35,20 +36,27 @@ _LIMITS = (
 def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
     """Return the identity that a request names; None if it repeats the latest revocation. InvalidRequest if it is unknown.
 
-    An unfinished revocation keeps its name, although a new host may have taken it.
+    An unfinished revocation keeps its name, although a new host may have taken it. A finished one begins again after a
+    further deletion: the name may mean that host, whose name the state has forgotten.
     """
-    latest = state.revocation.stolen if state.revocation else ()
-    is_repeated = any(_is_named(each, wanted) for each in latest)
-    if is_repeated and revoked_roots(state):
+    former = repeated(state, wanted)
+    if former and revoked_roots(state):
         return None
     try:
         found = _known(state, wanted, now)
     except InvalidRequest:
-        if is_repeated:
-            return None
-        raise
+        if former is None:
+            raise
+        found = former
     is_gone = found.kind in {"host", "token"} and not (state.acl.host(found.id) or found.id in state.acl.tokens)
-    return None if is_repeated and is_gone else found
+    covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
+    return None if former and is_gone and covers_all else found
+
+
+def repeated(state: CAState, wanted: Stolen) -> Stolen | None:
+    """Return the identity in the latest revocation that a request names."""
+    latest = state.revocation.stolen if state.revocation else ()
+    return next((each for each in latest if _is_named(each, wanted)), None)
 
 
 def _is_named(stolen: Stolen, wanted: Stolen) -> bool:
@@ -168,7 +176,17 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
 
 
 def other_ways(state: CAState, stolen: Stolen) -> list[str]:
-    """Say how the thief may still get new leaves. ``state`` is that before the revocation."""
+    """Say how the thief may still get new leaves. ``state`` is that before the request."""
+    ending = open_join_tokens(state.acl, [stolen.id]) if stolen.kind == "host" else []
+    left = [each for each in open_join_tokens(state.acl, removals_of(state).hosts) if each not in ending]
+    return _own_ways(state, stolen) + [
+        f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
+        f"`caserver acl host delete -id={each.id}`, and revoke the hosts of that group that you do not know"
+        for each in left
+    ]
+
+
+def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
     token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
     if stolen.kind == "service":
         return [
@@ -179,7 +197,12 @@ def other_ways(state: CAState, stolen: Stolen) -> list[str]:
             ),
         ]
     if stolen.kind == "host":
-        return _group_warnings(same_group(state.acl, stolen.id))
+        # A machine can lie about its past, so the operator decides.
+        return _group_warnings(same_group(state.acl, stolen.id)) + [
+            f"this machine has joined before, and its former key still works; run also: caserver connect ca revoke -host={old}"
+            for old, new in sorted(successors(state.acl).items())
+            if new == stolen.id
+        ]
     if token is not None and token.auth_method:
         return [
             (

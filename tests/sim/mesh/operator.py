@@ -107,13 +107,15 @@ class Operator:
         """Run a command that ``ready`` names; return whether there was one. ``doctor`` must name it, too."""
         world = self._world
         problems = [each for name in NAMES for each in self._problems("/v1/status/ready", name)]
+        if any(each["Code"] == "ClockSkew" for each in problems):  # that one says to wait
+            return False
         if any(each["Code"] == "RevocationUnfinished" for each in problems):
             world.event("ready names revoke")
             world.witness.is_abrupt = True
             self.revoke()
             return True
         found = _COMMAND.search(" ".join(each["Reason"] for each in problems))
-        if found is None or any(each["Code"] == "ClockSkew" for each in problems):  # that one says to wait
+        if found is None:
             return False
         checks = ca_health.check_problems("CA", self._problems("/v1/operator/autopilot/health", ""))
         world.check("named", found[0] not in str(checks) and f"doctor does not name {found[0]}: {checks}")

@@ -7,6 +7,7 @@ import pytest_asyncio
 
 from caserver.cli.flags import CommandFailed
 from caserver.internode.releases import Release
+from caserver.pki.host_proof import credential_of, make_proof
 from caserver.state.commands import ActivateRoot, BeginRevocation, IssueLeaves
 from caserver.state.model import Stolen
 from caserver.state.removals import barred_roots
@@ -486,15 +487,20 @@ async def test_a_waiting_reader_gets_its_new_leaf_although_the_thief_has_read_la
     assert read(waiting.result())["ModifyIndex"] > index
 
 
-async def test_no_revocation_begins_with_a_wrong_clock(fleet):
-    """All leaves would seem expired, so their keys would get further leaves."""
-    await fleet.token()
+@pytest.mark.parametrize("has_begun", [False, True])
+async def test_a_wrong_clock_ends_the_command(fleet, has_begun):
+    """All leaves would seem expired, so nobody would be behind, and their keys would get further leaves."""
+    (await fleet.token()).is_running = False
+    if has_begun:
+        read(await fleet.ask({"service": "web"}))
     await fleet.codes()
     fleet.world.clock.set_wall(7 * 86400)
+    before = fleet.state
 
-    answer = await fleet.ask({"service": "web"})
+    with pytest.raises(CommandFailed, match=r"wall clock.*repeat the command"):
+        await fleet.revoke({"service": "web"})
 
-    assert ("wall clock" in answer.text, count(fleet, BeginRevocation)) == (True, 0)
+    assert fleet.state is before
 
 
 @pytest.mark.parametrize("query", [{"service": "web"}, {"all": "true"}, {"host": "web-1"}])
@@ -535,3 +541,45 @@ async def test_the_other_hosts_of_a_group_outlast_the_revocation_of_one(fleet):
     await fleet.revoke({"host": stolen})
 
     assert [(await join(world, proof(world, each))).status for each in (KEY, OTHER_KEY)] == [403, 200]
+
+
+@pytest.mark.parametrize("name", ["web-1", "web-2", ""], ids=["its namesake", "another host", "a token"])
+async def test_a_finished_revocation_begins_again_after_a_further_deletion(fleet, name):
+    await fleet.host("web-1")
+    await fleet.revoke({"host": "web-1"})
+    thief = await (fleet.host(name) if name else fleet.token())
+    read(await fleet.world.fetch("DELETE", f"/v1/acl/{'host' if name else 'token'}/{thief.id}", HEADERS))
+
+    for _ in range(2):
+        await fleet.revoke({"host": "web-1"})
+
+    assert (await fleet.accepts(thief.chain), count(fleet, BeginRevocation)) == (False, 2)
+
+
+async def test_the_open_join_token_of_any_deleted_host_is_named(fleet):
+    group, member = await group_of(fleet, 5, KEY)
+    await fleet.host("db-1", "db")
+    assert "join token" not in (await fleet.ask({"host": "db-1", "plan": "true"})).text
+    await delete(fleet, member)
+
+    assert f"host delete -id={group['ID']}" not in (await fleet.ask({"host": member, "plan": "true"})).text  # it ends
+    assert f"host delete -id={group['ID']}" in (await fleet.ask({"host": "db-1"})).text
+
+
+async def test_a_repeated_command_still_warns_of_the_other_hosts_of_the_group(fleet):
+    _, stolen = await group_of(fleet, 5, KEY, OTHER_KEY)
+    read(await fleet.ask({"host": stolen}))
+
+    assert "other hosts with the same join token: 1" in (await fleet.ask({"host": stolen})).text
+
+
+async def test_the_former_host_of_a_stolen_machine_is_named_but_stays(fleet):
+    """Only the machine says that it was that host."""
+    world, machine = fleet.world, {"disk": "d", "boot": "b"}
+    now, (old, new) = int(world.clock.now().timestamp()), [await made(world, "web") for _ in range(2)]
+    read(await join(world, make_proof(KEY, now, machine), old["JoinToken"]))
+    machine["former"] = credential_of(KEY).hex()
+    read(await join(world, make_proof(OTHER_KEY, now, machine), new["JoinToken"]))
+
+    assert f"revoke -host={old['ID']}" in (await fleet.ask({"host": new["ID"]})).text
+    assert fleet.state.acl.host(old["ID"])
