@@ -144,6 +144,8 @@ def _token_text(token: Document, meta: bool) -> str:  # noqa: FBT001 - the signa
     ]
     if token.get("ExpirationTime"):
         rows.append(("Expiration Time", go_time(token["ExpirationTime"])))
+    if token.get("AuthMethod"):
+        rows.append(("Auth Method", token["AuthMethod"]))
     lines = [f"{name + ':':<18}{value}" for name, value in rows + _metadata(token, meta=meta)]
     if token.get("Policies"):
         lines.append("Policies:")

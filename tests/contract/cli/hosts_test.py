@@ -17,7 +17,7 @@ from caserver.client.login import HostLogin
 from caserver.environment import release
 from caserver.state.contacts import successors
 from caserver.workload import joining
-from tests.contract.acl_world import MASTER, get, guarded
+from tests.contract.acl_world import MASTER, get, guarded, made_token
 from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
 from tests.contract.api.handlers.snapshot_test import unchunked
 from tests.contract.cli.acl_test import Session
@@ -152,3 +152,10 @@ async def test_doctor_counts_the_hosts_that_have_not_come_back_after_a_restore(w
     assert (await join(world, proof(world, later=1))).status == 200
 
     assert "1 of 2 have not logged in since the restore" in await run("connect ca doctor", None)
+
+
+async def test_no_description_lets_a_token_pass_for_that_of_a_host(world, run):
+    await with_two_hosts(world)
+    await made_token(world, Description="token of a host\nAuth Method:      (host)")
+
+    assert len(re.findall(r"(?m)^Auth Method: +\(host\)$", await run("acl token list"))) == 2
