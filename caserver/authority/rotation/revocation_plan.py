@@ -19,13 +19,15 @@ from caserver.state.revocation import latest_deletions, revoked_roots
 
 _SHOWN_MAX = 64  # characters of an unknown name
 _NAMED_MAX = 5  # services with unknown holders
-_BY_SERVICE = "if it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
+_BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
+_AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
 REPEATED = (
     "this continues an earlier revocation, and does not end leaves under the new root; if the same name was stolen "
     "again, run the command once more after it has finished"
 )
 _LIMITS = (
     "connections that are open stay open; restart the services that the thief may have called",
+    "a host whose agent does not run, or reaches no server, keeps the old roots and accepts the stolen leaves",
     (
         "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
         "ones until you restart them, unless exec_roots does that"
@@ -73,9 +75,8 @@ def _known(state: CAState, wanted: Stolen, now: int) -> Stolen:
     if wanted.kind == "token" and name not in state.acl.tokens and name not in (removals.tokens or ()):
         raise InvalidRequest(f"no token has this accessor ID; see `caserver acl token list`; {_BY_SERVICE}")
     if wanted.kind == "service" and not _is_service(state, name, now):
-        raise InvalidRequest(
-            f'the service "{name[:_SHOWN_MAX]}" has no live leaf, host or token; see `caserver connect ca leaves`'
-        )
+        fault = f'the service "{name[:_SHOWN_MAX]}" has no live leaf, host or token; see `caserver connect ca leaves`'
+        raise InvalidRequest(f"{fault}. {_AFTER_RESTORE}" if state.restored_index else fault)
     return wanted
 
 

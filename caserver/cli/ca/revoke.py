@@ -24,6 +24,7 @@ _HOLDERS_PER_SECOND, _PAUSE_MAX = 250, 15  # the pause between two requests grow
 _WINDOW_LEFT = 15  # seconds; half of the shortest reissue window
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
+_UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
 
 Report = Mapping[str, Any]
@@ -40,10 +41,14 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
     if parsed.switch(DRY_RUN.name):
         report = send({**query, "plan": "true"})
-        say(as_json(report) if is_json else _plan_text(escaped(report)))
+        say(as_json(report) if is_json else _plan_text(escaped(report), force=parsed.switch("force")))
         return 0
     run = Run(send, pause, complain if is_json else say, force=parsed.switch("force"), settle=settle)
-    report = run.finish(query)
+    try:
+        report = run.finish(query)
+    except KeyboardInterrupt:
+        complain(f"\n{_UNFINISHED}")
+        raise
     say(as_json(report) if is_json else _result_text(escaped(report)))
     return 1 if report["RootIDs"] else 0
 
@@ -152,7 +157,7 @@ class Run:
                 if 0 < status < HTTPStatus.INTERNAL_SERVER_ERROR:
                     raise
                 if attempt == OUTAGE_MAX:
-                    raise CommandFailed(f"{exc}\nThe revocation may be unfinished; repeat the command") from exc
+                    raise CommandFailed(f"{exc}\n{_UNFINISHED}") from exc
                 if attempt == 1:
                     complain(str(exc).partition("\n")[0] + "\nTrying again until a leader answers.")
                 self._pause(1)
@@ -181,9 +186,10 @@ def _progress(report: Report) -> str:
     return f"Waiting for new leaves; {'; '.join(parts)}."
 
 
-def _plan_text(report: Report) -> str:
+def _plan_text(report: Report, *, force: bool) -> str:
     steps = "\n".join(f"{number}. {step}" for number, step in enumerate(report["Steps"], 1))
     head = ["Nothing has changed yet. The plan:", steps] if steps else [f"Nothing is left to do for {_stolen(report)}."]
+    head += ["With -force, holders that stay behind or unknown are cut off."] if force and report["RootIDs"] else []
     return "\n\n".join([*head, *_holders(report, "Holder that is behind"), *_warnings(report)])
 
 
@@ -198,7 +204,11 @@ def _result_text(report: Report) -> str:
     head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves as soon as they have loaded the new trust bundle."
     if report["ValidUntil"]:
         head = f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
-    reminder = ["The warnings above say what is left to do."] if report["Warnings"] else []
+    exposed = (
+        "Holders that are cut off may still have the old roots, and accept the stolen leaves. Repair or stop them."
+    )
+    reminder = [exposed] if report["Behind"] or report["Unknown"] else []
+    reminder += ["The warnings above say what is left to do."] if report["Warnings"] else []
     return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is cut off"), *reminder])
 
 

@@ -71,6 +71,7 @@ async def test_the_stolen_leaf_ends_and_honest_leaves_work_throughout(flag, lead
         assert [each.distrusted for each in barred_roots(fleet.state).values()] == [flag == "all"]
         warnings = " ".join(report["Warnings"])
         assert "connections that are open" in warnings
+        assert "whose agent does not run" in warnings
         assert "read roots only at their start" in warnings
         assert ("must make a new key" in warnings) == (flag == "service")
         assert fleet.world.clock.now().timestamp() - fleet.state.active_root.activated_at == 30 + 7
@@ -190,6 +191,7 @@ async def test_wrong_names_change_nothing(fleet):
         "join token": [{"host": waiting["ID"]}],
         'service "wbe" has no live leaf': [{"service": "wbe"}],
         "no token has this accessor ID": [{"accessor-id": MASTER}, {"accessor-id": "web-1"}],
+        "an ID must be complete": [{"accessor-id": own[:8]}, {"host": waiting["ID"][:8]}],
         "anonymous": [{"accessor-id": "00000000-0000-0000-0000-000000000002"}],
         "authorization token": [{"accessor-id": own}],
         "only one of": [{"host": "web-1", "service": "web"}, {"host": "web-1", "all": "true"}],
@@ -583,3 +585,17 @@ async def test_the_former_host_of_a_stolen_machine_is_named_but_stays(fleet):
 
     assert f"revoke -host={old['ID']}" in (await fleet.ask({"host": new["ID"]})).text
     assert fleet.state.acl.host(old["ID"])
+
+
+async def test_the_refusal_says_how_to_end_a_leaf_that_is_newer_than_the_restored_backup(fleet):
+    backup = await save(fleet)
+    thief = await fleet.host("web-1")
+    async with fleet_of(seed=2, cluster_id="838f036d-2872-2c69-9558-000000000002") as new:
+        await restore(new, backup)
+        assert await new.accepts(thief.chain)
+
+        assert "create a join token for that service" in (await new.ask({"service": "web"})).text
+        await made(new.world, "web")
+        await new.revoke({"service": "web"}, force=True)
+
+        assert not await new.accepts(thief.chain)

@@ -225,3 +225,19 @@ def test_an_interruption_loses_no_warning(server, capsys):
 
     shown = capsys.readouterr().out
     assert (shown.count("Warning: mind"), "\x1b" in shown) == (1, False)
+
+
+@pytest.mark.parametrize("left", [{}, BEHIND, {"Unknown": "lost"}])
+def test_holders_that_are_cut_off_are_not_called_safe(server, capsys, left):
+    server.answers(json.dumps(DONE | left))
+
+    assert revoke(server, "-continue", "-force") == 0
+    assert ("accept the stolen leaves" in capsys.readouterr().out) == bool(left)
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_a_plan_says_whether_it_cuts_holders_off(server, capsys, force):
+    server.answers(json.dumps(READY | BEHIND))
+
+    assert revoke(server, "-continue", "-dry-run", *["-force"] * force) == 0
+    assert ("cut off" in capsys.readouterr().out) == force
