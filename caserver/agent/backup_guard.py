@@ -54,23 +54,23 @@ async def own_backups(config: AgentConfig, keyring: Keyring, *, clock: Clock, di
     if directory is None or config.data_dir is None:
         return {}
 
-    async def newest(files: BackupFiles) -> Backup | None:
-        for path in (await within(clock, READ_WITHIN, disk.run(files.paths)))[:_TRIED]:
+    def listed() -> list[tuple[str, BackupFiles, Path]]:
+        series = {ca: BackupFiles(directory, f"{node}-{ca}", keyring) for ca in series_in(directory, node)}
+        return [(ca, files, path) for ca, files in series.items() for path in files.paths()[:_TRIED]]
+
+    found, backups, refused = [], dict[str, Backup](), 0
+    with _warning_of(directory):
+        found = await within(clock, READ_WITHIN, disk.run(listed))
+    for ca, files, path in found:
+        if ca in backups:
+            continue
+        with _warning_of(path):
             data = await within(clock, READ_WITHIN, disk.run(content, path))
             if backup := await disk.run(files.accepted, path, data):  # may take long, but cannot hang
-                return backup
-        return None
-
-    series, backups = set[str](), dict[str, Backup]()
-    with _warning_of(directory):
-        series = await within(clock, READ_WITHIN, disk.run(series_in, directory, node))
-    for ca in sorted(series):
-        with _warning_of(directory):
-            if backup := await newest(BackupFiles(directory, f"{node}-{ca}", keyring)):
                 backups[ca] = backup
             elif config.cluster_secrets:  # a generated secret is lost with data_dir, so it proves nothing
-                series.remove(ca)
-    if series and _is_founding(config, config.data_dir):
+                refused += 1
+    if refused < len(found) and _is_founding(config, config.data_dir):
         raise Contradicted(
             f"{config.data_dir} has no CA, but {directory} has backups of {node}, so a start would create a second CA. "
             f"{_REMEDY}. For a new CA, move the backups away"
@@ -79,13 +79,13 @@ async def own_backups(config: AgentConfig, keyring: Keyring, *, clock: Clock, di
 
 
 @contextmanager
-def _warning_of(directory: Path) -> Iterator[None]:
+def _warning_of(path: Path) -> Iterator[None]:
     """Turn a failure or timeout of the disk into a warning."""
     try:
         yield
     except OSError as exc:
         reason = exc.strerror or f"no answer within {READ_WITHIN:g} s"
-        _log.warning("cannot compare data_dir with the backups", dir=str(directory), error=reason)
+        _log.warning("cannot compare data_dir with the backups", path=str(path), error=reason)
 
 
 def _is_founding(config: AgentConfig, data_dir: Path) -> bool:

@@ -140,9 +140,13 @@ async def test_no_second_ca_is_created_beside_backups_that_cannot_be_opened(tmp_
         await read(tmp_path)
 
 
-async def test_a_damaged_backup_does_not_hide_the_one_before(tmp_path, backups):
+@pytest.mark.parametrize("opens", [True, False])
+async def test_a_damaged_backup_does_not_hide_the_one_before(tmp_path, backups, opens):
     before, last = (files(tmp_path / "backups")[number] for number in (1, 2))
     last.write_bytes(last.read_bytes()[:-100])
+    if not opens:
+        last.unlink()
+        last.mkdir()
 
     assert [each.path for each in (await read(tmp_path)).values()] == [before]
 
