@@ -79,7 +79,9 @@ class Revocations:
             await self._log.barrier()
             # The time decides which leaves are live. Not Unavailable: a caller would retry until the guard accepts the jump.
             if fault := self._guard.fault():
-                raise Conflict(f"{fault}; then repeat the command")
+                raise Conflict(
+                    f"{fault}\nServices may still accept stolen leaves; when the clock is right, repeat the command"
+                )
             if self._log.state.change is not None and not request.dry_run:
                 await self._rotation.resume()
             before = self._log.state

@@ -44,14 +44,14 @@ def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
     former = repeated(state, wanted)
     if former and revoked_roots(state):
         return None
+    covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
     try:
         found = _known(state, wanted, now)
     except InvalidRequest:
         if former is None:
             raise
-        found = former
+        return None if covers_all else former
     is_gone = found.kind in {"host", "token"} and not (state.acl.host(found.id) or found.id in state.acl.tokens)
-    covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
     return None if former and is_gone and covers_all else found
 
 

@@ -499,7 +499,7 @@ async def test_a_wrong_clock_ends_the_command(fleet, has_begun):
     fleet.world.clock.set_wall(7 * 86400)
     before = fleet.state
 
-    with pytest.raises(CommandFailed, match=r"wall clock.*repeat the command"):
+    with pytest.raises(CommandFailed, match=r"wall clock.*\nServices may still accept"):
         await fleet.revoke({"service": "web"})
 
     assert fleet.state is before
@@ -599,3 +599,13 @@ async def test_the_refusal_says_how_to_end_a_leaf_that_is_newer_than_the_restore
         await new.revoke({"service": "web"}, force=True)
 
         assert not await new.accepts(thief.chain)
+
+
+async def test_a_service_that_is_gone_is_revoked_once(fleet):
+    holder = await fleet.token()
+    read(await fleet.world.fetch("DELETE", f"/v1/acl/token/{holder.id}", HEADERS))
+
+    for _ in range(2):
+        await fleet.revoke({"service": "web"})
+
+    assert count(fleet, BeginRevocation) == 1
