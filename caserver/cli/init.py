@@ -344,7 +344,7 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]
     return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, (
         f"The servers begin with the CA {snapshot.state.trust_domain}, as saved at {saved}.\n"
         "The old servers must not run any more. Repeat every later deletion, denial and withdrawal.\n"
-        "Hosts keep calling the old addresses: move their DNS names, or set `servers` in the file of each agent.\n"
+        "Hosts keep calling the old addresses: move their DNS names, or see `caserver help restore`.\n"
     )
 
 
