@@ -5,7 +5,7 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
@@ -29,7 +29,7 @@ from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
-from caserver.state.model import CARoot, CAState
+from caserver.state.model import CARoot, CAState, LeafBatch
 from caserver.state.provider_settings import ProviderSettings
 from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
@@ -286,16 +286,23 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
     return root
 
 
-def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
-    """Say which services and holders break when the roots with these IDs go."""
+def ending_with(
+    state: CAState, held: Mapping[str, Mapping[str, LeafBatch]], gone: Sequence[str]
+) -> list[tuple[str, str]]:
+    """Return service and holder of the leaves in ``held`` that stop working when the roots with these IDs go."""
     # A root that a restore lost is in neither list. Its leaves work only through a cross-signature of an earlier root.
     unaffected = {each.id for each in state.roots}.union(withdrawn_ids(state)).difference(gone)
-    behind = sorted(
+    return sorted(
         (service, holder)
-        for service, leaves in census.behind.items()
+        for service, leaves in held.items()
         for holder, leaf in leaves.items()
         if leaf.root_id not in unaffected
     )
+
+
+def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
+    """Say which services and holders break when the roots with these IDs go."""
+    behind = ending_with(state, census.behind, gone)
     unknown = {service for service, leaves in census.unknown.items() if leaves.keys() & gone}
     renewed = {name for batch in unexpired(state.ledger, now) if batch.root_id not in gone for name in batch.services}
     broken = {service for service, _ in behind} | (unknown - renewed)
@@ -304,10 +311,7 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         "holders whose leaf proxies will reject": [" on ".join(each) for each in behind],
         "services that may break": sorted(unknown - broken),
         "leaves that end with it, and get no successor": sorted(
-            f"{service} on {holder}"
-            for service, leaves in census.deleted.items()
-            for holder, leaf in leaves.items()
-            if leaf.root_id not in unaffected
+            " on ".join(each) for each in ending_with(state, census.deleted, gone)
         ),
     }
     warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]

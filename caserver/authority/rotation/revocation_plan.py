@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import ceil
 
-from caserver.authority.rotation.former_roots import vouching
+from caserver.authority.rotation.former_roots import ending_with, vouching
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
 from caserver.state.acl import WRITE, ACLMode, Grant
@@ -14,7 +14,7 @@ from caserver.state.hosts import find_host, host_title, open_join_tokens, same_g
 from caserver.state.lifecycle import is_replaceable, unexpired
 from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
-from caserver.state.removals import removals_of, withdrawn_ids
+from caserver.state.removals import removals_of
 from caserver.state.revocation import latest_deletions, revoked_roots
 
 _SHOWN_MAX = 64  # characters of an unknown name
@@ -150,13 +150,7 @@ def reissue_left(state: CAState, window: float, now: int) -> int:
 def stragglers(state: CAState, census: Census, gone: list[CARoot]) -> tuple[list[tuple[str, str]], str]:
     """Return service and holder of the leaves that stop working with these roots, and why there may be more."""
     root_ids = [root.id for root in gone]
-    unaffected = {root.id for root in state.roots}.union(withdrawn_ids(state)).difference(root_ids)
-    behind = sorted(
-        (service, holder)
-        for service, leaves in census.behind.items()
-        for holder, leaf in leaves.items()
-        if leaf.root_id not in unaffected
-    )
+    behind = ending_with(state, census.behind, root_ids)
     services = sorted(name for name, leaves in census.unknown.items() if leaves.keys() & root_ids)
     more = f" and {len(services) - _NAMED_MAX} more" if len(services) > _NAMED_MAX else ""
     named = f" (services: {', '.join(services[:_NAMED_MAX])}{more})" if services else ""
