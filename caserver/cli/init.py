@@ -315,14 +315,13 @@ def _verified(data: bytes, keyring: Keyring) -> Verified:
 
 def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]:
     """Verify the backup; return its copies by their paths, and a description."""
-    from caserver.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
+    from caserver.node.backup_files import content  # noqa: PLC0415 - as above
     from caserver.pki.certificates import format_time  # noqa: PLC0415
     from caserver.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415
 
     path = parsed.text("restore")
     try:
-        with Path(path).open("rb") as file:
-            data = file.read(ARCHIVE_MAX + 1)
+        data = content(Path(path))
         snapshot = _verified(data, _keyring(config))
     except OSError as exc:
         raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc
