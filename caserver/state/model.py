@@ -267,10 +267,7 @@ class Revocation(Value, frozen=True):
     root_ids: tuple[RootID, ...]  # to withdraw
     compromised: tuple[RootID, ...]  # those of them to distrust first
     valid_until: int  # last expiry of stolen leaves under roots that stay; 0: there are none
-    deletions: tuple[bytes, str] = (
-        b"",
-        "",
-    )  # ``latest_deletions`` at the beginning; it ends the leaves of all up to these
+    deletions: tuple[bytes, str] = (b"", "")  # ``latest_deletions`` at the beginning; it covers all up to these
 
 
 class PendingKey(Value, frozen=True):

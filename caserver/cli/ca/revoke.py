@@ -163,10 +163,9 @@ class Run:
                 self._pause(1)
         for step in escaped(report["Steps"]):
             self._tell(f"Done: {step}")
+        # Warn now: some warnings need action before the end, and an interruption would lose them.
         for warning in escaped([each for each in report["Warnings"] if each not in self._warnings]):
-            self._tell(
-                f"Warning: {warning}"
-            )  # now: some need action before the end, and an interruption would lose them
+            self._tell(f"Warning: {warning}")
         self._warnings |= dict.fromkeys(report["Warnings"])
         return report
 
