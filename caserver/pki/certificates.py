@@ -11,6 +11,7 @@ import re
 import warnings
 from datetime import UTC, datetime
 from functools import lru_cache
+from ipaddress import ip_address
 from typing import TypeVar
 
 from cryptography import x509
@@ -349,25 +350,32 @@ class LeafTemplate(Struct, frozen=True):
     serial: int
     not_before: int
     not_after: int
-    dns_names: tuple[str, ...] = ()  # from the configuration, never from a CSR
+    dns_names: tuple[str, ...] = ()  # like the next two: from the grant, never from a CSR
+    ip_addresses: tuple[bytes, ...] = ()  # 4 or 16 bytes each
+    common_name: str = ""  # one of the DNS names; empty: no subject
 
 
 def alternative_names(template: LeafTemplate) -> list[x509.GeneralName]:
     """Return the names of a leaf."""
-    return [x509.UniformResourceIdentifier(template.spiffe_uri), *map(x509.DNSName, template.dns_names)]
+    addresses = (x509.IPAddress(ip_address(each)) for each in template.ip_addresses)
+    return [x509.UniformResourceIdentifier(template.spiffe_uri), *map(x509.DNSName, template.dns_names), *addresses]
+
+
+def leaf_subject(template: LeafTemplate) -> x509.Name:
+    """Return the subject of a leaf."""
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, template.common_name)] if template.common_name else [])
 
 
 def leaf_builder(template: LeafTemplate, issuer: x509.Certificate) -> x509.CertificateBuilder:
     """Return the unsigned leaf; ``leaf_der`` must produce the same bytes.
 
-    The subject is empty: some TLS clients read a common name as a host name, and a shortened service name could be that of
-    another service. Without a subject, the SAN must be critical (RFC 5280 4.2.1.6).
+    The SAN is critical exactly if there is no subject (RFC 5280 4.2.1.6).
     """
     names = x509.SubjectAlternativeName(alternative_names(template))
     digest = hashlib.sha256(template.public_key).digest()
     builder = (
         x509.CertificateBuilder()
-        .subject_name(x509.Name([]))
+        .subject_name(leaf_subject(template))
         .issuer_name(issuer.subject)
         .public_key(load_der_public_key(template.public_key))  # type: ignore[arg-type]  # kinds are checked with the CSR
         .serial_number(template.serial)
@@ -381,7 +389,7 @@ def leaf_builder(template: LeafTemplate, issuer: x509.Certificate) -> x509.Certi
     authority = issuer_key_identifier(issuer)
     if authority is not None:
         builder = builder.add_extension(authority, critical=False)
-    return builder.add_extension(names, critical=True)
+    return builder.add_extension(names, critical=not template.common_name)
 
 
 def serial_text(serial: int) -> str:

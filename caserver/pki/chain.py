@@ -100,7 +100,7 @@ def _leaf_faults(leaf: x509.Certificate, template: LeafTemplate, issuer: x509.Ce
     authority = extension(leaf, x509.AuthorityKeyIdentifier)
     checks = (
         ("wrong public key", public_key_der(leaf) == template.public_key),
-        ("the subject is not empty", not leaf.subject.rdns),
+        (f"the subject is not {template.common_name or 'empty'}", leaf.subject == certificates.leaf_subject(template)),
         ("wrong names, or they are not critical", _has_only_names(leaf, template)),
         ("wrong key usage", extension(leaf, x509.KeyUsage) == LEAF_KEY_USAGE),
         ("wrong extended key usage", purposes is not None and set(purposes) == set(LEAF_EXTENDED_KEY_USAGE)),
@@ -120,7 +120,8 @@ def _has_only_names(leaf: x509.Certificate, template: LeafTemplate) -> bool:
         found = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName)
     except x509.ExtensionNotFound:
         return False
-    return found.critical and Counter(found.value) == Counter(certificates.alternative_names(template))
+    is_marked = found.critical or bool(template.common_name)
+    return is_marked and Counter(found.value) == Counter(certificates.alternative_names(template))
 
 
 def _validity(certificate: x509.Certificate) -> tuple[int, int]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 
 DOMAINS_MAX = 8  # every handshake carries the names
+COMMON_NAME_MAX = 64  # characters (RFC 5280)
 
 _SERVICE = "{service}."
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"  # RFC 1123
@@ -34,3 +35,12 @@ def dns_names(service: str, domains: tuple[str, ...]) -> tuple[str, ...]:
     if not domains or _SERVICE_LABEL.fullmatch(service) is None:
         return ()
     return tuple([f"{service}.{domain}" for domain in domains])
+
+
+def common_name(service: str, domain: str) -> str:
+    """Return the DNS name of a service below a domain if it fits into a subject, otherwise nothing.
+
+    Some TLS clients take a common name for a host name. So a bare or shortened name could be that of another service.
+    """
+    found = dns_names(service, (domain,)) if domain else ()
+    return found[0] if found and len(found[0]) <= COMMON_NAME_MAX else ""

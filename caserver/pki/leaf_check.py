@@ -40,7 +40,7 @@ class LeafCheck:
         is_usual = isinstance(key, ec.EllipticCurvePublicKey) and key.key_size <= _LONGEST_KEY
         self._key = key if isinstance(key, ec.EllipticCurvePublicKey) and is_usual else None
         self._expires = int(self._issuer.not_valid_after_utc.timestamp())
-        self._forms: dict[tuple[int, int, int, tuple[int, ...]], tuple[bytes, bytes]] = {}
+        self._forms: dict[tuple[int, ...], tuple[bytes, bytes]] = {}
 
     def require(self, leaf_pem: str, template: LeafTemplate) -> None:
         """Raise RuntimeError unless the leaf is exactly what ``template`` says, and signed by the issuer.
@@ -77,17 +77,16 @@ class LeafCheck:
         Leaves whose values have the same length differ only in these values.
         """
         key, serial = template.public_key, template.serial
-        values: tuple[bytes, ...] = (
+        # Alone, a common name or an address could also occur earlier in the leaf.
+        values = (
             serial.to_bytes(serial.bit_length() // 8 + 1, "big"),
-            key,
+            template.common_name.encode() + key,
             hashlib.sha256(key).digest(),
             template.spiffe_uri.encode(),
+            *map(str.encode, template.dns_names),
+            *[b"\x87%c%b" % (len(each), each) for each in template.ip_addresses],
         )
-        sizes: tuple[int, ...] = ()
-        if template.dns_names:
-            values += tuple(each.encode() for each in template.dns_names)
-            sizes = tuple(map(len, template.dns_names))
-        common = len(template.spiffe_uri), template.not_before, template.not_after, sizes
+        common = template.not_before, template.not_after, len(template.dns_names), *map(len, values)
         form = self._forms.get(common)
         if form is None:
             if len(self._forms) >= _FORMS_MAX:

@@ -21,12 +21,11 @@ from caserver.pki.certificates import LeafTemplate
 
 # DER tags (X.690): universal types, and the context tags of RFC 5280.
 _INTEGER, _BIT_STRING, _OCTET_STRING, _UTC_TIME, _GENERALIZED_TIME, _SEQUENCE = 0x02, 0x03, 0x04, 0x17, 0x18, 0x30
-_KEY_ID_TAG, _DNS_TAG, _URI_TAG, _EXTENSIONS_TAG = 0x80, 0x82, 0x86, 0xA3
+_KEY_ID_TAG, _DNS_TAG, _URI_TAG, _IP_TAG, _EXTENSIONS_TAG = 0x80, 0x82, 0x86, 0x87, 0xA3
 
 _VERSION_3 = bytes.fromhex("a003020102")
 _ECDSA_SHA256 = bytes.fromhex("300a06082a8648ce3d040302")
 _RSA_SHA256 = bytes.fromhex("300d06092a864886f70d01010b0500")
-_NO_SUBJECT = bytes.fromhex("3000")
 _P256_BYTES = 91
 # The complete extensions for key usage, extended key usage and basic constraints.
 _FIXED_EXTENSIONS = bytes.fromhex(
@@ -36,7 +35,7 @@ _FIXED_EXTENSIONS = bytes.fromhex(
 )
 _KEY_ID_HEAD = bytes.fromhex("30290603551d0e0422") + bytes.fromhex("0420")
 _AUTHORITY_ID = bytes.fromhex("0603551d23")
-_SAN_CRITICAL = bytes.fromhex("0603551d110101ff")
+_SAN, _CRITICAL = bytes.fromhex("0603551d11"), bytes.fromhex("0101ff")
 _FIRST_GENERALIZED = datetime(2050, 1, 1, tzinfo=UTC).timestamp()  # RFC 5280 4.1.2.5
 _SHORT_FORM = 0x80
 _KEY_ID_BYTES = 32
@@ -62,13 +61,11 @@ def _time(instant: int) -> bytes:
     return _tlv(_UTC_TIME, f"{moment:%y%m%d%H%M%SZ}".encode())
 
 
-def _alternative_name_header(uri_size: int, dns_size: int) -> bytes:
-    """Return the SAN extension up to its URI, which the DNS names follow."""
-    uri = _header(_URI_TAG, uri_size)
-    rest = uri_size + dns_size
-    names = _header(_SEQUENCE, len(uri) + rest) + uri
-    value = _header(_OCTET_STRING, len(names) + rest) + names
-    return _header(_SEQUENCE, len(_SAN_CRITICAL) + len(value) + rest) + _SAN_CRITICAL + value
+def _alternative_name_header(size: int, *, critical: bool) -> bytes:
+    """Return the SAN extension up to its names, which have ``size`` bytes."""
+    names = _header(_SEQUENCE, size)
+    head = _SAN + (_CRITICAL if critical else b"") + _header(_OCTET_STRING, len(names) + size) + names
+    return _header(_SEQUENCE, len(head) + size) + head
 
 
 class Issuer:
@@ -101,33 +98,33 @@ class Issuer:
 
     def _unsigned(self, template: LeafTemplate) -> bytes:
         serial = template.serial.to_bytes(template.serial.bit_length() // 8 + 1, "big")
-        uri = template.spiffe_uri.encode("ascii")
-        dns = b""
-        if template.dns_names:
-            dns = b"".join([_tlv(_DNS_TAG, each.encode("ascii")) for each in template.dns_names])
-        lengths = len(serial), len(uri), len(dns), template.not_before, template.not_after
+        names = _tlv(_URI_TAG, template.spiffe_uri.encode("ascii"))
+        for name in template.dns_names:
+            names += _tlv(_DNS_TAG, name.encode("ascii"))
+        for address in template.ip_addresses:
+            names += _tlv(_IP_TAG, address)
+        common_name, key = template.common_name.encode("ascii"), template.public_key
+        lengths = len(serial), len(common_name), len(names), template.not_before, template.not_after
         form = self._forms.get(lengths)
         if form is None:
             if len(self._forms) >= _FORMS_MAX:
                 self._forms.clear()
-            form = self._forms[lengths] = self._form(*lengths)
+            form = self._forms[lengths] = self._form(template, len(serial), len(names))
         start, middle, extensions, end = form
-        key = template.public_key
-        return b"".join((start, serial, middle, key, extensions, hashlib.sha256(key).digest(), end, uri, dns))
+        return b"".join((start, serial, middle, common_name, key, extensions, hashlib.sha256(key).digest(), end, names))
 
-    def _form(
-        self, serial_size: int, uri_size: int, dns_size: int, not_before: int, not_after: int
-    ) -> tuple[bytes, ...]:
-        """Return the bytes before the serial number, the key, its ID, and the names."""
+    def _form(self, template: LeafTemplate, serial_size: int, names_size: int) -> tuple[bytes, ...]:
+        """Return the bytes before the serial number, the common name with the key, the ID of the key, and the names."""
         start = _VERSION_3 + _header(_INTEGER, serial_size)
-        middle = self._head + _tlv(_SEQUENCE, _time(not_before) + _time(not_after)) + _NO_SUBJECT
-        end = self._authority + _alternative_name_header(uri_size, dns_size)
-        size = len(_FIXED_EXTENSIONS) + len(_KEY_ID_HEAD) + _KEY_ID_BYTES + len(end) + uri_size + dns_size
+        validity = _tlv(_SEQUENCE, _time(template.not_before) + _time(template.not_after))
+        middle = self._head + validity + certificates.leaf_subject(template).public_bytes()
+        end = self._authority + _alternative_name_header(names_size, critical=not template.common_name)
+        size = len(_FIXED_EXTENSIONS) + len(_KEY_ID_HEAD) + _KEY_ID_BYTES + len(end) + names_size
         listed = _header(_SEQUENCE, size)
         extensions = _header(_EXTENSIONS_TAG, len(listed) + size) + listed + _FIXED_EXTENSIONS + _KEY_ID_HEAD
         rest = size - len(_FIXED_EXTENSIONS) - len(_KEY_ID_HEAD)
         total = len(start) + serial_size + len(middle) + _P256_BYTES + len(extensions) + rest
-        return _header(_SEQUENCE, total) + start, middle, extensions, end
+        return _header(_SEQUENCE, total) + start, middle.removesuffix(template.common_name.encode()), extensions, end
 
     def _signature(self, unsigned: bytes) -> bytes:
         if isinstance(self._key, ec.EllipticCurvePrivateKey):
