@@ -32,6 +32,7 @@ from caserver.state.commands import (
     EndCleanup,
     ExpireLeaves,
     Initialize,
+    InitializeWithDomain,
     IssueLeaves,
     PruneRoots,
     RaiseLevel,
@@ -97,6 +98,7 @@ def initialize(state: CAState, command: Initialize) -> Step:
         index=index,
         cluster_id=command.cluster_id,
         first_cluster_id=state.first_cluster_id or command.cluster_id,
+        chosen_domain=command.trust_domain if isinstance(command, InitializeWithDomain) else UNSET,
         sealed_hmac_key=command.sealed_hmac_key,
         configuration=Configuration(command.configuration, create_index=index, modify_index=index),
         roots_index=index,
@@ -159,7 +161,7 @@ def set_configuration(state: CAState, command: SetConfiguration) -> Step:
         return state, refusal or Refused(Reason.NOT_INITIALIZED)
     index = state.next_index
     longest = command.configuration.effective.leaf_ttl
-    same_names = command.configuration.effective.leaf_domains == state.configuration.stored.effective.leaf_domains
+    same_names = command.configuration.effective.naming == state.configuration.stored.effective.naming
     return replace(
         state,
         index=index,
@@ -501,6 +503,7 @@ def _without_hours(root: CARoot, now: int) -> CARoot:
 _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     RaiseLevel: raise_level,
     Initialize: initialize,
+    InitializeWithDomain: initialize,
     BeginChange: begin_change,
     BeginReturn: begin_change,
     ActivateRoot: activate_root,

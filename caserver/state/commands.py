@@ -52,6 +52,14 @@ class Initialize(_Command, frozen=True):
     sealed_hmac_key: Sealed
 
 
+class InitializeWithDomain(Initialize, frozen=True):
+    """Also set a trust domain that an operator chose."""
+
+    level: ClassVar[int] = 3
+
+    trust_domain: str
+
+
 class BeginChange(_Command, frozen=True):
     """Announce a rotation or renewal before its first side effect at a provider."""
 
@@ -391,6 +399,7 @@ ACLCommand = (
 
 Command = (
     Initialize
+    | InitializeWithDomain
     | RaiseLevel
     | BeginChange
     | BeginReturn

@@ -9,9 +9,9 @@ import json
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from msgspec import structs
+from msgspec import UNSET, UnsetType, structs
 
-from caserver.pki.dns_names import DOMAINS_MAX, domain_of
+from caserver.pki.dns_names import COMMON_NAME_MAX, DOMAINS_MAX, common_name, domain_of
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.model import HOUR, Effective
 from caserver.text.fields import Fault, Fields, fold, format_go_duration
@@ -27,6 +27,7 @@ SHARED_KEYS = (
     "CSRMaxPerSecond",
     "CSRMaxConcurrent",
     "LeafDNSNames",
+    "LeafCommonName",
     "ClusterID",
     "SkipValidate",
 )
@@ -70,12 +71,13 @@ class ConfigReader:
             private_key_bits=fields.integer("PrivateKeyBits", default.private_key_bits),
             auto_rotate=fields.flag("AutoRotate"),
         )
-        templates = fields.texts("LeafDNSNames")
+        templates, subject = fields.texts("LeafDNSNames"), fields.text("LeafCommonName") or ""
         own(fields)
         fields.text("ClusterID")
         self._undecoded = tuple(fields.faults[already:])
         self._faulty = frozenset(fold(fault.field.rsplit(".", 1)[-1]) for fault in self._undecoded)
-        return structs.replace(effective, leaf_domains=self._domains(templates))
+        domains = self._domains(templates)
+        return structs.replace(effective, leaf_domains=domains, subject_domain=self._subject(subject.strip(), domains))
 
     def check(self, effective: Effective) -> None:
         """Check the ranges, in the order of Consul's Validate, then by our additional rules."""
@@ -162,6 +164,21 @@ class ConfigReader:
         if len(given) > DOMAINS_MAX:
             self.fault("LeafDNSNames", f"has {len(given)} templates", f"use at most {DOMAINS_MAX}")
         return tuple(filter(None, domains))
+
+    def _subject(self, template: str, domains: tuple[str, ...]) -> str | UnsetType:
+        """Return the domain of LeafCommonName."""
+        if not template:
+            return UNSET
+        shown, domain = quoted(template[:_SHOWN_MAX]), domain_of(template)
+        if domain is None:
+            remedy = "write one of LeafDNSNames, such as {service}.mesh.internal: clients may take it for a host name"
+            self.fault("LeafCommonName", f"{shown} is not a template with a domain", remedy)
+        elif domain not in domains:
+            self.fault("LeafCommonName", f"{shown} is not one of LeafDNSNames", "add it there, or change both settings")
+        elif not common_name("a", domain):
+            problem = f"{shown} leaves no room for a service in {COMMON_NAME_MAX} characters"
+            self.fault("LeafCommonName", problem, "use a shorter domain")
+        return domain or UNSET
 
     def decoded(self, *keys: str) -> bool:
         """Return whether all these keys are absent or have the right type."""

@@ -9,9 +9,11 @@ from caserver.internode.releases import FIRST_LEVEL, Release
 from caserver.raft.ports import Leadership
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.state.model import CAState
+from caserver.text.fields import fold
 from caserver.text.pem import blocks
 
 CHAIN_LEVEL = 2
+GRANTS_LEVEL = 3
 
 _FINISH = "run `caserver operator upgrade finish`"
 
@@ -30,6 +32,10 @@ def require_level_for(
     settings = configuration.settings
     name = ", ".join(settings.values) if configuration.provider == DEFAULT_PROVIDER else configuration.provider
     require_level(state, leadership, settings.level, name)
+    if any(
+        fold(key) == fold("LeafCommonName") for key in configuration.given
+    ):  # older servers refuse even an empty one
+        require_level(state, leadership, GRANTS_LEVEL, "LeafCommonName")
     if chain or len(blocks(configuration.root_cert or "")) > 1:
         require_level(state, leadership, CHAIN_LEVEL, "a chain of certificates")
 

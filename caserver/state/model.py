@@ -40,6 +40,12 @@ class Effective(Value, frozen=True):
     private_key_bits: int = 256
     auto_rotate: bool = False  # replace generated roots after each rotation_period
     leaf_domains: tuple[str, ...] = ()  # of the DNS names of leaves, sorted
+    subject_domain: str | UnsetType = UNSET  # one of them, for the common name; level 3
+
+    @property
+    def naming(self) -> tuple[tuple[str, ...], str]:
+        """The settings that give names to all leaves."""
+        return self.leaf_domains, self.subject_domain or ""
 
 
 class StoredConfiguration(Value, frozen=True):
@@ -281,11 +287,11 @@ class PendingKey(Value, frozen=True):
 class CAState(Value, frozen=True):
     """Everything that the servers replicate."""
 
-    cluster_id: str | None = None  # lower-case UUID; the trust domain is "<cluster_id>.consul"
+    cluster_id: str | None = None  # lower-case UUID
     first_cluster_id: str | None = None  # servers know each other by it; a restore does not change it
     restored_index: Index = Index(0)  # of the latest restore; decisions from before it are void
     index: Index = Index(0)
-    ca_epoch: int = 0  # raised by every change of the active root, its issuing certificate, or the DNS names of leaves
+    ca_epoch: int = 0  # raised by every change of the active root, its issuing certificate, or ``Effective.naming``
     sealed_hmac_key: Sealed | None = None
     configuration: Configuration | None = None
     roots: tuple[CARoot, ...] = ()  # sorted by ID, like Consul's list
@@ -304,6 +310,7 @@ class CAState(Value, frozen=True):
     removals: Removals | UnsetType = UNSET
     pending_key: PendingKey | UnsetType = UNSET
     revocation: Revocation | UnsetType = UNSET
+    chosen_domain: str | UnsetType = UNSET  # the trust domain, if an operator chose it; other CAs may have the same
 
     @property
     def level(self) -> int:
@@ -312,8 +319,8 @@ class CAState(Value, frozen=True):
 
     @property
     def trust_domain(self) -> str | None:
-        """``<cluster id>.consul``, or None before the CA is initialized."""
-        return None if self.cluster_id is None else f"{self.cluster_id}.consul"
+        """The chosen one or ``<cluster id>.consul``; None before the CA is initialized."""
+        return None if self.cluster_id is None else self.chosen_domain or f"{self.cluster_id}.consul"
 
     @property
     def next_index(self) -> Index:

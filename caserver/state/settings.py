@@ -84,6 +84,7 @@ def _values(configuration: CAConfiguration) -> dict[str, object]:
     values: dict[str, object] = {"Provider": configuration.provider}
     values |= {key: getattr(effective, name) for key, name in {**_DURATIONS, **_OTHERS}.items()}
     values["LeafDNSNames"] = ", ".join(map(template_of, effective.leaf_domains))
+    values["LeafCommonName"] = template_of(effective.subject_domain) if effective.subject_domain else ""
     values["RootCert"] = configuration.root_cert and [meaning(configuration.root_cert)]
     values["PrivateKey"] = private_key and Secret(meaning(private_key.reveal()))
     values |= configuration.settings.values

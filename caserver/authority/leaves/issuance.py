@@ -38,7 +38,7 @@ from caserver.operations.request import Failure
 from caserver.pki.certificates import format_time
 from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
-from caserver.pki.dns_names import dns_names
+from caserver.pki.dns_names import common_name, dns_names
 from caserver.pki.key_marks import marked_serials
 from caserver.pki.spiffe import ServiceID
 from caserver.providers.ports import SignedLeaf, SigningOrder
@@ -399,6 +399,7 @@ class Issuance:
                 not_before=batch.not_before,
                 not_after=batch.not_after,
                 dns_names=dns_names(service, issuer.effective.leaf_domains),
+                common_name=common_name(service, issuer.effective.subject_domain or ""),
                 csr_pem=each.csr.pem if not issuer.signs_here and each.csr is not None else "",
             )
             for service, serial, each in zip(batch.services, batch.serials, wanted, strict=True)

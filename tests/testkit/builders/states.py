@@ -25,6 +25,7 @@ from caserver.state.commands import (
     EndCleanup,
     ExpireLeaves,
     Initialize,
+    InitializeWithDomain,
     IssueLeaves,
     PruneRoots,
     RaiseLevel,
@@ -194,6 +195,7 @@ batches = st.builds(LeafBatch, root_ids, instants, instants, tuples(texts), tupl
 
 COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(Initialize, instants, st.sampled_from(["", CLUSTER_ID]), configurations, seals),
+    st.builds(InitializeWithDomain, instants, st.just(CLUSTER_ID), configurations, seals, st.just("example.org")),
     st.builds(
         BeginChange,
         request_ids,
