@@ -6,11 +6,13 @@ if a permission is missing, with the policy line that grants it.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum, auto
 from http import HTTPStatus
+from ipaddress import ip_address
 from typing import Any, assert_never
 
 import structlog
@@ -18,6 +20,7 @@ from msgspec import Struct
 
 from caserver.errors import ProviderRefused
 from caserver.pki.certificates import format_time
+from caserver.providers.ports import SigningOrder
 from caserver.providers.vault.answers import Answer
 from caserver.providers.vault.permissions import policy_line
 from caserver.providers.vault.session import DEADLINE, VaultSession
@@ -31,6 +34,7 @@ _FOREVER = "876000h"
 _ROLE_TTL_MAX = "8761h"  # each request contains the expiry of its leaf
 _NAME_IN_USE = "name already in use"  # in an error of Vault
 _BEFORE_ISSUER = "notbefore before signer"  # in an error of Vault 1.21 and later
+_OUTSIDE_ROLE = re.compile("not allowed by this role|IP Subject Alternative Names are not allowed")
 
 _log = structlog.get_logger(__name__)
 
@@ -246,18 +250,21 @@ class PKIEngine:
         """Import the certificate for a key of this engine, which creates an issuer."""
         await self._do("post", f"{self.path}/intermediate/set-signed", {"certificate": certificate_pem})
 
-    async def write_role(self, role: str, *, trust_domain: str, domains: Sequence[str], issuer_age: float) -> None:
-        """Write the role for leaves: no subject, URIs of this trust domain, and DNS names below ``domains``.
+    async def write_role(
+        self, role: str, *, trust_domain: str, domains: Sequence[str] | None, issuer_age: float
+    ) -> None:
+        """Write the role for leaves: URIs of this trust domain, and DNS names below ``domains``; None allows any host.
 
         ``issuer_age`` is the seconds since the start of the intermediate; Vault may refuse leaves that start before it.
         """
         is_young = issuer_age < _CA_BACKDATED / 2  # half, because Vault has its own clock
         body = {
             "allow_localhost": False,
-            "allowed_domains": list(domains),
+            "allowed_domains": list(domains or ()),
+            "allow_any_name": domains is None,
             "allow_subdomains": True,
             "allow_wildcard_certificates": False,
-            "allow_ip_sans": False,
+            "allow_ip_sans": domains is None,
             "allowed_uri_sans": [f"spiffe://{trust_domain}/*"],
             "use_csr_common_name": False,
             "use_csr_sans": False,
@@ -274,23 +281,14 @@ class PKIEngine:
         }
         await self._do("post", f"{self.path}/roles/{role}", body)
 
-    async def sign_leaf(
-        self,
-        issuer_id: str,
-        role: str,
-        csr_pem: str,
-        *,
-        uri: str,
-        dns_names: Sequence[str],
-        not_after: datetime,
-        deadline: float,
-    ) -> str:
+    async def sign_leaf(self, issuer_id: str, role: str, order: SigningOrder, *, deadline: float) -> str:
         """Sign a leaf with this issuer and return the certificate (PEM)."""
         body = {
-            "csr": csr_pem,
-            "uri_sans": [uri],
-            "alt_names": ",".join(dns_names),
-            "not_after": format_time(not_after),
+            "csr": order.csr_pem,
+            **_subject(order.common_name, order.spiffe_uri),
+            "alt_names": ",".join(order.dns_names),
+            "ip_sans": [str(ip_address(each)) for each in order.ip_addresses],
+            "not_after": format_time(order.not_after),
             "format": "pem",
         }
         answer = await self._do("post", f"{self.path}/issuer/{issuer_id}/sign/{role}", body, deadline=deadline)
@@ -357,6 +355,11 @@ class PKIEngine:
         elif answer.denied:
             text += f"\nthe policy of the token needs this line:\n{policy_line(method, path)}"
         raise ProviderRefused(text)
+
+
+def is_outside_role(result: object) -> bool:
+    """Return whether Vault refused a leaf because its role lacks a DNS name or an IP address."""
+    return isinstance(result, ProviderRefused) and _OUTSIDE_ROLE.search(result.detail) is not None
 
 
 def root_engine(session: VaultSession, vault: VaultConfiguration) -> PKIEngine:

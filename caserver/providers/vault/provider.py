@@ -14,7 +14,7 @@ import hashlib
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import cached_property
 
 from msgspec import Struct
@@ -35,7 +35,15 @@ from caserver.providers.ports import Backend, Health, Inspection, Prepared, Sign
 from caserver.providers.vault import naming, permissions
 from caserver.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
 from caserver.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
-from caserver.providers.vault.pki_engine import Issuer, Mount, PKIEngine, Presence, intermediate_engine, root_engine
+from caserver.providers.vault.pki_engine import (
+    Issuer,
+    Mount,
+    PKIEngine,
+    Presence,
+    intermediate_engine,
+    is_outside_role,
+    root_engine,
+)
 from caserver.providers.vault.root_checks import default_chain, expiry_warnings
 from caserver.providers.vault.session import HEALTH_PATH, Sessions, VaultSession
 from caserver.providers.vault.settings import VaultConfiguration
@@ -128,12 +136,7 @@ class VaultProvider:
             raise ProviderRefused(f"the root was deleted from {_shown(self._root_engine)}")
         pem, issuer = await self._find_or_create_intermediate(survey, root_pem, root, now=now, epoch=epoch)
         role = naming.epoch_name(self._trust_domain, epoch)
-        await self._intermediate_engine.write_role(
-            role,
-            trust_domain=self._trust_domain,
-            domains=self._configuration.effective.leaf_domains,
-            issuer_age=now.timestamp() - describe(pem).not_before,
-        )
+        await self._write_role(role, pem, self._configuration.effective.leaf_domains, now)
         is_new = self._issuers is None
         self._issuers = _Issuers(chain, pem, root.id, issuer.id, issuer.key_id, role)
         return Prepared(
@@ -150,8 +153,21 @@ class VaultProvider:
         )
 
     async def sign_leaves(self, orders: Sequence[SigningOrder]) -> Sequence[SignedLeaf | CaserverError]:
-        """Sign each leaf with one request; the pool of connections limits the requests at the same time."""
-        return await asyncio.gather(*(self._sign_leaf(order) for order in orders))
+        """Sign each leaf with one request; the pool of connections limits the requests at the same time.
+
+        The role stays narrow until Vault refuses a granted name. So it does not matter which leader or release wrote it.
+        """
+        results = await asyncio.gather(*map(self._sign_leaf, orders))
+        refused = [order for order, each in zip(orders, results, strict=True) if is_outside_role(each)]
+        if not refused:
+            return results
+        issuers = self._require_issuers()
+        try:
+            await self._write_role(issuers.role, issuers.intermediate_pem, None, self._clock.now())
+        except CaserverError as exc:
+            return [exc if is_outside_role(each) else each for each in results]
+        again = iter(await asyncio.gather(*map(self._sign_leaf, refused)))
+        return [next(again) if is_outside_role(each) else each for each in results]
 
     async def cross_sign(
         self, certificate_pem: str, *, csr_pem: str | None, serial: int, not_before: datetime, not_after: datetime
@@ -200,17 +216,17 @@ class VaultProvider:
             raise ProviderUnavailable("the Vault provider has no issuer yet; set the configuration again")
         return self._issuers
 
+    async def _write_role(self, role: str, issuer_pem: str, domains: Sequence[str] | None, now: datetime) -> None:
+        age = now.timestamp() - describe(issuer_pem).not_before
+        await self._intermediate_engine.write_role(
+            role, trust_domain=self._trust_domain, domains=domains, issuer_age=age
+        )
+
     async def _sign_leaf(self, order: SigningOrder) -> SignedLeaf | CaserverError:
         try:
             issuers = self._require_issuers()
             pem = await self._intermediate_engine.sign_leaf(
-                issuers.issuer,
-                issuers.role,
-                order.csr_pem,
-                uri=order.spiffe_uri,
-                dns_names=order.dns_names,
-                not_after=datetime.fromtimestamp(order.not_after, UTC),
-                deadline=SIGNING_DEADLINE,
+                issuers.issuer, issuers.role, order, deadline=SIGNING_DEADLINE
             )
             serial = read_first(pem).serial_number
         except InvalidConfig as exc:  # a file or variable of this server, so not the fault of the caller

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import timedelta
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, extension, uri_sans
+from caserver.pki.chain import check_external_leaf
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import Backend, Prepared, Provider, SignedLeaf
 from caserver.state.configuration import CAConfiguration
@@ -141,6 +143,34 @@ async def test_unusual_service_names_are_not_changed(subject: Subject, service: 
     (signed,) = await provider.sign_leaves([ordered])
     assert isinstance(signed, SignedLeaf)
     assert uri_sans(x509.load_pem_x509_certificate(signed.pem.encode())) == (ordered.spiffe_uri,)
+
+
+async def test_a_later_leader_signs_any_granted_names_for_ten_minutes(subject: Subject) -> None:
+    configuration = subject.configuration()
+    prepared = await subject.provider(configuration).prepare(now=now(), epoch=1)
+    plain = order(serial=subject.serial, ttl=600)
+    names = (
+        "db.example.org",
+        "db",
+        "localhost",
+        "1a",
+        "1.2.a",
+        "ab--c.d",
+        "xn--bcher-kva.de",
+        ("x" * 63 + ".") * 3 + "y" * 61,
+    )
+    addresses = tuple(ip_address(each).packed for each in ("192.0.2.1", "127.0.0.1", "::1", "2001:db8::1"))
+    orders = [
+        replace(plain, ip_addresses=addresses),
+        plain,
+        replace(plain, dns_names=names, ip_addresses=addresses, common_name=names[0]),
+    ]
+    results = await subject.provider(configuration, prepared).sign_leaves(orders)
+    issuer = (*prepared.intermediates, prepared.root_pem)[0]
+    for ordered, signed in zip(orders, results, strict=True):
+        assert isinstance(signed, SignedLeaf), signed
+        leaf = check_external_leaf(signed.pem, ordered, issuer, now=int(now().timestamp()))
+        assert leaf.not_after == ordered.not_after
 
 
 async def test_an_invalid_order_does_not_affect_the_others(subject: Subject) -> None:

@@ -55,7 +55,6 @@ class FakeVault:
     clock: Clock
     roots: dict[str, list[Pair]] = field(default_factory=dict)  # the last one is the default
     signers: dict[str, dict[int, Pair]] = field(default_factory=dict)  # path -> epoch -> issuer
-    domains: dict[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)  # of the role for (path, epoch)
     revoked: set[str] = field(default_factory=set)  # tokens that can no longer clean up
     operator_mounts: set[str] = field(default_factory=set)  # intermediate paths that an operator mounted
     down: CaserverError | None = None
@@ -172,7 +171,6 @@ class FakeVaultProvider:
             epochs[epoch] = self._intermediate(epoch)
             server.step("vault made intermediate")
         self._at, self._signer = (path, epoch), epochs[epoch]
-        server.domains[self._at] = self._configuration.effective.leaf_domains
         return Prepared(
             root_pem=self._root[1],
             signing_key=None,
@@ -239,8 +237,6 @@ class FakeVaultProvider:
         path, epoch = self._at
         if self._signer is None or epoch not in self._server.signers.get(path, {}):
             return ProviderUnavailable("the issuer is gone")
-        if not {name.partition(".")[2] for name in order.dns_names} <= {*self._server.domains[self._at]}:
-            return ProviderRefused("a DNS name is not allowed by this role")
         request = x509.load_pem_x509_csr(order.csr_pem.encode())
         serial = self._server.serial()
         template = LeafTemplate(
@@ -250,6 +246,8 @@ class FakeVaultProvider:
             not_before=int(self._server.clock.now().timestamp()) - BACKDATED,
             not_after=order.not_after,
             dns_names=order.dns_names,
+            ip_addresses=order.ip_addresses,
+            common_name=order.common_name,
         )
         self._server.signed.append(serial)
         return SignedLeaf(Issuer(self._signer[1], self._signer[0]).sign(template), serial)
