@@ -40,6 +40,13 @@ _SETTINGS = (
     Flag("server-port", "Port for Raft. The default is 8300.", placeholder="port", key="ports.server"),
     Flag("forward-port", "Port for forwarded requests. The default is 8303.", placeholder="port", key="ports.forward"),
 )
+_NEW_CA = (
+    Flag(
+        "domain",
+        "Give each leaf SERVICE.NAME as its DNS name and common name, which ordinary clients and databases check.",
+        placeholder="name",
+    ),
+)
 _SECRET_FILE = Flag(
     "secret-file", "File with the secret of the lost cluster.", placeholder="path", key="cluster_secret_file"
 )
@@ -69,11 +76,20 @@ acl {{
   default_policy = "deny"{tokens}
 }}
 
-connect {{ enabled = true }}
+{connect}
 audit   {{ file = "${{dir}}/audit.log" }}
 
 # Hourly backups. Copy them to another machine, and keep the cluster secret in a third place.
 snapshot {{ dir = "${{dir}}/backups" }}
+"""
+_CONNECT = """\
+# ca_config counts only at the first start. Later, use `caserver connect ca update`.
+connect {{
+  enabled = true
+  ca_config {{
+{settings}
+  }}
+}}
 """
 _FOLLOW = """
 # The paths follow a move of this folder. That needs bash or zsh; for another shell, correct them above.
@@ -115,6 +131,22 @@ def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
     return servers
 
 
+def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, str]:
+    """Return the settings of the new CA, and add the faults of their flags."""
+    from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, template_of  # noqa: PLC0415 - as below
+
+    settings = {}
+    if given := parsed.text("domain"):
+        domain = domain_of(template_of(given.removesuffix(".").lower()))
+        if domain is None:
+            faults.append(f'-domain: "{given}" is not a DNS name; give only a domain, such as mesh.internal')
+        elif not common_name("a", domain):
+            faults.append(f"-domain: a common name has at most {COMMON_NAME_MAX} characters; give a shorter domain")
+        else:
+            settings = dict.fromkeys(("leaf_dns_names", "leaf_common_name"), template_of(domain))
+    return settings
+
+
 def _checked(parsed: Parsed, defaults: Mapping[str, object]) -> AgentConfig:
     """Return the settings that all servers share; CommandFailed with every fault. ``defaults`` name the secret."""
     from caserver.config.agent_config import AgentConfig  # noqa: PLC0415 - loads the certificate library
@@ -129,6 +161,7 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object]) -> AgentConfig:
     flags: dict[str, object] = {each.key: parsed.given[each.name] for each in _SETTINGS if each.name in parsed.given}
     faults += [f"-{name}: no value; give one, or remove the flag" for name, each in parsed.given.items() if each == ""]
     faults += [f"{key}: -1 is not a port; give a port number" for key, each in flags.items() if each == "-1"]
+    flags |= {f"connect.ca_config.{key}": value for key, value in _ca_config(parsed, faults).items()}
     flags = {**defaults, **flags, "peer": peers, "tls.auto": True, "data_dir": "/var/lib/caserver"}
     try:
         config = AgentConfig.load([], flags=flags, environ={}, hostname=next(iter(servers)))
@@ -170,6 +203,8 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
     peers = _blocks(config, others) + (_JOIN if others else "")
     names, files = config.tls.names if config.tls else (), {}
     tokens = token and f'\n  tokens {{ initial_management_sha256 = "{token_sha256(Secret(token)).hex()}" }}'
+    ca_config = {} if others else config.connect.ca_config  # a running cluster has its own, maybe with secrets
+    settings = "\n".join(f"    {key:16} = {json.dumps(value)}" for key, value in ca_config.items())
     for name, peer in config.peers.items():
         listen = _listen(peer.address, names)
         files[f"{name}/agent.hcl"] = _AGENT.format(
@@ -181,6 +216,7 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
             local=peer.address if is_loopback(peer.address) else "127.0.0.1",
             names=json.dumps(names),
             tokens=tokens,
+            connect=_CONNECT.format(settings=settings) if settings else "connect { enabled = true }",
             http=config.ports.http or -1,
         )
         files[f"{name}/cluster_secret"] = "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
@@ -354,6 +390,9 @@ def _require_usage(parsed: Parsed) -> None:
         raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
     if adds and (given := [each.name for each in (*_SETTINGS, _RESTORE, _SECRET_FILE) if each.name in parsed.given]):
         raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
+    if (adds or restores) and (given := [each.name for each in _NEW_CA if each.name in parsed.given]):
+        source = "-add keeps the CA of the cluster" if adds else "-restore takes the CA from the backup"
+        raise UsageError(f"{source}; remove -{given[0]}. `caserver help providers` says which settings can change")
     if sources and not (adds or restores):
         raise UsageError("-config-file and -config-dir need -add or -restore; -secret-file needs -restore")
     if restores and sources != 1:
@@ -416,11 +455,13 @@ COMMANDS = (
         "With -restore, write a cluster that continues a lost one from its backup. Names, number and addresses of the "
         "servers may be new. Secret, datacenter, ports and names come from the folder of a lost server in -config-dir. If "
         "you have only the secret, give -secret-file and the options of the first init.",
-        example="caserver init -out=cluster ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.5\n"
+        example="caserver init -out=cluster -domain=mesh.internal ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.5\n"
         "      $ caserver init -restore=backup.snap -config-dir=cluster/ca1 -out=new ca1=10.0.1.1",
         flags=(
             *options(
-                Flag("out", "Directory for the files; new or empty, except with -add.", placeholder="path"), *_SETTINGS
+                Flag("out", "Directory for the files; new or empty, except with -add.", placeholder="path"),
+                *_NEW_CA,
+                *_SETTINGS,
             ),
             (
                 "For further servers, or a lost cluster",

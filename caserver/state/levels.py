@@ -32,9 +32,7 @@ def require_level_for(
     settings = configuration.settings
     name = ", ".join(settings.values) if configuration.provider == DEFAULT_PROVIDER else configuration.provider
     require_level(state, leadership, settings.level, name)
-    if any(
-        fold(key) == fold("LeafCommonName") for key in configuration.given
-    ):  # older servers refuse even an empty one
+    if fold("LeafCommonName") in map(fold, configuration.given):  # older servers refuse even an empty one
         require_level(state, leadership, GRANTS_LEVEL, "LeafCommonName")
     if chain or len(blocks(configuration.root_cert or "")) > 1:
         require_level(state, leadership, CHAIN_LEVEL, "a chain of certificates")

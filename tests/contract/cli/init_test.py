@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from caserver.cli import main
 from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6
@@ -15,6 +16,7 @@ from caserver.config.agent_config import AgentConfig
 from tests.testkit.processes.cluster import agent_command, free_ports, keygen, wait_for
 
 PORTS = ("http", "https", "server", "forward")
+NEW_CA = ("-domain=Mesh.Internal.",)
 
 
 def loaded(folder):
@@ -32,7 +34,8 @@ def sourced(out, program="sh"):
 def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
     out, names = tmp_path / "it's $HOME", [f"ca{each}" for each in range(1, count + 1)]
     ports = [f"-{name}-port={port}" for name, port in zip(PORTS, free_ports(4), strict=True)]
-    assert main(["init", f"-out={out}", *ports, *(f"{name}=127.0.0.{name[-1]}" for name in names)], {}) == 0
+    servers, options = [f"{name}=127.0.0.{name[-1]}" for name in names], NEW_CA if count > 1 else ()
+    assert main(["init", f"-out={out}", *ports, *options, *servers], {}) == 0
     environ = sourced(out)
     with ExitStack() as running, (tmp_path / "log").open("w") as log:
         for name in names:
@@ -40,9 +43,12 @@ def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
             command = agent_command("agent", f"-config-file={tmp_path / name}/agent.hcl")
             running.callback(running.enter_context(subprocess.Popen(command, cwd="/", stdout=log, stderr=log)).kill)
 
-        wait_for("a leaf", lambda: main(["connect", "ca", "leaf", "web"], environ) == 0 or None)
+        files = f"-cert-out={tmp_path}/web.crt", f"-key-out={tmp_path}/web.key"
+        wait_for("a leaf", lambda: main(["connect", "ca", "leaf", "web", *files], environ) == 0 or None)
         wait_for("a backup", lambda: next(tmp_path.glob("ca1/backups/*"), None))
         capsys.readouterr()
+        leaf = x509.load_pem_x509_certificate((tmp_path / "web.crt").read_bytes())
+        assert leaf.subject.rfc4514_string() == ("CN=web.mesh.internal" if options else "")
         assert main(["connect", "ca", "leaf", "web"], environ | {"CONSUL_HTTP_TOKEN_FILE": ""}) == 1
 
     assert "403" in capsys.readouterr().err
@@ -114,6 +120,9 @@ def test_the_empty_working_directory_can_be_used(tmp_path, monkeypatch):
         ('a=192.0.2.1:8300 b=10.0.0.256 c=fe80::1%" d={{GetPrivateIP}}', ["not an address"] * 4),
         ("a=224.0.0.1 b=fe80::1", ["not an address"] * 2),
         ("a=192.0.2.1 b=::ffff:192.0.2.1", ["the address is repeated"]),
+        ("-domain={service}.mesh a=0.0.0.0", ['-domain: "{service}.mesh" is not a DNS name', "every address"]),
+        (f"-domain={'x' * 63} a=192.0.2.1", ["-domain: a common name has at most 64"]),
+        ("-domain= a=192.0.2.1", ["-domain: no value"]),
         ("192.0.2.1", ["no address"]),
         ("a=0.0.0.0 b=::", ["means every address"] * 2),
         ("a=127.0.0.1 b=192.0.2.2", ["127.0.0.1: other machines cannot reach loopback"]),
@@ -129,6 +138,13 @@ def test_each_fault_is_reported_once_and_nothing_is_written(words, faults, tmp_p
     for fault, line in zip(faults, capsys.readouterr().err.splitlines()[1:], strict=True):
         assert fault in line
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("option", NEW_CA)
+@pytest.mark.parametrize("existing", ["-add", "-restore=backup.snap"])
+def test_an_existing_ca_takes_no_options_of_a_new_one(existing, option, tmp_path, capsys):
+    assert main(["init", f"-out={tmp_path}", existing, option, "a=192.0.2.1"], {}) == 1
+    assert f"; remove {option.partition('=')[0]}." in capsys.readouterr().err
 
 
 def test_a_list_without_servers_is_refused(tmp_path, capsys):

@@ -9,6 +9,7 @@ import pytest
 
 from caserver.acl.permissions import Caller
 from caserver.errors import Conflict, InvalidConfig, NotInitialized, ProviderUnavailable
+from caserver.internode.releases import Release
 from caserver.operations.ca import ChangeConfiguration
 from caserver.state.commands import Initialize
 from caserver.state.configuration import CAConfiguration
@@ -190,3 +191,14 @@ async def test_a_follower_uses_its_changed_file_when_it_becomes_leader() -> None
         configuration = node.state.configuration
         assert configuration is not None
         assert configuration.stored.effective.leaf_ttl == 24 * 3600
+
+
+@pytest.mark.parametrize("template", ["{service}.mesh", ""])
+async def test_a_common_name_needs_level_3(template: str) -> None:
+    node = build_node(FakeLog())
+    node.log.releases[node.log.node] = Release("0.2.0", 2)
+    async with running(node):
+        before = node.state.configuration
+        with pytest.raises(Conflict, match="LeafCommonName needs cluster level 3, but the cluster is at level 2"):
+            await node.configure({"LeafDNSNames": "{service}.mesh", "leaf_common_name": template})
+        assert node.state.configuration == before

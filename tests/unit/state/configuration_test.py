@@ -78,7 +78,11 @@ class TestAccepted:
             ),
             ({"PrivateKeyBits": "384"}, Effective(private_key_bits=384)),
             ({"SkipValidate": False}, Effective()),
-            ({"LeafDNSNames": []}, Effective()),
+            ({"LeafDNSNames": [], "LeafCommonName": ""}, Effective()),
+            (
+                {"LeafDNSNames": "{service}.a, {service}.b", "leaf_common_name": "{service}.b"},
+                Effective(leaf_domains=("a", "b"), subject_domain="b"),
+            ),
             ({"LeafDNSNames": ["{service}.b", "{service}.a", "{service}.b"]}, Effective(leaf_domains=("a", "b"))),
             ({"leaf_dns_names": "{service}.b, {service}.a"}, Effective(leaf_domains=("a", "b"))),
         ],
@@ -400,6 +404,20 @@ class TestConfigFaults:
     def test_refuses_values_that_consul_accepts(self, config: object, line: str):
         assert config_refusal(config).splitlines()[-1] == line
 
+    @pytest.mark.parametrize(
+        ("template", "problem"),
+        [
+            ("{service}", "is not a template with a domain"),
+            ("web.a", "is not a template with a domain"),
+            ("{service}.b", "is not one of LeafDNSNames"),
+            ("{service}." + "x" * 63, "leaves no room for a service"),
+        ],
+    )
+    def test_the_common_name_is_a_short_dns_name_of_the_leaf(self, template: str, problem: str):
+        config = {"LeafDNSNames": ["{service}.a", "{service}." + "x" * 63], "LeafCommonName": template}
+
+        assert config_refusal(config).startswith(f'Config.LeafCommonName: "{template}" {problem}')
+
     def test_another_cluster_id_is_refused(self):
         body = json.dumps({"Provider": "consul", "Config": {"ClusterID": CLUSTER_ID.replace("4a", "5b", 1)}})
 
@@ -419,7 +437,7 @@ class TestConfigFaults:
             "Config.PrivateKeyBits: 7 does not fit an EC key; use 224, 256, 384 or 521",
             (
                 "Config.Leaf: unknown key; known keys are AllowRootCertWithoutURI, AutoRotate, CSRMaxConcurrent, CSRMaxPerSecond, ClusterID, IntermediateCertTTL, "
-                "LeafCertTTL, LeafDNSNames, PrivateKey, PrivateKeyBits, PrivateKeyType, RootCert, RootCertTTL, RotationPeriod, "
+                "LeafCertTTL, LeafCommonName, LeafDNSNames, PrivateKey, PrivateKeyBits, PrivateKeyType, RootCert, RootCertTTL, RotationPeriod, "
                 "SkipValidate"
             ),
         ]
