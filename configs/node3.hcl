@@ -38,5 +38,9 @@ connect {
   # Seeds the CA of a new cluster. Change it later with `caserver connect ca update`.
   ca_config {
     leaf_cert_ttl = "72h"
+
+    # Names that clients verify, and that servers use for logins. `caserver init -domain=mesh.internal` sets both.
+    leaf_dns_names   = ["{service}.mesh.internal"]
+    leaf_common_name = "{service}.mesh.internal"
   }
 }

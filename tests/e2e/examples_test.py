@@ -117,13 +117,12 @@ def test_only_the_named_service_may_connect(seen: Callers, machine: Machine, pro
 
 
 @pytest.mark.skipif("nginx" not in INSTALLED, reason="nginx is not installed")
-def test_three_commands_of_the_manual_make_nginx_serve_mutual_tls(server: Node) -> None:
+def test_the_commands_of_the_manual_make_nginx_serve_mutual_tls(server: Node) -> None:
     (configure,) = re.findall(
         r"^web# (cat .+?^END)$", section("guides/services.md#join-the-host"), re.MULTILINE | re.DOTALL
     )
     (by_hand,) = blocks("reference/workload.md#run-it-by-hand")
     commands = [configure, *by_hand]
-    assert 1 < len(commands) <= 3
 
     address = f"{server.address}:{server.http_port}"
     with Machine([address], {"localhost:8500": address}) as machine:

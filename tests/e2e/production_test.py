@@ -128,7 +128,7 @@ def test_the_guides_need_at_most_ten_commands_beside_copies_and_edit_no_file_of_
 
 def test_nginx_serves_only_clients_of_the_mesh(site: Site) -> None:
     assert "200 OK" in site["web"].run(CURL)
-    assert "No required SSL certificate" in site["web"].run("curl -k https://localhost:8443")
+    assert "No required SSL certificate" in site["web"].run(CURL.partition("--cert")[0] + "--no-fail")
 
 
 def test_the_doctor_has_no_warning(site: Site) -> None:

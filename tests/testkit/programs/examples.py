@@ -67,6 +67,7 @@ class Machine:
             "/etc/nginx": f"{self.directory}",
             "nginx -s": f"nginx -c {self.directory}/nginx.conf -s",
             "caserver workload": f"{sys.executable} -m caserver workload",
+            "caserver connect": f"{sys.executable} -m caserver connect",
             **{f"ca{number}:8500": servers[number % len(servers)] for number in (1, 2, 3)},
             JOINS: f"servers = {json.dumps(list(servers))}",  # these servers have no ACLs
             **{str(old): str(new) for old, new in self._ports.items()},
@@ -157,7 +158,7 @@ class Machine:
         command, stays = self.adapt(command.removesuffix("&")), command.endswith("&")
         process = self.run("shell", "sh", "-c", f"exec {command}" if stays else command)
         if not stays:
-            process.wait()
+            assert process.wait() == 0, command
 
     def agent(self, configuration: Path, **variables: str) -> WorkloadAgent:
         """Return the workload agent of this machine, which is not started yet."""
