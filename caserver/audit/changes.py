@@ -33,6 +33,7 @@ from caserver.state.commands import (
     PruneRoots,
     RaiseLevel,
     RecordSerials,
+    RenewService,
     RestoreAbort,
     RestoreChunk,
     RestoreCommit,
@@ -42,10 +43,12 @@ from caserver.state.commands import (
     SetDenied,
     SetHost,
     SetPolicy,
+    SetServiceGrant,
     SetToken,
 )
 from caserver.state.configuration import secret_purpose
-from caserver.state.login import AuthMethod, BindingRule, Host
+from caserver.state.grants import NO_GRANT, grants_of
+from caserver.state.login import AuthMethod, BindingRule, Claim, Host
 from caserver.state.model import CAState
 from caserver.text.fields import REDACTED, Secret
 
@@ -90,6 +93,8 @@ def _subject(command: Command) -> dict[str, Any]:
             return {"policy": policy_id}
         case SetDenied(service=service, denied=denied):
             return {"service": service, "denied": denied}
+        case SetServiceGrant(service=service) | RenewService(service=service):
+            return {"service": service}
         case _:
             return _ca_subject(command)
 
@@ -121,8 +126,9 @@ def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str
             return _token(state.acl.tokens.get(_subject(command)["token"]))
         case SetPolicy() | DeletePolicy():
             return _policy(state.acl.policies.get(_subject(command)["policy"]))
-        case SetDenied(service=service):
-            return {"denied": service in state.denied}
+        case SetDenied(service=service) | SetServiceGrant(service=service):
+            grant = grants_of(state).services.get(service, NO_GRANT)
+            return {"denied": service in state.denied, "names": _names(grant.claims), "ttl": grant.ttl or None}
         case RaiseLevel():
             return {"level": state.level}
         case SetACLMode():
@@ -132,6 +138,10 @@ def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str
             return {**_authority(state, keyring), **counts, "mode": state.acl.mode and str(state.acl.mode)}
         case _:
             return _authority(state, keyring)
+
+
+def _names(claims: tuple[Claim, ...]) -> tuple[str, ...] | None:
+    return tuple(f"{each.service}={each.name}{' (shared)' if each.shared else ''}" for each in claims) or None
 
 
 def _token(token: Token | None) -> Mapping[str, object]:
@@ -173,6 +183,7 @@ def _login_settings(command: LoginCommand, acl: ACLState) -> Mapping[str, object
             if host is None:
                 return {}
             optional = {name: value for name in ("name", "uses", "joined_with") if (value := getattr(host, name))}
+            optional["names"] = _names(host.claims or ())
             return {"services": host.services, "joined": host.expires_at is None, **optional}
         case _:
             assert_never(command)

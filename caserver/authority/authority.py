@@ -24,6 +24,7 @@ from caserver.authority.access.tokens import Tokens
 from caserver.authority.ca_keys import CAKeys
 from caserver.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.authority.grants.services import ServiceGrants
 from caserver.authority.initialization import REMEDY, Initialization
 from caserver.authority.leaves import runaways
 from caserver.authority.leaves.checks import Checker, Checks
@@ -92,6 +93,7 @@ from caserver.operations.cluster import (
     RestoreRequest,
     StageRestore,
 )
+from caserver.operations.grants import ChangeGrant, RenewLeaves
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import Handler, Handlers
 from caserver.providers.ports import Providers
@@ -211,6 +213,7 @@ class Authority:
             SignForClients: self._sign_for_clients,
             ChangeConfiguration: self._change,
             ChangeDenial: Denials(log, clock=clock).change,
+            **dict.fromkeys((ChangeGrant, RenewLeaves), ServiceGrants(log, reissued=reissued, clock=clock).change),
             MakeCSR: self._make_csr,
             InstallChain: self._change,
             RotateRoot: self._change,
@@ -367,24 +370,29 @@ class Authority:
     async def _sign(self, caller: Caller, request: SignLeaves) -> LeavesSigned:
         self.clock_guard.require()
         clients = [partial(self._authorize, caller)] * request.size
-        return await self._signed(self._issuance.sign(request.csrs, authorize=clients, in_turn=True))
+        wanted = [(csr, request.terms) for csr in request.csrs]
+        return await self._signed(self._issuance.sign(wanted, authorize=clients, in_turn=True))
 
     async def _sign_for_clients(self, caller: Caller, request: SignForClients) -> LeavesSigned:
         self.clock_guard.require()
         clients = [partial(self._authorize, client) for client in request.clients(caller)]
-        wanted = [each.csr if isinstance(each, ClientCSR) else each for each in request.wanted]
+        wanted = [(each.csr, each.terms) if isinstance(each, ClientCSR) else each for each in request.wanted]
         return await self._signed(self._issuance.sign(wanted, authorize=clients))
 
-    def _authorize(self, caller: Caller, service: str) -> str:
-        """Check that the caller may have leaves for a service, or for any if it is empty; return its name in the limiter."""
+    def _authorize(self, caller: Caller, service: str) -> tuple[str, str]:
+        """Check that the caller may have leaves for a service, or for any if it is empty.
+
+        Return its name in the limiter, and its ID if it is a host.
+        """
         needed = SERVICE_WRITE.of(service)
         admit(self._gate, caller, needed, operation="SignLeaves")
         if (refusal := denial(self._log.state, service)) is not None:
             raise recorded(self._gate, refusal, caller, needed, operation="SignLeaves")
         account = self._gate.account(caller)
         if account in {ANONYMOUS_ID, UNKNOWN_ACCESSOR}:
-            return f"service {service}"  # callers without a token of their own cannot be told apart
-        return account
+            return f"service {service}", ""  # callers without a token of their own cannot be told apart
+        kind, _, name = account.partition(" ")
+        return account, name if kind == "host" else ""
 
     async def _signed(self, signing: Awaitable[tuple[IssuedLeaf | Failure, ...]]) -> LeavesSigned:
         try:

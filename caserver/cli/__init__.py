@@ -59,6 +59,7 @@ GROUPS: Mapping[str, tuple[str, str]] = {
     "connect": ("Work with the certificate authority (CA) of the mesh.", "caserver connect ca roots"),
     "connect ca": ("Configure the certificate authority (CA), and get certificates.", "caserver connect ca roots"),
     "connect ca cleanup": ("Manage pending cleanups at former CA providers.", "caserver connect ca cleanup list"),
+    "connect ca service": ("Grant names and lifetimes to services.", "caserver connect ca service list"),
     "operator": ("Inspect and manage the servers of the cluster.", "caserver operator raft list-peers"),
     "operator autopilot": ("Show the health limits of servers.", "caserver operator autopilot get-config"),
     "operator keyring": ("Show and change the cluster secret.", "caserver operator keyring status"),

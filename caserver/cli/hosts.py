@@ -8,6 +8,7 @@ from datetime import datetime
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, go_time
 from caserver.cli.flags import CommandFailed, Flag, Takes, UsageError
 from caserver.cli.login import labelled
+from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, say, table
 from caserver.text.fields import go_duration
 
@@ -17,6 +18,8 @@ _LISTING = "Failed to retrieve the list of hosts"
 
 def _host_rows(host: Document) -> list[tuple[str, object]]:
     rows: list[tuple[str, object]] = [("Description", host["Description"]), ("Services", ", ".join(host["Services"]))]
+    if names := [*host.get("DNSNames", ()), *host.get("IPAddresses", ())]:
+        rows.append(("Leaf Names", ", ".join(names)))
     if not host["Joined"]:
         rows.append(("Join Until", go_time(host.get("ExpirationTime", ""))))
         return [*rows, ("Uses Left", host["Uses"])] if "Uses" in host else rows
@@ -54,7 +57,7 @@ def _join_token_request(acl: ACL) -> Document:
     if not (services := acl.parsed.texts("service")):
         raise CommandFailed("Missing required '-service' flag")
     document: Document = {"Services": services, "Description": acl.parsed.text("description")}
-    document |= _given(acl, HostName="host-name")
+    document |= _given(acl, HostName="host-name") | given_names(acl.parsed)
     if lifetime := acl.parsed.text("ttl"):
         document["TTL"] = lifetime
     if "uses" in acl.parsed.given:
@@ -120,11 +123,11 @@ def _host_id(acl: ACL) -> str:
 
 
 def _update_host(acl: ACL) -> None:
-    document = _given(acl, Name="new-name", Description="description")
+    document = _given(acl, Name="new-name", Description="description") | given_names(acl.parsed)
     if services := acl.parsed.texts("service"):
         document["Services"] = services
     if not document:
-        raise UsageError("give -service, -new-name or -description")
+        raise UsageError("give -service, -dns, -ip, -new-name or -description")
     host_id = _host_id(acl)
     acl.show(acl.call(f'Error updating host "{host_id}"', "PUT", "host", host_id, document=document), _host_text)
 
@@ -181,6 +184,7 @@ def _prune_hosts(acl: ACL) -> None:
 
 
 _SELECT = (Flag("id", "ID of the host. A unique prefix is enough."), Flag("name", "Name of the host."))
+_NAMES = name_flags("If the host has several services, write SERVICE=NAME.")
 
 COMMANDS = (
     acl_command(
@@ -196,6 +200,7 @@ COMMANDS = (
             "Name of the host in lists and commands. With -uses, each host gets a suffix.",
             placeholder="name",
         ),
+        *_NAMES,
         DESCRIPTION,
         Flag(
             "uses", "Number of hosts that may join, as in an autoscaling group. The default is 1.", placeholder="number"
@@ -238,12 +243,13 @@ COMMANDS = (
     ),
     acl_command(
         "host update",
-        "Change a host or a join token. Fields without a flag stay as they are. Leaves of a removed service stay valid until "
+        "Change a host or a join token. Fields without a flag stay as they are. Leaves with a removed service or name stay valid until "
         "they expire. Consul has no such command.",
         "host update -name=web-1 -service=web -service=db",
         _update_host,
         *_SELECT,
         Flag("service", "Service of the host. Name all of them: they replace the former ones.", Takes.VALUES),
+        *_NAMES,
         Flag("new-name", "Name that the host gets.", placeholder="name"),
         DESCRIPTION,
         FORMAT[0],

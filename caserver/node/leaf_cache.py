@@ -4,7 +4,9 @@ Step 2 of a leaf: look into the cache.
 
 Only its caller gets a key, and no key is stored on disk. Concurrent requests for one service share one request to the
 leader. A leaf is renewed at a random point of its lifetime. In a new CA epoch, all leaves are renewed at random points of
-one window, and blocking queries return. The leaf of a denied service is dropped at once. A leaf is dropped instead of renewed
+one window, and blocking queries return. The same holds for the leaf of a service whose grant changes.
+
+The leaf of a denied service is dropped at once. A leaf is dropped instead of renewed
 if nobody read it for a whole lifetime, or if the token of its last reader has ended. When a chain is shortened, its
 leaf gets a higher index, so that blocking queries return.
 
@@ -39,6 +41,7 @@ from caserver.pki.spiffe import check_service_name
 from caserver.raft.ports import Leadership
 from caserver.state.chains import issues_until
 from caserver.state.denial import denial
+from caserver.state.grants import grants_of, revision_for
 from caserver.state.lifecycle import epoch, renew_at
 from caserver.state.links import LAST_MINUTES
 from caserver.state.log import Log, passed
@@ -336,8 +339,9 @@ class LeafCache:
         return float(renew_at(leaf.not_before, leaf.not_after, jitter, now=now, chain_ends=chain_ends))
 
     def _is_current(self, held: _Held) -> bool:
-        """Whether the leaf belongs to the current CA epoch, as far as this server knows."""
-        return held.leaf.epoch >= self._log.state.ca_epoch
+        """Whether the leaf belongs to the current CA epoch and grant, as far as this server knows."""
+        state, leaf = self._log.state, held.leaf
+        return leaf.epoch >= state.ca_epoch and (leaf.revision or "") == revision_for(state, leaf.service)
 
     # -- entries
 
@@ -468,14 +472,14 @@ class LeafCache:
             self._schedule(entry, at)
 
     async def _follow_epoch(self) -> None:
-        seen = epoch(self._log.state, self._log.leadership)
+        seen = _epoch_and_grants(self._log.state, self._log.leadership)
         while True:
             self._window = self._receipts.window(self._log.state)
             for entry in list(self._entries.values()):
                 is_wanted = entry.readers or entry.service not in self._spare
                 if is_wanted and entry.held is not None and not self._is_current(entry.held):
                     self._renew_within_window(entry)
-            seen = await self._log.changed(epoch, seen)
+            seen = await self._log.changed(_epoch_and_grants, seen)
 
     async def _follow_denied(self) -> None:
         seen: Map[str, int] = Map()
@@ -541,6 +545,11 @@ class LeafCache:
             pause = min(_SLEEP_MAX, self._due[0][0] - now) if self._due and not is_wrong else _SLEEP_MAX
             self._kick.clear()
             await wait_at_most(self._clock, pause, self._kick.wait())
+
+
+def _epoch_and_grants(state: CAState, _leadership: Leadership) -> tuple[int, int]:
+    """Select the CA epoch and the last change of any grant."""
+    return state.ca_epoch, grants_of(state).index
 
 
 def _denied(state: CAState, _leadership: Leadership) -> Map[str, int]:

@@ -12,6 +12,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock, Entropy, within
 from caserver.errors import CSRRequired, NotInitialized, RateLimited
@@ -25,6 +27,7 @@ from caserver.operations.ca import (
     ServiceKey,
     SignForClients,
     SignLeaves,
+    Terms,
 )
 from caserver.operations.request import Failure
 from caserver.pki.csr import make_csr
@@ -58,6 +61,7 @@ class _Wanted:
     caller: Caller
     service: str  # empty if there is a CSR
     csr: str
+    terms: Terms | UnsetType
     done: Done
     counted: str  # name in ``Overload``
 
@@ -94,16 +98,16 @@ class LeafRequests:
         self._under_way: set[object] = set()  # messages
         self._tasks: set[asyncio.Task[_Outcomes]] = set()
 
-    def sign(self, caller: Caller, csr: str) -> asyncio.Future[NewLeaf]:
+    def sign(self, caller: Caller, csr: str, terms: Terms | UnsetType = UNSET) -> asyncio.Future[NewLeaf]:
         """Request the leaf for the CSR (PEM) of ``caller``. During an overload, this call itself may raise RateLimited."""
         answer: asyncio.Future[NewLeaf] = asyncio.get_running_loop().create_future()
-        self._add(caller, "", csr, functools.partial(_resolve, answer))
+        self._add(caller, "", csr, terms, functools.partial(_resolve, answer))
         return answer
 
     def add(self, caller: Caller, service: str, done: Done) -> None:
         """Request a leaf on behalf of ``caller``; ``done`` gets the leaf or the error."""
         try:
-            self._add(caller, service, "", done)
+            self._add(caller, service, "", UNSET, done)
         except RateLimited as exc:
             asyncio.get_running_loop().call_soon(done, exc)
 
@@ -111,11 +115,11 @@ class LeafRequests:
         """Return the name under which a caller is counted."""
         return self._overload.name_of(caller)
 
-    def _add(self, caller: Caller, service: str, csr: str, done: Done) -> None:
+    def _add(self, caller: Caller, service: str, csr: str, terms: Terms | UnsetType, done: Done) -> None:
         who = self._overload.name_of(caller)
         self._overload.enter(who)
-        wanted = _Wanted(caller, service, csr, done, who)
-        if len(csr) > SHARED_MAX:
+        wanted = _Wanted(caller, service, csr, terms, done, who)
+        if len(csr) + (len(terms.service) if terms else 0) > SHARED_MAX:
             self._start([wanted], self._certify_by_csr(wanted))
             return
         self._waiting.append(wanted)
@@ -185,7 +189,7 @@ class LeafRequests:
         for each in wanted:
             key_pem, token, address = "", each.caller.token, each.caller.source.partition(" ")[2]
             if each.csr:
-                orders.append(ClientCSR(each.csr, token, address))
+                orders.append(ClientCSR(each.csr, token, address, each.terms))
             else:
                 key_pem, public_key = service_key(self._entropy.private_key("ec", 256))
                 orders.append(ServiceKey(each.service, public_key, token, address))
@@ -195,7 +199,8 @@ class LeafRequests:
 
     async def _certify_by_csr(self, wanted: _Wanted) -> _Outcomes:
         if wanted.csr:
-            return _new_leaves(await self._leader.execute(wanted.caller, SignLeaves((wanted.csr,))), [""])
+            request = SignLeaves((wanted.csr,), wanted.terms)
+            return _new_leaves(await self._leader.execute(wanted.caller, request), [""])
         identity = ServiceID(await self._trust_domain(), self._datacenter, wanted.service)
         key = self._entropy.private_key("ec", 256)
         answer = await self._leader.execute(wanted.caller, SignLeaves((make_csr(key, identity.uri),)))

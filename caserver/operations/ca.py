@@ -38,6 +38,7 @@ class IssuedLeaf(Answer, frozen=True):
     root_id: str
     epoch: int  # CA epoch in which it was recorded
     index: int  # log index at which the serial number was committed
+    revision: str | msgspec.UnsetType = msgspec.UNSET  # of its grant, unless that is empty; level 3
 
 
 class LeavesSigned(Answer, frozen=True):
@@ -46,11 +47,22 @@ class LeavesSigned(Answer, frozen=True):
     results: tuple[IssuedLeaf | Failure, ...]
 
 
+class Terms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """What a client asks for beside the CSR of its own key; level 3.
+
+    A CSR without terms may be for the cache of a server, so it never gets the names of a host.
+    """
+
+    service: str = ""  # empty: the CSR names it
+    ttl: int = 0  # seconds at most; 0: as granted
+
+
 @operation(SERVICE_WRITE, DROP_AFTER)  # checked again for the service of each CSR
 class SignLeaves(Request[LeavesSigned], frozen=True):
     """Sign the CSRs (PEM) of one client; each can fail on its own."""
 
     csrs: tuple[str, ...]
+    terms: Terms | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def size(self) -> int:
@@ -73,6 +85,7 @@ class ClientCSR(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=Tru
     csr: str
     token: Secret | None  # of the client
     address: str  # of the client
+    terms: Terms | msgspec.UnsetType = msgspec.UNSET
 
 
 @operation(None, DROP_AFTER)  # the handler checks each client

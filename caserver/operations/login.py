@@ -7,6 +7,7 @@ from msgspec import UNSET, UnsetType
 from caserver.acl.permissions import MANAGEMENT
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
+from caserver.operations.grants import Names
 from caserver.operations.request import ACL_TIMEOUT, Answer, Request, operation
 from caserver.state.login import AuthMethod, BindingRule, Host
 from caserver.text.fields import Secret
@@ -93,6 +94,7 @@ class CreateJoinToken(Request[HostWritten], frozen=True):
     lifetime: int  # seconds
     name: str | UnsetType = UNSET  # level 3
     uses: int | UnsetType = UNSET  # level 3
+    names: Names | UnsetType = UNSET  # level 3
 
 
 @operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the proof of the host
@@ -113,6 +115,7 @@ class UpdateHost(Request[HostWritten], frozen=True):
     services: tuple[str, ...] | None
     name: str | None
     description: str | None
+    names: Names = Names()
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)

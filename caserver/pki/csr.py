@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
+from ipaddress import ip_address
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -35,7 +36,7 @@ _ECDSA = {
 # Attributes that contain extensions: PKCS#9 extensionRequest and Microsoft's variant.
 _EXTENSION_REQUESTS = frozenset(map(x509.ObjectIdentifier, ("1.2.840.113549.1.9.14", "1.3.6.1.4.1.311.2.1.14")))
 # DER (X.690, RFC 5280): tags, the flag of a length with several bytes, and OIDs of extensions.
-_BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _LONG_FORM = 0x01, 0x30, 0x81, 0x82, 0x86, 0x80
+_BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _IP_TAG, _LONG_FORM = 0x01, 0x30, 0x81, 0x82, 0x86, 0x87, 0x80
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")
 _SHORT = 512  # bytes; longer extension requests are unusual and would fill the memory
@@ -44,7 +45,10 @@ _UNREADABLE = (
     "the extensions of the CSR cannot be read: "
     f"they are damaged, or there are more than {ELEMENTS_MAX} extensions or names"
 )
+_URIS = "CSR SAN contains an invalid number of URIs: {}; exactly one SPIFFE ID is needed"
 _KEY_POLICY = "use an EC key on P-256, P-384 or P-521, or an RSA key of 2048 bits or more"
+
+_Names = tuple[tuple[int, bytes], ...]  # tag and content of alternative names
 
 
 def make_csr(key: PrivateKey, spiffe_uri: str) -> str:
@@ -68,6 +72,7 @@ class NamedCSR(Struct, frozen=True):
 
     service_id: ServiceID
     request: x509.CertificateSigningRequest
+    other_names: _Names = ()
 
     @property
     def pem(self) -> str:
@@ -78,17 +83,39 @@ class NamedCSR(Struct, frozen=True):
         """Return ``proven_key`` of the request."""
         return proven_key(self.request)
 
+    def require_within(self, names: tuple[str, ...], addresses: tuple[bytes, ...] = ()) -> None:
+        """Raise InvalidCSR if it asks for a name that its leaf would lack, so that the caller learns it now."""
+        for tag, name in self.other_names:
+            if not (
+                name.lower().decode("latin-1") in names if tag == _DNS_TAG else tag == _IP_TAG and name in addresses
+            ):
+                own = ", ".join([*names, *(str(ip_address(each)) for each in addresses)])
+                allowed = f"its URI and {own} are" if own else "one URI is"
+                raise InvalidCSR(f"CSR SAN contains other names than the SPIFFE ID; only {allowed} allowed")
+
 
 def read_csr(text: str, *, trust_domain: str, datacenter: str, domains: tuple[str, ...] = ()) -> NamedCSR:
     """Parse a CSR and its SPIFFE ID; InvalidCSR unless it names one service of this CA.
 
     It may also ask for the DNS names that the leaf gets below ``domains``.
     """
+    named = name_csr(text, trust_domain=trust_domain, datacenter=datacenter)
+    named.require_within(dns_names(named.service_id.service, domains))
+    return named
+
+
+def name_csr(text: str, *, trust_domain: str, datacenter: str, service: str = "") -> NamedCSR:
+    """Parse a CSR; InvalidCSR unless it is for one service of this CA. With ``service``, it needs no SPIFFE ID."""
     request = _parse(text)
     extensions = _extension_request(request)
-    service_id = (_known_service if len(extensions) <= _SHORT else _service_in)(extensions, domains)
+    service_id, others = (_known_names if len(extensions) <= _SHORT else _names_in)(extensions)
+    if service_id is None and not service:
+        raise InvalidCSR(f"{_URIS.format(0)}, or -service (Service) beside the CSR")
+    service_id = service_id or ServiceID(trust_domain.lower(), datacenter, service)
     _refuse_foreign(service_id, trust_domain=trust_domain, datacenter=datacenter)
-    return NamedCSR(service_id, request)
+    if service and service != service_id.service:
+        raise InvalidCSR(f'the CSR is for the service "{service_id.service}", the request for "{service}"; name one')
+    return NamedCSR(service_id, request, others)
 
 
 def _parse(text: str) -> x509.CertificateSigningRequest:
@@ -154,8 +181,8 @@ def _extension_request(request: x509.CertificateSigningRequest) -> bytes:
     return found[0] if found else b""
 
 
-def _service_in(extension_request: bytes, domains: tuple[str, ...]) -> ServiceID:
-    """Return the service of a CSR that asks for no other names than those of its leaf, and for no CA certificate."""
+def _names_in(extension_request: bytes) -> tuple[ServiceID | None, _Names]:
+    """Return the SPIFFE ID and the other names of a CSR that asks for no CA certificate."""
     try:
         extensions = _extensions(extension_request)
         constraints = _sequence(extensions.get(_BASIC_CONSTRAINTS, _EMPTY))
@@ -165,19 +192,14 @@ def _service_in(extension_request: bytes, domains: tuple[str, ...]) -> ServiceID
         raise InvalidCSR(_UNREADABLE) from exc
     if any(tag == _BOOLEAN and any(content) for tag, content in constraints):
         raise InvalidCSR("the CSR asks for a CA certificate; only leaves are signed")
-    if len(uris) != 1:
-        raise InvalidCSR(f"CSR SAN contains an invalid number of URIs: {len(uris)}; exactly one SPIFFE ID is needed")
+    if len(uris) > 1:
+        raise InvalidCSR(_URIS.format(len(uris)))
     if any(tag == _EMAIL_TAG for tag, _ in names):
         raise InvalidCSR("CSR SAN does not allow specifying email addresses")
-    service_id = parse_service_uri(uris[0])
-    own = dns_names(service_id.service, domains)
-    if any(tag != _URI_TAG and (tag != _DNS_TAG or name.lower().decode("latin-1") not in own) for tag, name in names):
-        allowed = f"its URI and {', '.join(own)} are" if own else "one URI is"
-        raise InvalidCSR(f"CSR SAN contains other names than the SPIFFE ID; only {allowed} allowed")
-    return service_id
+    return parse_service_uri(uris[0]) if uris else None, tuple(each for each in names if each[0] != _URI_TAG)
 
 
-_known_service = lru_cache(maxsize=4096)(_service_in)  # a service sends the same names each time
+_known_names = lru_cache(maxsize=4096)(_names_in)  # a service sends the same names each time
 
 
 def _extensions(der: bytes) -> dict[bytes, bytes]:

@@ -14,8 +14,14 @@ COMMON_NAME_MAX = 64  # characters (RFC 5280)
 _SERVICE = "{service}."
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"  # RFC 1123
 _DOMAIN = re.compile(rf"(?:{_LABEL}\.)*(?![0-9]+$){_LABEL}")  # a name that ends with a number looks like an IP address
-_DOMAIN_MAX = 253 - 64  # characters, with the longest label and a dot before it
+_NAME_MAX = 253  # characters
+_DOMAIN_MAX = _NAME_MAX - 64  # with the longest label and a dot before it
 _SERVICE_LABEL = re.compile(rf"(?!xn--){_LABEL}")  # such a label stands for another text; Vault refuses invalid ones
+
+
+def is_dns_name(name: str) -> bool:
+    """Return whether a text is a host name in lower case."""
+    return len(name) <= _NAME_MAX and _DOMAIN.fullmatch(name) is not None
 
 
 def domain_of(template: str) -> str | None:

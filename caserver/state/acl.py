@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from functools import reduce
+from itertools import repeat
 from typing import Any
 from uuid import UUID
 
@@ -30,7 +31,7 @@ RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"  # of the ids of built-in
 HASH_BYTES = 32
 TOKENS_RESERVED = 2  # for each host: the one in use, and the next one
 _HOST_BYTES, _HOST_TOKEN_BYTES = 256, 380  # stored at most, without the services and the description of the host
-HOST_OPTIONS = ("name", "uses", "joined_with", "follows", "contacts")  # members that only some hosts have
+HOST_OPTIONS = ("name", "uses", "joined_with", "follows", "contacts", "claims")  # members that only some hosts have
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 
@@ -121,6 +122,7 @@ class Lookup(Value, frozen=True):
     expiring: Map[int, Group] = Map()  # by instant
     size: int = 0  # bytes of the stored tokens and hosts, and of the tokens that are reserved for hosts
     names: Map[str, Group] = Map()  # hosts by name in lower case
+    claimed: Map[str, Group] = Map()  # hosts by granted name
 
 
 class ACLState(Value, frozen=True):
@@ -212,22 +214,25 @@ def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token |
     """Return ``acl`` with the ``lookup`` and ``next_expiry`` that follow from a change of its tokens or hosts."""
     former, size = acl.lookup, acl.lookup.size
     subjects, expiring, names = _Changes(former.subjects), _Changes(former.expiring), _Changes(former.names)
+    claimed = _Changes(former.claimed)
     for sign, items in ((-1, gone), (1, new)):
         for item in items:
             subject, key, value = _place(item)
             size += sign * stored_size(item)
             own = item.name.lower() if isinstance(item, Host) and item.name else None
+            granted = {each.name for each in item.claims} if isinstance(item, Host) and item.claims else ()
             for groups, name in (
                 (subjects, subject if subject[0] else None),
                 (expiring, item.expires_at),
                 (names, own),
+                *zip(repeat(claimed), granted),
             ):
                 if name is not None and sign > 0:
                     groups[name][key] = value
                 elif name is not None:
                     del groups[name][key]
     size += sum(_reserved(group) - _reserved(former.subjects.get(name, {})) for name, group in subjects.items())
-    lookup = Lookup(subjects.applied(), expiring.applied(), size, names.applied())
+    lookup = Lookup(subjects.applied(), expiring.applied(), size, names.applied(), claimed.applied())
     instants: Collection[int] = lookup.expiring  # a day has 86,400 at most, whatever the number of hosts
     if acl.next_expiry is not None and acl.next_expiry in instants:
         instants = [acl.next_expiry, *(each.expires_at for each in new if each.expires_at is not None)]

@@ -45,6 +45,7 @@ from caserver.state.commands import (
     SetPolicy,
     SetToken,
 )
+from caserver.state.grants_apply import refuse_taken, with_host_change
 from caserver.state.ledger import without
 from caserver.state.login import HOST_METHOD, AuthMethod, BindingRule, Host
 from caserver.state.model import CAState, Index, RequestRecord
@@ -80,8 +81,10 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     acl, subject = changed
     record = RequestRecord(command.at, index, subject)
     requests = with_request(state, command.request_id, record)
+    if isinstance(command, SetHost):
+        state = with_host_change(state, state.acl.hosts.get(command.former), command.host)
     if (deleted := _deleted_host(state.acl, command)) is not None:
-        state = bar_host(replace(state, acl=acl), deleted)
+        state = bar_host(replace(with_host_change(state, deleted, None), acl=acl), deleted)
     if isinstance(command, DeleteToken):
         state = note_deleted_token(state, state.acl.tokens[subject])
     return replace(state, index=index, acl=replace(acl, index=index), requests=requests), Applied(index)
@@ -89,7 +92,9 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
 
 def _changed(state: CAState, command: _Write, index: Index) -> Refused | _Changed:
     if isinstance(command, SetHost) and state.level >= HOST_KEYS_LEVEL:
-        refusal = _refuse_key(state, command) or _refuse_login_change(state.acl, command)
+        refusal = (
+            _refuse_key(state, command) or _refuse_login_change(state.acl, command) or _refuse_names(state, command)
+        )
         if refusal is not None:
             return refusal
         acl, subject = _with_host(state.acl, command, index)
@@ -106,6 +111,11 @@ def _refuse_key(state: CAState, command: SetHost) -> Refused | None:
         return None if command.former == host.credential else Refused(Reason.STALE_INDEX, "the host has joined")
     conflict = key_conflict(state, host.credential, host.services)
     return Refused(Reason.STALE_INDEX, conflict) if conflict else None
+
+
+def _refuse_names(state: CAState, command: SetHost) -> Refused | None:
+    host, former = command.host, state.acl.hosts.get(command.former)
+    return refuse_taken(state, host.claims, (former and former.claims) or (), host.id) if host.claims else None
 
 
 def with_host_services(acl: ACLState, hosts: Iterable[Host], index: int) -> ACLState:

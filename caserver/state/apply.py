@@ -39,14 +39,17 @@ from caserver.state.commands import (
     Reason,
     RecordSerials,
     Refused,
+    RenewService,
     Reseal,
     RestoreCommand,
     Result,
     SetConfiguration,
     SetIntermediate,
     SetOwnIntermediate,
+    SetServiceGrant,
     TrustCommand,
 )
+from caserver.state.grants_apply import renew_service, set_service_grant, without_expired_names
 from caserver.state.ledger import expired, hour_is_over, record, with_serials, without, without_roots
 from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.model import (
@@ -320,7 +323,7 @@ def expire_leaves(state: CAState, command: ExpireLeaves) -> Step:
     index = state.next_index
     ledger = expired(state.ledger, command.at)
     return replace(
-        state,
+        without_expired_names(state, command.at),
         index=index,
         ledger=ledger,
         leaves_index=state.leaves_index if ledger.leaf_count == state.ledger.leaf_count else index,
@@ -516,6 +519,8 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     BeginRevocation: begin_revocation,
     IssueLeaves: issue_leaves,
     RecordSerials: record_serials,
+    SetServiceGrant: set_service_grant,
+    RenewService: renew_service,
     ExpireLeaves: expire_leaves,
     Reseal: reseal,
     **dict.fromkeys(get_args(ACLCommand), apply_acl),

@@ -24,6 +24,7 @@ from caserver.state.model import (
     PendingKey,
     RequestRecord,
     RootID,
+    ServiceGrant,
     Stolen,
     StoredConfiguration,
 )
@@ -228,6 +229,28 @@ class SetDenied(_Command, frozen=True):
     denied: bool
 
 
+class SetServiceGrant(_Command, frozen=True):
+    """Replace the grant of a service, if it is still ``former``. An empty one is not stored."""
+
+    level: ClassVar[int] = 3
+
+    request_id: str
+    at: int
+    service: str
+    former: ServiceGrant
+    grant: ServiceGrant
+
+
+class RenewService(_Command, frozen=True):
+    """Tell the holders of a service to take new keys."""
+
+    level: ClassVar[int] = 3
+
+    request_id: str
+    at: int
+    service: str
+
+
 class ExpireLeaves(_Command, frozen=True):
     """Remove leaves and tokens that expired before ``at``, and old request IDs."""
 
@@ -413,6 +436,8 @@ Command = (
     | BeginRevocation
     | IssueLeaves
     | RecordSerials
+    | SetServiceGrant
+    | RenewService
     | ExpireLeaves
     | Reseal
     | ACLCommand

@@ -84,6 +84,14 @@ class Contact(Value, frozen=True, array_like=True, gc=False):
     at: int  # of the latest proof
 
 
+class Claim(Value, frozen=True, array_like=True, order=True, gc=False):
+    """A DNS name or IP address that an operator has granted for the leaves of a service."""
+
+    service: str
+    name: str
+    shared: bool = False  # it was allowed to have other owners
+
+
 class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     """A host that may get tokens for its services, or may join with its join token until then."""
 
@@ -101,6 +109,7 @@ class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     joined_with: str | UnsetType = UNSET  # ID of such a join token
     follows: tuple[bytes, int] | UnsetType = UNSET  # credential and last proof of the host that its machine was before
     contacts: tuple[Contact, ...] | UnsetType = UNSET  # the latest first
+    claims: tuple[Claim, ...] | UnsetType = UNSET  # only for leaves whose key the host has made
 
     def __repr__(self) -> str:  # without the hash of the secret
         return f"Host({self.id!r}, services={self.services!r}, expires_at={self.expires_at!r})"

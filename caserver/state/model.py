@@ -14,6 +14,7 @@ from msgspec import UNSET, UnsetType, structs
 from caserver.internode.keyring import Sealed
 from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLState
+from caserver.state.login import Claim
 from caserver.state.value import Value
 
 Index = NewType("Index", int)
@@ -284,6 +285,29 @@ class PendingKey(Value, frozen=True):
     csr: str  # PEM
 
 
+class ServiceGrant(Value, frozen=True, array_like=True):
+    """Names and lifetime for all holders of a service."""
+
+    claims: tuple[Claim, ...] = ()
+    ttl: int = 0  # seconds; 0: LeafCertTTL, which is also the upper limit
+
+
+class FreedName(Value, frozen=True, array_like=True):
+    """The end of a claim. Earlier leaves still have the name."""
+
+    index: Index
+    until: int  # last expiry of any earlier leaf
+
+
+class Grants(Value, frozen=True):
+    """What operators have decided for single services; ``state.grants`` applies it."""
+
+    services: Map[str, ServiceGrant] = Map()
+    renewals: Map[str, int] = Map()  # service -> index at which its holders were last told to take new keys
+    freed: Map[tuple[str, str], FreedName] = Map()  # by name and service
+    index: Index = Index(0)  # of the last change, also of the names of a host
+
+
 class CAState(Value, frozen=True):
     """Everything that the servers replicate."""
 
@@ -311,6 +335,7 @@ class CAState(Value, frozen=True):
     pending_key: PendingKey | UnsetType = UNSET
     revocation: Revocation | UnsetType = UNSET
     chosen_domain: str | UnsetType = UNSET  # the trust domain, if an operator chose it; other CAs may have the same
+    grants: Grants | UnsetType = UNSET
 
     @property
     def level(self) -> int:

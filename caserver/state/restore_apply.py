@@ -27,6 +27,7 @@ from caserver.state.commands import (
     Result,
 )
 from caserver.state.given_roots import spent_certificates
+from caserver.state.grants_apply import with_restored_grants
 from caserver.state.hosts import NAMES_LEVEL
 from caserver.state.lifecycle import is_idle
 from caserver.state.model import (
@@ -152,7 +153,7 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
     acl = with_only_hosts(kept.acl, restored_hosts(state, snapshot))
     if state.level >= NAMES_LEVEL:  # the tokens of the snapshot may have services that their host has lost since
         acl = with_host_services(acl, acl.hosts.values(), kept.acl.index)
-    restored = _replaced(state, replace(kept, acl=acl), now)
+    restored = with_restored_grants(state, _replaced(state, replace(kept, acl=acl), now))
     return with_removals(restored, merged_removals(state, snapshot, restored, now))
 
 

@@ -46,7 +46,7 @@ _GO_ESCAPES = {
     "\u2029".encode(): b"\\u2029",
 }
 _INITIALISMS = {
-    each.lower(): each for each in ("ACL", "ACLs", "CSR", "CSRs", "DNS", "GRPC", "ID", "IDs", "PEM", "TTL", "URI")
+    each.lower(): each for each in ("ACL", "ACLs", "CSR", "CSRs", "DNS", "GRPC", "ID", "IDs", "IP", "PEM", "TTL", "URI")
 }
 UNMARSHAL = "Bad request: Request decode failed: "
 REF = "#/components/schemas/{name}"  # of a document in the OpenAPI document
@@ -286,6 +286,7 @@ class Leaf(Document, frozen=True, kw_only=True, omit_defaults=True):
     valid_before: datetime
     create_index: Count
     modify_index: Count
+    revision: Annotated[str, Meta(description="Of its grant; absent unless its service or host has one.")] = ""
 
     @classmethod
     def of(cls, leaf: IssuedLeaf, key_pem: str = "", *, index: int = 0) -> Leaf:
@@ -300,6 +301,7 @@ class Leaf(Document, frozen=True, kw_only=True, omit_defaults=True):
             valid_before=instant(leaf.not_after),
             create_index=leaf.index,
             modify_index=index or leaf.index,
+            revision=leaf.revision or "",
         )
 
 
@@ -425,6 +427,8 @@ class SignRequest(Document, frozen=True):
 
     csr: PEM = ""
     csrs: Annotated[tuple[PEM, ...], Meta(max_length=SIGN_MAX)] = ()
+    service: Annotated[str, Meta(description="For CSRs without a SPIFFE ID.")] = ""
+    ttl: Annotated[Duration, Meta(description="Shortens the lifetime of the leaves; at least 10m.")] = "0"
 
 
 def _usual_request(body: str) -> SignRequest | None:

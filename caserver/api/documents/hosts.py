@@ -8,11 +8,13 @@ from typing import Annotated
 from msgspec import UNSET, Meta, UnsetType
 
 from caserver.api.documents.ca import UUID, Count, Document, Duration, instant
+from caserver.api.documents.grants import WithNames
+from caserver.pki.granted_names import is_address
 from caserver.state.contacts import machines
 from caserver.state.login import Host
 
 
-class JoinTokenRequest(Document, frozen=True):
+class JoinTokenRequest(WithNames, frozen=True):
     """Creates a join token."""
 
     services: tuple[str, ...] = ()
@@ -28,7 +30,7 @@ class JoinTokenRequest(Document, frozen=True):
     ] = UNSET
 
 
-class HostChange(Document, frozen=True):
+class HostChange(WithNames, frozen=True):
     """Changes a host or a join token; absent members stay."""
 
     services: tuple[str, ...] | None = None
@@ -57,6 +59,8 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     ] = ()
     description: str
     services: tuple[str, ...]
+    dns_names: Annotated[tuple[str, ...], Meta(description="For its leaves, each as SERVICE=NAME.")] = ()
+    ip_addresses: Annotated[tuple[str, ...], Meta(description="For its leaves, each as SERVICE=ADDRESS.")] = ()
     joined: bool
     expiration_time: Annotated[datetime | None, Meta(description="Until then the host must join.")] = None
     create_time: datetime
@@ -77,6 +81,8 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
             join=join,
             description=host.description,
             services=host.services,
+            dns_names=tuple(f"{each.service}={each.name}" for each in host.claims or () if not is_address(each.name)),
+            ip_addresses=tuple(f"{each.service}={each.name}" for each in host.claims or () if is_address(each.name)),
             joined=host.expires_at is None,
             expiration_time=None if host.expires_at is None else instant(host.expires_at),
             create_time=instant(host.created_at),

@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Any
 
 from cryptography.hazmat.primitives.hashes import SHA256
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.acl.gate import UNKNOWN_TOKEN
@@ -18,6 +19,7 @@ from caserver.api import status
 from caserver.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import CSR, Cleanups, Configuration, Forecast, Leaf, NotSigned, Plan, Roots, Success
+from caserver.api.documents.grants import read_ttl
 from caserver.api.freshness import (
     block,
     fresh_state,
@@ -46,13 +48,15 @@ from caserver.operations.ca import (
     RotateRoot,
     ShortenChains,
     SignLeaves,
+    Terms,
     UndoRotation,
     WithdrawRoot,
 )
 from caserver.operations.request import Failure
 from caserver.pki.certificates import load_certificate
+from caserver.pki.spiffe import check_service_name
 from caserver.state.given_roots import stored_given
-from caserver.state.levels import require_level
+from caserver.state.levels import GRANTS_LEVEL, require_level
 from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
 from caserver.state.model import CAState
@@ -146,7 +150,7 @@ def https_servers(node: NodeView) -> tuple[str, ...]:
 
 def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
     """Return the headers for clients that have their own keys certified."""
-    domains = () if state.configuration is None else state.configuration.stored.effective.leaf_domains
+    domains, subject = ((), "") if state.configuration is None else state.configuration.stored.effective.naming
     returned = [f"{_short_name(each.pem)}={each.returns}" for each in stored_given(state) if each.returns]
     past = {
         "X-Caserver-Withdrawn": ",".join(_short_name(each.pem) for each in named_roots(state)),
@@ -157,6 +161,8 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Datacenter": node.settings().datacenter,
         "X-Caserver-Reissue-Window": str(math.ceil(node.receipts.window(state))),
         "X-Caserver-Leaf-Domains": ",".join(domains),
+        **({"X-Caserver-Leaf-Subject": subject} if subject else {}),
+        **({"X-Caserver-Grants": str(state.grants.index)} if state.grants else {}),
         "X-Caserver-Level": str(state.level),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
         **({"X-Caserver-Https-Ca": ",".join(node.https_ca.fingerprints)} if node.settings().tls else {}),
@@ -291,19 +297,31 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     """Sign one CSR, or each CSR of a list independently."""
     check_ca(node, call)
     body = documents.decode_sign(call.text)
-    caller, holder = call.caller(node), call.holder(node)
+    caller, holder, terms = call.caller(node), call.holder(node), _terms(node, body)
     if body.csr:
-        leaf = (await node.leaf_requests.sign(caller, body.csr)).leaf
+        leaf = (await node.leaf_requests.sign(caller, body.csr, terms)).leaf
         return _signed_reply(node, call, Leaf.of(leaf), [leaf], holder)
-    results = await _sign_list(node, caller, body.csrs)
+    results = await _sign_list(node, caller, body.csrs, terms)
     leaves = [each for each in results if isinstance(each, IssuedLeaf)]
     return _signed_reply(node, call, [_result(each) for each in results], leaves, holder)
 
 
-async def _sign_list(node: NodeView, caller: Caller, csrs: tuple[str, ...]) -> Sequence[IssuedLeaf | Failure]:
+def _terms(node: NodeView, body: documents.SignRequest) -> Terms | UnsetType:
+    """Return what the client asks for beside its CSRs, if all servers can read that."""
+    state, terms = node.log.state, Terms(body.service, 0 if body.ttl == "0" else read_ttl(body.ttl))
+    if terms.service:
+        check_service_name(terms.service)
+    if terms.service or terms.ttl:
+        require_level(state, node.log.leadership, GRANTS_LEVEL, "Service" if terms.service else "TTL")
+    return terms if state.level >= GRANTS_LEVEL else UNSET
+
+
+async def _sign_list(
+    node: NodeView, caller: Caller, csrs: tuple[str, ...], terms: Terms | UnsetType
+) -> Sequence[IssuedLeaf | Failure]:
     """Return a result for each CSR; raise the errors that concern the whole request."""
     if len(csrs) == 1 and csrs[0]:  # the usual list of a workload agent shares a message with those of others
-        signing = node.leaf_requests.sign(caller, csrs[0])
+        signing = node.leaf_requests.sign(caller, csrs[0], terms)
         try:
             return [(await signing).leaf]
         except CaserverError as exc:
@@ -313,7 +331,7 @@ async def _sign_list(node: NodeView, caller: Caller, csrs: tuple[str, ...]) -> S
     counted = node.overload.name_of(caller)
     node.overload.enter(counted)
     try:
-        return (await node.leader.execute(caller, SignLeaves(csrs))).results
+        return (await node.leader.execute(caller, SignLeaves(csrs, terms))).results
     finally:
         node.overload.leave(counted)
 

@@ -20,7 +20,7 @@ from caserver.operations.login import CreateJoinToken, RemoveHost, UpdateHost
 from caserver.state.acl import new_id
 from caserver.state.contacts import is_shared, is_silent, silence_doubt
 from caserver.state.hosts import NAMES_LEVEL
-from caserver.state.levels import require_level
+from caserver.state.levels import GRANTS_LEVEL, require_level
 from caserver.state.login import Host
 from caserver.text.fields import Secret
 
@@ -38,6 +38,9 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     if name is not UNSET or uses is not UNSET:
         require_level(node.log.state, node.log.leadership, NAMES_LEVEL, "Uses" if name is UNSET else "HostName")
     request = CreateJoinToken(host_id, secret, given.services, given.description, lifetime, name, uses)
+    if given.dns_names or given.ip_addresses:
+        require_level(node.log.state, node.log.leadership, GRANTS_LEVEL, "a DNS name or IP address of a host")
+        request = replace(request, names=given.names)
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.host.modify_index)
     document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
@@ -97,13 +100,14 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
 
 def _words(host: Host) -> str:
     machines = (f"{each.address} {each.label}" for each in host.contacts or ())
-    return " ".join((host.name or "", host.description, *host.services, *machines)).lower()
+    names = (each.name for each in host.claims or ())
+    return " ".join((host.name or "", host.description, *host.services, *names, *machines)).lower()
 
 
 async def put_host(node: NodeView, call: Call) -> Reply:
-    """Change the services, name or description of a host or join token. Its tokens follow at once."""
+    """Change the services, names or description of a host or join token. Its tokens follow at once."""
     given = decode(call.text, HostChange, "Bad request: host decoding failed: ")
-    request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description)
+    request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description, given.names)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.host.modify_index)
     return json_reply(node, call, HostAnswer.of(answer.host))

@@ -37,6 +37,7 @@ from caserver.api.documents.ca import (
     SignResults,
     Success,
 )
+from caserver.api.documents.grants import GrantChange, GrantedLeaf, GrantResult, GrantsRequest, ServiceGrants
 from caserver.api.documents.servers import (
     AuditEntries,
     Autopilot,
@@ -56,6 +57,7 @@ from caserver.api.handlers import (
     ca_status,
     connect_ca,
     denials,
+    grants,
     nodes,
     operator,
     revocation,
@@ -71,6 +73,7 @@ from caserver.api.routes import openapi
 from caserver.api.routes.acl import ACL_ROUTES
 from caserver.node.archive import ARCHIVE_MAX
 from caserver.operations import ca, cluster
+from caserver.operations.grants import ChangeGrant, RenewLeaves
 from caserver.operations.request import Request
 from caserver.pki.ca_list import CAList
 
@@ -116,6 +119,11 @@ def _change(name: str, handler: Handler, request: type[Request[ca.Plan]], *param
 
 def _configure(method: str, name: str, handler: Handler, body: object, option: Parameter) -> Route:
     return replace(_change(name, handler, ca.ChangeConfiguration, *_CHANGE, option), method=method, takes=body)
+
+
+def _grant(method: str, handler: Handler, body: object = None) -> Route:
+    route = _action("/v1/connect/ca/service/", handler, ChangeGrant, GrantResult, _PLAN)
+    return replace(route, method=method, takes=body, variable="service")
 
 
 ROUTES: tuple[Route, ...] = (
@@ -222,6 +230,20 @@ ROUTES: tuple[Route, ...] = (
     _action("/v1/connect/ca/cleanup/forget", connect_ca.forget_cleanup, ca.AbandonCleanup, Success, _CLEANUP),
     _action("/v1/connect/ca/deny", denials.deny, ca.ChangeDenial, denials.Denial, _SERVICE, _PLAN),
     _action("/v1/connect/ca/allow", denials.allow, ca.ChangeDenial, denials.Denial, _SERVICE, _PLAN),
+    _report("/v1/connect/ca/services", grants.list_services, ServiceGrants, *FRESHNESS),
+    _grant("PUT", grants.put_service, GrantChange),
+    _grant("DELETE", grants.delete_service),
+    _action("/v1/connect/ca/renew", grants.renew, RenewLeaves, GrantResult, _SERVICE, _PLAN),
+    Route(
+        "POST",
+        "/v1/connect/ca/grants",
+        grants.read_grants,
+        SERVICE_WRITE,
+        answer=tuple[GrantedLeaf, ...],
+        takes=GrantsRequest,
+        parameters=FRESHNESS,
+        body_max=LARGE_BODY_MAX,
+    ),
     # Agent
     Route(
         "GET",

@@ -18,6 +18,7 @@ from caserver.acl.permissions import Caller
 from caserver.authority.access.acl_writes import ACLWrites
 from caserver.authority.access.limits import SIZE_NEAR, surplus
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
+from caserver.authority.grants.claims import with_claims
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
@@ -82,6 +83,7 @@ class Hosts:
             name=request.name,
             uses=UNSET if uses == 1 else uses,
         )
+        host = with_claims(state, host, request.names, now) if request.names else host
         return SetHost(caller.request_id, now, host, b"", 0)
 
     def _update(self, state: CAState, caller: Caller, request: UpdateHost) -> ACLCommand:
@@ -95,6 +97,7 @@ class Hosts:
         if request.description is not None:
             check_description(request.description)
             host = replace(host, description=request.description)
+        host = with_claims(state, host, request.names, self._writes.now)
         return SetHost(caller.request_id, self._writes.now, host, known.credential, known.modify_index)
 
     async def _join(self, caller: Caller, request: Join) -> Answer:

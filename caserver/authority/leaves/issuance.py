@@ -1,10 +1,11 @@
 """Issues leaves on the leader. The steps stand in the order of this file.
 
 * Step 5 of a leaf: check the request. Permission and signing limit come first; of a CSR, the expensive check of its signature
-  comes last. Then the leaf waits for the next batch. A few batches may be in progress at the same time.
+  comes last. The result is a grant and a proven key, whichever way the request came. Then the leaf waits for the next
+  batch of its lifetime. A few batches may be in progress at the same time.
 * Step 6 of a leaf: record the leaves. ``IssueLeaves`` is the fence: without a quorum, or if the issuing certificate has
   changed, nothing is signed.
-* Step 9 of a leaf: sign the leaves. The provider gets exactly what was recorded, and the public keys. Each signed leaf is
+* Step 9 of a leaf: sign the leaves. The provider gets exactly what was recorded, the grants and the keys. Each signed leaf is
   compared with its order, and returned with its chain.
 """
 
@@ -17,7 +18,7 @@ from contextlib import nullcontext
 from typing import Any
 
 import structlog
-from msgspec import Struct, structs
+from msgspec import UNSET, Struct, UnsetType, structs
 
 from caserver.authority.ca_keys import CAKeys, Issuer
 from caserver.authority.leaves.checks import AT_ONCE, JOB_MAX, Checks
@@ -28,22 +29,20 @@ from caserver.errors import (
     CaserverError,
     CommitUnknown,
     CSRRequired,
-    NotInitialized,
     NotLeader,
     ProviderUnavailable,
     Unavailable,
 )
-from caserver.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey
+from caserver.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey, Terms
 from caserver.operations.request import Failure
 from caserver.pki.certificates import format_time
 from caserver.pki.chain import check_external_leaf
-from caserver.pki.csr import NamedCSR, read_csr
-from caserver.pki.dns_names import common_name, dns_names
+from caserver.pki.csr import NamedCSR, name_csr
 from caserver.pki.key_marks import marked_serials
-from caserver.pki.spiffe import ServiceID
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueLeaves, Reason, Refused
 from caserver.state.denial import denial
+from caserver.state.grants import LeafGrant, grant_for, settings_of
 from caserver.state.ledger import BACKDATED
 from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
@@ -61,20 +60,24 @@ _log = structlog.get_logger("caserver.authority.issuance")
 class _Wanted(Struct, frozen=True):
     """A leaf that its caller may have."""
 
-    service: str
+    grant: LeafGrant
     public_key: bytes  # SubjectPublicKeyInfo, DER; empty until the CSR has proven it
     csr: NamedCSR | None  # None for a key that a server created
     caller: str  # name in the limiter
+    host_id: str = ""  # whose names the grant has
 
 
 _Outcome = IssuedLeaf | CaserverError
-_Authorize = Callable[[str], str]
+_Authorize = Callable[[str], tuple[str, str]]
+_CSR = tuple[str, Terms | UnsetType]
 
 
 class _Request(Struct, eq=False):
     """Leaves that are recorded together."""
 
+    ttl: int  # of each of them
     wanted: Sequence[_Wanted]
+    basis: int  # ``roots_index`` of the state that has decided their grants
     answer: asyncio.Future[Sequence[_Outcome]]  # one outcome for each leaf
 
     def settle(self, outcomes: Sequence[_Outcome]) -> None:
@@ -131,29 +134,29 @@ class Issuance:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def sign(
-        self, wanted: Sequence[str | ServiceKey], *, authorize: Sequence[_Authorize], in_turn: bool = False
+        self, wanted: Sequence[_CSR | ServiceKey], *, authorize: Sequence[_Authorize], in_turn: bool = False
     ) -> tuple[IssuedLeaf | Failure, ...]:
-        """Return one result for each CSR (PEM), or key that a server created, in order.
+        """Return one result for each CSR (PEM) with its terms, or key that a server created, in order.
 
         ``authorize`` has one function for each. It raises PermissionDenied unless the client may have leaves for a service,
-        or for any if it gets no name. It returns the name under which the limiter counts the client. ``in_turn``: a long
-        list waits until no other one is being checked. An error of this server or the cluster is raised only if no leaf was
-        issued: the caller can then repeat the request elsewhere.
+        or for any if it gets no name. It returns the name under which the limiter counts the client, and its ID if it is
+        a host. ``in_turn``: a long list waits until no other one is being checked. An error of this server or the cluster
+        is raised only if no leaf was issued: the caller can then repeat the request elsewhere.
         """
-        trust_domain, effective = _initialized(self._log.state)
-        checked, epoch = list[_Wanted | CaserverError](), self._log.state.ca_epoch
+        checked, state = list[_Wanted | CaserverError](), self._log.state
+        effective = settings_of(state)
         try:
             async with self._checking if in_turn and len(wanted) > AT_ONCE else nullcontext():
                 for each, allow in zip(wanted, authorize, strict=True):
                     if isinstance(each, ServiceKey):
-                        checked.append(self._check_key(each, effective, allow))
+                        checked.append(self._check_key(each, state, effective, allow))
                         continue
-                    checked.append(self._check_csr(each, trust_domain, effective, allow))
+                    checked.append(self._check_csr(*each, state, effective, allow))
                     if len(checked) % JOB_MAX == 0:
                         await self._clock.sleep(0)
                 await self._prove(checked)
-            results = await self._results(checked)
-            if self._log.state.ca_epoch == epoch:
+            results = await self._results(checked, state.roots_index)
+            if self._log.state.ca_epoch == state.ca_epoch:
                 return results
             return tuple(map(self._checked_again, checked, results, authorize))
         finally:
@@ -170,20 +173,21 @@ class Issuance:
         await self._recorder.close()
 
     def _check_csr(
-        self, csr: str, trust_domain: str, effective: Effective, authorize: _Authorize
+        self, csr: str, terms: Terms | UnsetType, state: CAState, effective: Effective, authorize: _Authorize
     ) -> _Wanted | CaserverError:
         """Check a CSR, except for its key and signature."""
         try:
             authorize("")
-            named = read_csr(
-                csr, trust_domain=trust_domain, datacenter=self._datacenter, domains=effective.leaf_domains
-            )
-            service = named.service_id.service
-            caller = authorize(service)
+            service, ttl = (terms.service, terms.ttl) if terms else ("", 0)
+            named = name_csr(csr, trust_domain=state.trust_domain or "", datacenter=self._datacenter, service=service)
+            caller, host_id = authorize(named.service_id.service)
+            host_id = host_id if terms else ""
+            grant = grant_for(state, named.service_id.service, datacenter=self._datacenter, host_id=host_id, ttl=ttl)
+            named.require_within(grant.dns_names, grant.ip_addresses)
             self._limiter.admit(caller, effective)
         except Exception as exc:  # noqa: BLE001 see ``_refusal``
             return _refusal(exc)
-        return _Wanted(service, b"", named, caller)
+        return _Wanted(grant, b"", named, caller, host_id)
 
     async def _prove(self, checked: list[_Wanted | CaserverError]) -> None:
         """Give each wanted leaf the key of its CSR, or replace it by a refusal."""
@@ -206,7 +210,7 @@ class Issuance:
         if isinstance(wanted, CaserverError) or isinstance(result, Failure):
             return result
         try:
-            authorize(wanted.service)
+            authorize(wanted.grant.service)
             if (refusal := key_refusal(self._log.state, wanted.public_key)) is not None:
                 raise refusal
         except CaserverError as exc:
@@ -214,38 +218,51 @@ class Issuance:
             return Failure.of(exc)
         return result
 
-    def _check_key(self, key: ServiceKey, effective: Effective, authorize: _Authorize) -> _Wanted | CaserverError:
+    def _check_key(
+        self, key: ServiceKey, state: CAState, effective: Effective, authorize: _Authorize
+    ) -> _Wanted | CaserverError:
         try:
-            caller = authorize(key.service)
+            caller, _ = authorize(key.service)
+            grant = grant_for(state, key.service, datacenter=self._datacenter)
             self._limiter.admit(caller, effective)
         except CaserverError as exc:
             return _refusal(exc)
-        return _Wanted(key.service, key.public_key, None, caller)
+        return _Wanted(grant, key.public_key, None, caller)
 
     def _release(self, checked: Iterable[_Wanted | CaserverError]) -> None:
         for each in checked:
             if isinstance(each, _Wanted):
                 self._limiter.release(each.caller)
 
-    async def _results(self, checked: Sequence[_Wanted | CaserverError]) -> tuple[IssuedLeaf | Failure, ...]:
+    async def _results(
+        self, checked: Sequence[_Wanted | CaserverError], basis: int
+    ) -> tuple[IssuedLeaf | Failure, ...]:
         """Issue the leaves that passed the check, and return all results."""
-        wanted = [each for each in checked if isinstance(each, _Wanted)]
-        requests = [self._put(wanted[start : start + LEAVES_MAX]) for start in range(0, len(wanted), LEAVES_MAX)]
+        by_ttl = dict[int, list[_Wanted]]()
+        for each in checked:
+            if isinstance(each, _Wanted):
+                by_ttl.setdefault(each.grant.ttl, []).append(each)
+        requests = [
+            self._put(ttl, wanted[start : start + LEAVES_MAX], basis)
+            for ttl, wanted in by_ttl.items()
+            for start in range(0, len(wanted), LEAVES_MAX)
+        ]
+        issued = {ttl: deque[_Outcome]() for ttl in by_ttl}
         try:
-            issued = [outcome for request in requests for outcome in await request.answer]
+            for request in requests:
+                issued[request.ttl] += await request.answer
         except asyncio.CancelledError:
             for request in requests:
                 request.answer.cancel()  # do not sign for a caller that is gone
             raise
-        left = iter(issued)
-        outcomes = [next(left) if isinstance(each, _Wanted) else each for each in checked]
+        outcomes = [issued[each.grant.ttl].popleft() if isinstance(each, _Wanted) else each for each in checked]
         unavailable = next((each for each in outcomes if isinstance(each, Unavailable)), None)
         if unavailable is not None and not any(isinstance(each, IssuedLeaf) for each in outcomes):
             raise unavailable
         return tuple(each if isinstance(each, IssuedLeaf) else Failure.of(each) for each in outcomes)
 
-    def _put(self, wanted: Sequence[_Wanted]) -> _Request:
-        request = _Request(wanted, asyncio.get_running_loop().create_future())
+    def _put(self, ttl: int, wanted: Sequence[_Wanted], basis: int) -> _Request:
+        request = _Request(ttl, wanted, basis, asyncio.get_running_loop().create_future())
         self._waiting.append(request)
         self._schedule()
         return request
@@ -271,12 +288,15 @@ class Issuance:
         if self._gathering is not None:
             self._gathering.cancel()
         self._next_is_due, self._gathering, self._load = False, None, self._limiter.in_progress
-        size = 0
+        size, others = 0, list[_Request]()
         while self._waiting and size + len(self._waiting[0].wanted) <= LEAVES_MAX:
             request = self._waiting.popleft()
-            if not request.answer.done():  # otherwise the caller is gone
+            if requests and request.ttl != requests[0].ttl:
+                others.append(request)
+            elif not request.answer.done():  # otherwise the caller is gone
                 requests.append(request)
                 size += len(request.wanted)
+        self._waiting.extendleft(reversed(others))
         self._schedule()
 
     def _end_batch(self, _task: asyncio.Task[None]) -> None:
@@ -324,9 +344,9 @@ class Issuance:
         self._require_no_restore(recorded)
         state = self._log.state
         outcomes = [  # a service may have been denied meanwhile
-            denial(state, service)
-            or (leaf if isinstance(leaf, CaserverError) else _issued(service, order, leaf, recorded))
-            for service, order, leaf in zip(recorded.batch.services[own], orders[own], signed, strict=True)
+            denial(state, each.grant.service)
+            or (leaf if isinstance(leaf, CaserverError) else _issued(each.grant, order, leaf, recorded))
+            for each, order, leaf in zip(request.wanted, orders[own], signed, strict=True)
         ]
         for _ in (each for each in outcomes if isinstance(each, CaserverError)):
             self._withheld(recorded.batch)
@@ -348,11 +368,12 @@ class Issuance:
         """
         deadline = self._clock.monotonic() + DROP_AFTER
         for last_attempt in (False, True):
-            issuer = self._keys.issuer(self._log.state)
-            requests = _signable(requests, issuer)
+            state = self._log.state
+            issuer = self._keys.issuer(state)
+            requests = [self._granted_by(state, each) for each in _signable(requests, issuer)]
             if not requests:
                 return requests, None
-            command = self._command([each for request in requests for each in request.wanted], issuer)
+            command = self._command([each for request in requests for each in request.wanted], requests[0].ttl, issuer)
             try:
                 result = await submit(self._log, command)
             except CommitUnknown as exc:
@@ -366,7 +387,20 @@ class Issuance:
                 return requests, _Recorded(issuer, result.batch, result.number, chain_pem, deadline)
         raise AssertionError("unreachable: the last attempt returns or raises")
 
-    def _command(self, wanted: Sequence[_Wanted], issuer: Issuer) -> IssueLeaves:
+    def _granted_by(self, state: CAState, request: _Request) -> _Request:
+        """Return the request with the names of ``state``, which fit its issuer.
+
+        Lifetime and revision stay. If they have changed meanwhile, the holder learns that from the revision.
+        """
+        if state.roots_index != request.basis:
+            request.wanted = [structs.replace(each, grant=self._renamed(state, each)) for each in request.wanted]
+        return request
+
+    def _renamed(self, state: CAState, wanted: _Wanted) -> LeafGrant:
+        new = grant_for(state, wanted.grant.service, datacenter=self._datacenter, host_id=wanted.host_id)
+        return structs.replace(new, ttl=wanted.grant.ttl, revision=wanted.grant.revision)
+
+    def _command(self, wanted: Sequence[_Wanted], ttl: int, issuer: Issuer) -> IssueLeaves:
         now = epoch_seconds(self._clock)
         if issuer.not_after <= now:
             raise Unavailable(
@@ -381,40 +415,43 @@ class Issuance:
         batch = LeafBatch(
             root_id=issuer.root.id,
             not_before=max(now - BACKDATED, issuer.not_before),
-            not_after=min(now - BACKDATED + issuer.effective.leaf_ttl, issuer.not_after),
-            services=tuple([each.service for each in wanted]),
+            not_after=min(now - BACKDATED + min(ttl, issuer.effective.leaf_ttl), issuer.not_after),
+            services=tuple([each.grant.service for each in wanted]),
             serials=marked_serials(keys, self._entropy.bytes) if issuer.signs_here else (None,) * len(wanted),
         )
         return IssueLeaves(at=now, ca_epoch=issuer.epoch, batch=batch)
 
     def _orders(self, requests: Sequence[_Request], recorded: _Recorded) -> list[SigningOrder]:
-        """Take everything from the record, and only the public keys from the requests."""
+        """Take serial numbers and validity from the record, names from the grants, and only keys from the callers."""
         batch, issuer = recorded.batch, recorded.issuer
         wanted = [each for request in requests for each in request.wanted]
         return [
             SigningOrder(
-                spiffe_uri=ServiceID(issuer.trust_domain, self._datacenter, service).uri,
+                spiffe_uri=each.grant.uri,
                 public_key=each.public_key,
                 serial=serial or 0,
                 not_before=batch.not_before,
                 not_after=batch.not_after,
-                dns_names=dns_names(service, issuer.effective.leaf_domains),
-                common_name=common_name(service, issuer.effective.subject_domain or ""),
+                dns_names=each.grant.dns_names,
+                ip_addresses=each.grant.ip_addresses,
+                common_name=each.grant.common_name,
                 csr_pem=each.csr.pem if not issuer.signs_here and each.csr is not None else "",
             )
-            for service, serial, each in zip(batch.services, batch.serials, wanted, strict=True)
+            for serial, each in zip(batch.serials, wanted, strict=True)
         ]
 
     async def _sign_externally(
         self, request: _Request, start: int, orders: Sequence[SigningOrder], recorded: _Recorded
     ) -> None:
         """Have the leaves of one request signed by an external provider. Later batches do not wait for it."""
-        places = range(start, start + len(request.wanted))
-        signing = [self._signed_externally(place, orders[place], recorded) for place in places]
+        places = enumerate(request.wanted, start)
+        signing = [self._signed_externally(place, each.grant, orders[place], recorded) for place, each in places]
         outcomes = await asyncio.gather(*signing, return_exceptions=True)
         request.settle([each if isinstance(each, IssuedLeaf) else _refusal(each) for each in outcomes])
 
-    async def _signed_externally(self, place: int, order: SigningOrder, recorded: _Recorded) -> IssuedLeaf:
+    async def _signed_externally(
+        self, place: int, grant: LeafGrant, order: SigningOrder, recorded: _Recorded
+    ) -> IssuedLeaf:
         issuer, batch = recorded.issuer, recorded.batch
         try:
             signed = await self._signed_in_time(order, recorded)
@@ -426,10 +463,10 @@ class Issuance:
             self._withheld(batch)
             raise
         self._recorder.add((batch.not_after // HOUR, recorded.number, place), leaf.serial)
-        if (refusal := denial(self._log.state, batch.services[place])) is not None:
+        if (refusal := denial(self._log.state, grant.service)) is not None:
             self._withheld(batch)
             raise refusal
-        issued = _issued(batch.services[place], order, SignedLeaf(leaf.pem, leaf.serial), recorded)
+        issued = _issued(grant, order, SignedLeaf(leaf.pem, leaf.serial), recorded)
         return structs.replace(issued, not_before=leaf.not_before, not_after=leaf.not_after)
 
     async def _signed_in_time(self, order: SigningOrder, recorded: _Recorded) -> SignedLeaf:
@@ -453,13 +490,6 @@ class Issuance:
             raise NotLeader("the leaf was dropped: the cluster was restored, which removed the record of the leaf")
 
 
-def _initialized(state: CAState) -> tuple[str, Effective]:
-    """Return the trust domain and the settings; NotInitialized before there are any."""
-    if state.trust_domain is None or state.configuration is None:
-        raise NotInitialized("the CA is not initialized yet; try again in a moment")
-    return state.trust_domain, state.configuration.stored.effective
-
-
 def _signable(requests: Sequence[_Request], issuer: Issuer) -> list[_Request]:
     """Return the requests that the issuer can sign; the others get an error."""
     found = list[_Request]()
@@ -475,17 +505,18 @@ def _signable(requests: Sequence[_Request], issuer: Issuer) -> list[_Request]:
     return found
 
 
-def _issued(service: str, order: SigningOrder, signed: SignedLeaf, recorded: _Recorded) -> IssuedLeaf:
+def _issued(grant: LeafGrant, order: SigningOrder, signed: SignedLeaf, recorded: _Recorded) -> IssuedLeaf:
     return IssuedLeaf(
         serial=signed.serial,
         chain_pem=signed.pem + recorded.chain_pem,
-        service=service,
+        service=grant.service,
         service_uri=order.spiffe_uri,
         not_before=order.not_before,
         not_after=order.not_after,
         root_id=recorded.issuer.root.id,
         epoch=recorded.issuer.epoch,
         index=recorded.batch.index,
+        revision=grant.revision or UNSET,
     )
 
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.authority.grants.claims import require_claims_allowed
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.path_limits import is_return, limit_warnings, path_refusal, return_warning
-from caserver.authority.rotation.plan_texts import chain_effect, effects, steps
+from caserver.authority.rotation.plan_texts import chain_effect, effects, name_warnings, steps
 from caserver.authority.rotation.returning_root import return_warnings, returning_roots
 from caserver.authority.rotation.root_change import (
     expected_root_change,
@@ -30,6 +31,7 @@ from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.chains import above_signer, given_chain, usable_from, usable_until
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
+from caserver.state.grants import NameRules
 from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, linked_roots, rotation_at
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Index
@@ -95,6 +97,7 @@ def plan_change(
             *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),
             *(_java_warnings(inspection, rotation) if is_new else ()),
             *(_lifetime_warnings(state, wanted, stored, now) if rotation is None or rotation.cross_signed else ()),
+            *name_warnings(state, stored.effective, wanted.effective, now),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
@@ -253,9 +256,11 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
         for root in state.roots
         for pem in (root.pem, *(above_signer(root) if root.id != inspection.root_id else ()))
     )
-    for pem in dict.fromkeys(filter(None, (inspection.root_pem, *inspection.chain, *listed))):
+    pems = dict.fromkeys(filter(None, (inspection.root_pem, *inspection.chain, *listed)))
+    for pem in pems:
         if faults := dns_name_faults(pem, intent.configuration.effective.leaf_domains):
             raise InvalidConfig(fault_text(faults))
+    require_claims_allowed(state, NameRules.of(intent.configuration.effective, pems))
     former = state.root(intent.returns_to)
     if former is not None and former.not_after < now + intent.configuration.effective.leaf_ttl:
         expires = format_time(former.not_after)

@@ -8,13 +8,15 @@ from caserver.authority.rotation.former_roots import distrust_steps
 from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, planned_signer
 from caserver.operations.ca import Effect, RootChange
 from caserver.pki.certificates import describe, format_time
-from caserver.pki.dns_names import template_of
+from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
 from caserver.providers.ports import Inspection
 from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
+from caserver.state.lifecycle import unexpired
 from caserver.state.model import CARoot, CAState, Effective
 from caserver.state.settings import SettingChange, short_duration
 
+_LISTED_MAX = 10  # services in a warning
 _PROVE = "Prove by TLS handshakes in memory that old and new proxies accept each other."
 _PROVE_NEW = "Prove by TLS handshakes in memory that proxies with the new root accept new leaves."
 
@@ -31,6 +33,7 @@ def effects(
         "CSRMaxConcurrent": "CSRMaxConcurrent has no effect while CSRMaxPerSecond is above 0." if limit else "",
         "IntermediateCertTTL": "IntermediateCertTTL has no effect: the root signs leaves itself." if direct else "",
         "LeafDNSNames": _names(effective, window),
+        "LeafCommonName": _subject(effective, window),
         "RootCertTTL": "RootCertTTL applies to the next generated root.",
         "AutoRotate": _rotations(wanted, next_rotation, now),
         "RotationPeriod": _rotations(wanted, next_rotation, now)
@@ -47,6 +50,30 @@ def effects(
 def _names(wanted: Effective, window: int) -> str:
     names = ", ".join(map(template_of, wanted.leaf_domains))
     return f"Leaves {f'get the DNS names {names}' if names else 'lose their DNS names'} within {window} s."
+
+
+def _subject(wanted: Effective, window: int) -> str:
+    change = (
+        f"get the subject CN={template_of(wanted.subject_domain)}" if wanted.subject_domain else "lose their subject"
+    )
+    return f"Leaves {change} within {window} s; those of agents before release 0.3.0 at their next renewal."
+
+
+def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int) -> Iterator[str]:
+    """Warn of the services that cannot log in with another LeafCommonName."""
+    if former.subject_domain == wanted.subject_domain:
+        return
+    if former.subject_domain:
+        yield f"servers that know their users as {template_of(former.subject_domain)} refuse the new leaves"
+    if not (domain := wanted.subject_domain):
+        return
+    services = {service for batch in unexpired(state.ledger, now) for service in batch.services}
+    if lacking := sorted(each for each in services if not common_name(each, domain)):
+        more = f" and {len(lacking) - _LISTED_MAX} more" if lacking[_LISTED_MAX:] else ""
+        yield (
+            f"these services get no common name: {', '.join(lacking[:_LISTED_MAX])}{more}; it needs a name of lower-case "
+            f"letters, digits and hyphens, with at most {COMMON_NAME_MAX - len(domain) - 1} characters"
+        )
 
 
 def _rotations(wanted: CAConfiguration, next_rotation: int | None, now: int) -> str:
@@ -105,7 +132,7 @@ def chain_effect(inspection: Inspection) -> Iterator[str]:
 
 def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[str, ...]:
     """Return the step that other DNS names need."""
-    if state.configuration is None or state.configuration.stored.effective.leaf_domains == wanted.leaf_domains:
+    if state.configuration is None or state.configuration.stored.effective.naming == wanted.naming:
         return ()
     return (f"Reissue all leaves within {window} s.",)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from itertools import takewhile
 from pathlib import Path
@@ -99,8 +100,9 @@ def _sign(parsed: Parsed, environ: Mapping[str, str]) -> None:
         csr = pem.only(text_of(name, "CSR file"), pem.REQUEST_LABELS, "CSR").pem
     except ValueError as exc:
         raise CommandFailed(f"Error reading CSR file: {name}: {exc}; give one CSR in PEM") from exc
-    failure = "Error signing the certificate request"
-    _show_leaf(parsed, API(parsed, environ).call(failure, "PUT", "/v1/connect/ca/sign", body=csr.encode()))
+    terms = {member: parsed.text(member.lower()) for member in ("Service", "TTL") if member.lower() in parsed.given}
+    failure, body = "Error signing the certificate request", json.dumps({"CSR": csr, **terms}) if terms else csr
+    _show_leaf(parsed, API(parsed, environ).call(failure, "PUT", "/v1/connect/ca/sign", body=body.encode()))
 
 
 def _show_leaf(parsed: Parsed, answer: Answer) -> None:
@@ -117,7 +119,7 @@ def _show_leaf(parsed: Parsed, answer: Answer) -> None:
     if parsed.text("format") == "pem":
         say(certificate + key)
     else:
-        show(parsed, document, lambda found: _leaf_table(found, answer))
+        show(parsed, document, lambda _: _leaf_table(document, answer))
 
 
 def _leaf_table(document: Any, answer: Answer) -> str:
@@ -125,6 +127,7 @@ def _leaf_table(document: Any, answer: Answer) -> str:
     rows = [
         ["Service", str(document.get("Service", ""))],
         ["URI", str(document.get("ServiceURI", ""))],
+        *_name_rows(document.get("CertPEM", "")),
         ["Serial", str(document.get("SerialNumber", ""))],
         ["Not Before", str(document.get("ValidAfter", ""))],
         ["Not After", not_after],
@@ -132,6 +135,19 @@ def _leaf_table(document: Any, answer: Answer) -> str:
         ["Chain", f"{count} certificate{'' if count == 1 else 's'} (-format=pem shows the chain)"],
     ]
     return table(rows)
+
+
+def _name_rows(chain: str) -> list[list[str]]:
+    """Return rows for the DNS names, addresses and subject that a leaf has."""
+    from cryptography import x509  # noqa: PLC0415 - loads slowly
+
+    try:
+        leaf = x509.load_pem_x509_certificate(chain.encode())
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound):
+        return []
+    others = ", ".join(str(each.value) for each in names if not isinstance(each, x509.UniformResourceIdentifier))
+    return [row for row in (["Names", others], ["Subject", leaf.subject.rfc4514_string()]) if row[1]]
 
 
 def _ended(pem: str) -> str:
@@ -175,6 +191,8 @@ COMMANDS = (
         example="caserver connect ca sign -csr-file=web.csr -cert-out=web.crt",
         flags=api_flags(
             Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file"),
+            Flag("service", "Service of the leaf. The request then needs no names.", placeholder="name"),
+            Flag("ttl", "Shorter lifetime than the service has: at least 10m.", placeholder="duration"),
             _FORMAT,
             _CERT_OUT,
         ),

@@ -30,6 +30,7 @@ from caserver.state.commands import (
     PruneRoots,
     RaiseLevel,
     RecordSerials,
+    RenewService,
     Reseal,
     RestoreAbort,
     RestoreChunk,
@@ -39,8 +40,10 @@ from caserver.state.commands import (
     SetIntermediate,
     SetOwnIntermediate,
     SetPendingKey,
+    SetServiceGrant,
 )
 from caserver.state.ledger import leaves
+from caserver.state.login import Claim
 from caserver.state.model import (
     HOUR,
     CARoot,
@@ -51,6 +54,7 @@ from caserver.state.model import (
     Ledger,
     PendingKey,
     RootID,
+    ServiceGrant,
     Stolen,
     StoredConfiguration,
 )
@@ -191,6 +195,8 @@ def tuples(of: st.SearchStrategy[T], most: int = 3) -> st.SearchStrategy[tuple[T
 
 
 batches = st.builds(LeafBatch, root_ids, instants, instants, tuples(texts), tuples(serials))
+claims = tuples(st.builds(Claim, st.sampled_from(["web", "db"]), st.sampled_from(["a.example", "::1"]), st.booleans()))
+grants = st.builds(ServiceGrant, claims, st.sampled_from([0, 900]))
 
 
 COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
@@ -250,6 +256,8 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     ),
     st.builds(DistrustRoot, request_ids, instants, root_ids),
     st.builds(SetDenied, request_ids, instants, texts, st.booleans()),
+    st.builds(SetServiceGrant, request_ids, instants, texts, st.just(ServiceGrant()) | grants, grants),
+    st.builds(RenewService, request_ids, instants, texts),
     st.builds(RaiseLevel, instants, st.integers(FIRST_LEVEL, HIGHEST_LEVEL)),
     st.builds(ExpireLeaves, instants),
     st.builds(Reseal, instants, indexes, tuples(st.tuples(texts, seals))),

@@ -8,13 +8,14 @@ from hypothesis import strategies as st
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
-from caserver.operations import acl, ca, cluster, login, receipts
+from caserver.operations import acl, ca, cluster, grants, login, receipts
 from caserver.operations.ca import SignLeaves
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
 from caserver.state.holders import Receipt
-from caserver.state.model import Stolen
+from caserver.state.login import Claim
+from caserver.state.model import ServiceGrant, Stolen
 from caserver.state.settings import SettingChange
 from caserver.text.fields import Secret
 from tests.testkit.builders import acl_states
@@ -109,6 +110,8 @@ REQUESTS: list[Request[Any]] = [
     login.Join(SECRET, None, "a1", SECRET),
     login.UpdateHost("h1", ("web",), None, ""),
     login.RemoveHost("h1"),
+    grants.ChangeGrant("db", grants.Names(("db.example.org",), None, shared=True), 900),
+    grants.RenewLeaves("db"),
 ]
 ANSWERS: list[Answer] = [
     ca.RevocationReport(("host h1",), ("aa",), (), ("open",), None, behind=(("web", "host h2"),)),
@@ -135,6 +138,7 @@ ANSWERS: list[Answer] = [
     login.HostWritten(acl_states.host()),
     ca.CSRMade("pem"),
     ca.Removed(5),
+    grants.GrantChanged(5, ServiceGrant((Claim("db", "::1"),), 900), ("effect",), ()),
 ]
 
 

@@ -126,6 +126,17 @@ def test_one_check_serves_many_leaves():
                 check.require(mesh.leaf(R0, "ec-256", template), replace(template, serial=2**126 + 9))
 
 
+def test_subjects_and_addresses_are_checked_whatever_they_resemble():
+    check, issuer = LeafCheck(R0), Issuer(R0, private_key("ec-256"))
+    subjects, addresses = ("consul", "db.org", ""), (b"\x87\x04\x87\x04", b"%b%%", bytes(16))
+    orders = [replace(mesh.order(), common_name=name, ip_addresses=(each,)) for name in subjects for each in addresses]
+    for template in orders:
+        check.require(leaf := issuer.sign(template), template)
+        for other in (each for each in orders if each != template):
+            with pytest.raises(RuntimeError, match=r"the subject is not|wrong names"):
+                check.require(leaf, other)
+
+
 def test_an_unusual_encoding_is_refused():
     """The values are right, but extensions stand in another order."""
     template = mesh.order()

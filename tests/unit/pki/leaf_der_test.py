@@ -32,6 +32,8 @@ templates = st.builds(
     not_before=st.integers(0, YEAR_2100),
     not_after=st.integers(YEAR_2100, YEAR_2100 + 10**9),
     dns_names=st.lists(st.integers(1, 253).map(lambda length: "y" * length), max_size=8).map(tuple),
+    ip_addresses=st.lists(st.ip_addresses().map(lambda each: each.packed), max_size=3).map(tuple),
+    common_name=st.text("ab.", max_size=64),
 )
 
 

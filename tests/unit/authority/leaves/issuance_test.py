@@ -16,6 +16,7 @@ from caserver.operations.ca import (
     ServiceKey,
     SignForClients,
     SignLeaves,
+    Terms,
 )
 from caserver.operations.request import Failure
 from caserver.pki.keys import public_key_der
@@ -137,7 +138,8 @@ async def test_a_bug_in_the_check_of_a_csr_does_not_affect_other_clients() -> No
 
     async with leading_node() as node:
         sign = node.authority._issuance.sign
-        first, second = await sign([csr_for("odd"), csr_for("web")], authorize=[fails, lambda _: "client"])
+        wanted = [(csr_for(each), Terms()) for each in ("odd", "web")]
+        first, second = await sign(wanted, authorize=[fails, lambda _: ("client", "")])
 
     assert first == Failure("CaserverError", "internal error")
     assert isinstance(second, IssuedLeaf)

@@ -1,0 +1,112 @@
+"""``caserver connect ca service`` and ``renew``: names, lifetimes and new keys for one service."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any
+from urllib.parse import quote
+
+from caserver.cli.api import API, api_flags
+from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, UsageError
+from caserver.cli.names import given_names, name_flags
+from caserver.cli.output import complain, escaped, format_flag, show, table
+
+_FAILURE = "Error changing the service"
+_FORMAT = format_flag("text", "json")
+
+
+def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    document = given_names(parsed) | ({"TTL": parsed.text("ttl")} if "ttl" in parsed.given else {})
+    path, body = _path(parsed), json.dumps(document).encode()
+    if not document:
+        raise UsageError("give -dns, -ip or -ttl")
+    result = API(parsed, environ).call(_FAILURE, "PUT", path, query=_plan(parsed), body=body).json()
+    _report(parsed, result, f"{_table([result['Grant']])}\n")
+
+
+def _delete(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    result = API(parsed, environ).call(_FAILURE, "DELETE", _path(parsed), query=_plan(parsed)).json()
+    _report(parsed, result, f"{_table([result['Grant']])}\n")
+
+
+def _renew(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    query = {"service": _service(parsed), **_plan(parsed)}
+    _report(parsed, API(parsed, environ).call(_FAILURE, "PUT", "/v1/connect/ca/renew", query=query).json())
+
+
+def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    document = API(parsed, environ).get("Error listing the services", "/v1/connect/ca/services")
+    show(parsed, document, lambda found: _table(found["Services"]) if found["Services"] else "No service has a grant.")
+    for each in escaped(document["Omitted"]):
+        complain(f"Warning: leaves lack a granted name: {each}")
+
+
+def _service(parsed: Parsed) -> str:
+    if len(parsed.arguments) != 1 or not parsed.arguments[0]:
+        raise UsageError("name one service")
+    return parsed.arguments[0]
+
+
+def _path(parsed: Parsed) -> str:
+    return f"/v1/connect/ca/service/{quote(_service(parsed), safe='', errors='surrogateescape')}"
+
+
+def _plan(parsed: Parsed) -> dict[str, str]:
+    return {"plan": "true"} if parsed.switch(DRY_RUN.name) else {}
+
+
+def _report(parsed: Parsed, result: Any, heading: str = "") -> None:
+    ending = ["This is a dry run: nothing was changed."] if _plan(parsed) else []
+    show(parsed, result, lambda found: heading + "\n".join([*found["Effects"], *ending]))
+    for each in escaped(result["Warnings"]):
+        complain(f"Warning: {each}")
+
+
+def _table(grants: Iterable[Any]) -> str:
+    rows = [
+        (each["Service"], each["TTL"] or "LeafCertTTL", ", ".join([*each["DNSNames"], *each["IPAddresses"]]) or "-")
+        for each in grants
+    ]
+    return table([("Service", "Lifetime", "Granted Names"), *rows])
+
+
+COMMANDS = (
+    Command(
+        words="connect ca service set",
+        usage="[options] <service>",
+        description="Grant names or a shorter lifetime to the leaves of a service. Fields without a flag stay as they are. "
+        "For the names of one machine, use `caserver acl host update`.",
+        example="caserver connect ca service set db -dns=db.example.org -ttl=15m",
+        flags=api_flags(
+            *name_flags(),
+            Flag("ttl", "Lifetime of the leaves: 10m to LeafCertTTL, or 0 for LeafCertTTL.", placeholder="duration"),
+            DRY_RUN,
+            _FORMAT,
+        ),
+        run=_set,
+    ),
+    Command(
+        words="connect ca service delete",
+        usage="[options] <service>",
+        description="Take the granted names and lifetime from a service. It still gets leaves.",
+        example="caserver connect ca service delete db",
+        flags=api_flags(DRY_RUN, _FORMAT),
+        run=_delete,
+    ),
+    Command(
+        words="connect ca service list",
+        description="List the services that have names or a lifetime of their own.",
+        flags=api_flags(_FORMAT),
+        run=_list,
+    ),
+    Command(
+        words="connect ca renew",
+        usage="[options] <service>",
+        description="Make the holders of a service take new keys. The former leaves stay valid until they expire; after a "
+        "theft, use `caserver connect ca revoke`.",
+        example="caserver connect ca renew web",
+        flags=api_flags(DRY_RUN, _FORMAT),
+        run=_renew,
+    ),
+)

@@ -1,0 +1,78 @@
+"""The commands that grant names and lifetimes, with a real leader."""
+
+import re
+
+import pytest
+
+from tests.contract.api.handlers.grants_test import MESH, host, nameless, update
+from tests.contract.cli import hosts_test
+
+world, run = hosts_test.world, hosts_test.run
+
+
+async def listed(run):
+    return " ".join((await run("connect ca service list")).splitlines()[-1].split())
+
+
+async def test_fields_without_a_flag_stay(run):
+    assert "outage of the CA of 6m45s" in await run("connect ca service set db -dns=b.org,a.org -ttl=15m")
+    await run("connect ca service set db -ip=::1")
+    assert await listed(run) == "db 15m a.org, b.org, ::1"
+    await run("connect ca service set db -dns=none -ttl=0")
+    assert await listed(run) == "db LeafCertTTL ::1"
+    await run("connect ca service delete db")
+    assert await listed(run) == "No service has a grant."
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        *(
+            (f"{each} -dry-run", 0, "nothing was changed")
+            for each in ("service set db -ttl=1h", "service delete db", "renew db")
+        ),
+        ("service set db -dns=a.org", 0, "Nothing changes"),
+        ("service set db -dns=", 1, "to remove all, give -dns=none"),
+        ("service set db -dns=none -dns=b.org", 1, "-dns=none alone"),
+        ("service set db -ttl=", 1, "such as 15m"),
+        ("service set db", 1, "give -dns, -ip or -ttl"),
+        ("service set web -dns=a.org", 1, "add -shared"),
+        ("renew", 1, "name one service"),
+    ],
+)
+async def test_a_plan_or_a_mistake_changes_nothing(world, run, words, code, text):
+    await run("connect ca service set db -dns=a.org")
+    before = world.log.state
+
+    assert text in await run(f"connect ca {words}", code)
+    assert world.log.state is before
+
+
+async def test_renew_says_who_does_not_follow_and_what_stays_valid(world, run):
+    await host(world, "db", HostName="old-agent")
+    await run("connect ca leaf db")
+
+    assert re.search(
+        r"(?s)within 55 s.*former keys work until.*upgrade them on old-agent", await run("connect ca renew db")
+    )
+    assert (await run("connect ca renew bd")).endswith("bd has no live leaf; if you expected one, check the name\n")
+
+
+async def test_hosts_show_their_names(run):
+    await run("acl join-token create -service=etcd -host-name=n1 -dns=n1.org -ip=192.0.2.1")
+    await run("acl join-token create -service=etcd -host-name=n2")
+    await run("acl host update -name=n2 -ip=192.0.2.1 -shared")
+
+    assert sorted(re.findall(r"Leaf Names: +(.*)", await run("acl host list"))) == [
+        "etcd=192.0.2.1",
+        "etcd=n1.org, etcd=192.0.2.1",
+    ]
+
+
+async def test_sign_takes_service_and_lifetime_beside_a_csr(world, run, tmp_path):
+    await update(world, **MESH)
+    (tmp_path / "csr").write_text(nameless())
+
+    text = await run(f"connect ca sign -service=db -ttl=20m {tmp_path}/csr")
+
+    assert re.search(r"(?s)Names +db.mesh.internal\nSubject +CN=db.mesh.internal\n.*Left +1[89]m", text), text
