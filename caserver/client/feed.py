@@ -7,7 +7,7 @@ never sent. Every decision is made in ``model``; this file has only threads, req
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 
@@ -22,6 +22,7 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.step import (
     Event,
     Failed,
+    Granted,
     Refused,
     Signed,
     Step,
@@ -41,10 +42,8 @@ BATCH_MAX = 100  # CSRs in one request; the limit of the API
 THREADS = "caserver identities"  # name of the threads
 _TICK = 2.0  # seconds between two checks of clock and token
 _JUMP = 5.0  # seconds by which the wall clock must jump to count as a suspension
-_BUNDLE, _TOKEN = (
-    "/the trust bundle",
-    "/a token",
-)  # subjects of problems that concern all services; no service has a slash
+# Subjects of problems that concern all services; no service has a slash.
+_BUNDLE, _TOKEN, _GRANTS = "/the trust bundle", "/a token", "/the grants"
 _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
@@ -59,6 +58,12 @@ class _Signed(Struct, frozen=True):
     chain_pem: str = field(name="CertPEM", default="")
     error: str = field(name="Error", default="")
     status: int = field(name="Status", default=0)
+    revision: str = field(name="Revision", default="")
+
+
+class _Grant(Struct, frozen=True, rename="pascal"):
+    service: str
+    revision: str
 
 
 class Feed:
@@ -88,6 +93,7 @@ class Feed:
         self._memory = begin(services, start_with, now, wanted=trust_domain, renew=renew)
         self.identities = self._memory.identities  # the newest snapshot
         self._untimely = False  # a clock rejects a leaf, and the log has said so
+        self._asked_grants: Shown | None = None  # the last answer after which they were asked for
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
         self._changed = servers.runtime.condition()  # guards everything above
@@ -106,7 +112,11 @@ class Feed:
         """Wait until a server has shown its roots and no leaf is due, until that fails, or for ``timeout`` seconds."""
         with self._changed:
             self._changed.wait_for(
-                lambda: any(self._problems.values()) or (self._memory.shown and not self._due()), timeout
+                lambda: (
+                    any(self._problems.values())
+                    or (self._memory.shown and not (self._memory.lacks_grants or self._due()))
+                ),
+                timeout,
             )
 
     def subscribe(self, callback: Callable[[Identities], object]) -> None:
@@ -117,7 +127,7 @@ class Feed:
     def problem(self, service: str) -> str:
         """Return why the last attempt to get a leaf for this service failed, or why it is invalid; empty if all is well."""
         with self._changed:
-            failure = next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN))), "")
+            failure = next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN, _GRANTS))), "")
             return failure or time_problem(self._memory, service, self._now()) or root_problem(self._memory, service)
 
     def close(self) -> None:
@@ -187,6 +197,7 @@ class Feed:
                     self._servers.move_on()  # this server may belong to another CA, or have a wrong clock
             elif shown is not None:
                 self._keep_token()
+                self._follow_grants(shown)
             self._await_work()
 
     def _shown(self) -> Shown | None:
@@ -228,6 +239,30 @@ class Feed:
         else:
             self._note({_TOKEN: ""})
 
+    def _follow_grants(self, shown: Shown) -> None:
+        """Ask for the grants after a change; after a failure, with the next roots. No order is under way in this thread."""
+        if shown is self._asked_grants or self._problems.get(_TOKEN):
+            return
+        self._asked_grants = shown
+        try:
+            if shown.grants and self._memory.lacks_grants:
+                self._advance(Granted(dict(self._revisions([*self._memory.services])), shown.grants))
+        except ClientError as exc:
+            self._note({_GRANTS: str(exc)})
+        else:
+            self._note({_GRANTS: ""})
+
+    def _revisions(self, services: Sequence[str]) -> Iterator[tuple[str, str]]:
+        for start in range(0, len(services), BATCH_MAX):
+            body = msgspec.json.encode({"Services": services[start : start + BATCH_MAX]})
+            answer = self._servers.call("POST", "/v1/connect/ca/grants", body=body)
+            try:
+                yield from (
+                    (each.service, each.revision) for each in msgspec.json.decode(answer.body, type=list[_Grant])
+                )
+            except ValueError as exc:
+                raise ClientError("the server answered something else than grants") from exc
+
     def _order(self, shown: Shown, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
@@ -258,7 +293,8 @@ class Feed:
             self._failed(problems, is_outage=any(each.status >= HTTPStatus.INTERNAL_SERVER_ERROR for each in results))
             self._note(dict.fromkeys(accepted, ""))
             if accepted:
-                self._advance(Signed(tuple(accepted.values()), asked.signing))
+                revisions = {service: each.revision for service, each in zip(private_keys, results, strict=True)}
+                self._advance(Signed(tuple(accepted.values()), asked.signing, revisions))
             return bool(accepted)
 
     def _accepts(self, leaf: Leaf) -> bool:
@@ -291,7 +327,7 @@ class Feed:
                 self._changed.notify_all()
         if changed and not self._closed:
             first, problem = next(iter(changed.items()))
-            what = first[1:] if first in (_BUNDLE, _TOKEN) else f"certificates for {_listed([*changed])}"
+            what = first[1:] if first in (_BUNDLE, _TOKEN, _GRANTS) else f"certificates for {_listed([*changed])}"
             _log.warning("cannot get %s: %s", what, problem) if problem else _log.info("got %s again", what)
 
     def _pause(self, seconds: float) -> None:

@@ -49,7 +49,7 @@ class Signing(Struct, frozen=True):
     """Issuer and names of new leaves."""
 
     key_id: str
-    domains: tuple[str, ...]  # of the DNS names
+    naming: str  # changes with the names that all services get; empty if they get none
 
 
 class Shown(Struct, frozen=True, rename="pascal"):
@@ -64,8 +64,9 @@ class Shown(Struct, frozen=True, rename="pascal"):
     time: float = 0.0  # of the server, in epoch seconds
     datacenter: str = ""
     window: float = 0.0  # seconds over which new leaves are spread after a rotation
-    domains: tuple[str, ...] = ()
+    naming: str = ""  # as in ``Signing``
     returns: Mapping[str, int] = {}  # name as in ``withdrawn`` -> how often the root has returned from a withdrawal
+    grants: str = ""  # changes with the grant of any service or host; empty if the CA has never had one
 
     @property
     def active(self) -> Root:
@@ -75,7 +76,7 @@ class Shown(Struct, frozen=True, rename="pascal"):
     @property
     def signing(self) -> Signing:
         """Issuer and names of new leaves."""
-        return Signing(self.active.signing_key_id, self.domains)
+        return Signing(self.active.signing_key_id, self.naming)
 
     @property
     def intermediates(self) -> tuple[str, ...]:
@@ -124,7 +125,8 @@ def read_shown(answer: Answer) -> Shown:
             time=parsedate_to_datetime(headers["Date"]).timestamp(),
             datacenter=headers["X-Caserver-Datacenter"],
             window=float(headers["X-Caserver-Reissue-Window"]),
-            domains=_items(headers["X-Caserver-Leaf-Domains"]),
+            naming=(headers["X-Caserver-Leaf-Domains"] + " " + headers.get("X-Caserver-Leaf-Subject", "")).strip(),
+            grants=headers.get("X-Caserver-Grants", ""),
             returns={name: int(count) for name, count in (each.split("=") for each in returned)},
         )
     except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None

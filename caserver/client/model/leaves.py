@@ -7,6 +7,7 @@ verify by that clock. Neither result is stored, so a wrong clock has no effect a
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable, Mapping
 from math import inf
 
 from cryptography import x509
@@ -14,12 +15,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.client.leaf import Leaf
-from caserver.client.model.answer import Signing
+from caserver.client.model.answer import Signing, fingerprint
 from caserver.client.model.chains import Anchors, shortened, unexpired
 from caserver.client.model.clocks import SKEW, Now
 from caserver.client.model.roots import Lost
+from caserver.client.model.trust import Stamp
 from caserver.pki.certificates import extension
-from caserver.pki.dns_names import dns_names
 
 _RENEW_FROM, _RENEW_SPREAD = 0.45, 0.1  # shares of a leaf's life
 _PAUSE_MIN = 5.0  # seconds between two renewals of a leaf that expires soon because its root does
@@ -34,16 +35,17 @@ class Held(Struct, frozen=True):
     issued: Leaf
     share: float  # 0 to 1, from its hash: its point in every window
     presented: Leaf  # with the chain for the service
+    stamp: Stamp
     is_unwanted: bool = False  # the user has asked for a new leaf, and may not wait until the host's clock accepts it
     is_trusted: bool = False  # it leads to a root of the trust bundle
     is_listed: bool = False  # and to one that the servers list
     basis: tuple[Leaf, Anchors] | None = None  # of that judgement; each step would otherwise verify signatures
 
     @classmethod
-    def of(cls, leaf: Leaf, *, is_unwanted: bool = False) -> Held:
+    def of(cls, leaf: Leaf, stamp: Stamp, *, is_unwanted: bool = False) -> Held:
         """Return a leaf that is not judged yet."""
         digest = hashlib.sha256(x509.load_der_x509_certificate(leaf.chain[0]).tbs_certificate_bytes).digest()
-        return cls(leaf, int.from_bytes(digest[:4]) / (1 << 32), leaf, is_unwanted)
+        return cls(leaf, int.from_bytes(digest[:4]) / (1 << 32), leaf, stamp, is_unwanted)
 
     @property
     def half_life(self) -> float:
@@ -83,9 +85,21 @@ class Service(Struct, frozen=True):
         return self.waiting or self.used
 
 
-def received(service: Service, leaf: Leaf, now: Now) -> Service:
+def stamps_of(services: Iterable[Service]) -> dict[str, Stamp]:
+    """Return the stamps of all leaves, in the form of the state file."""
+    found = (held for each in services for held in (each.used, each.waiting) if held and held.stamp != Stamp())
+    return {fingerprint(each.issued.chain[0]): each.stamp for each in found}
+
+
+def stored_stamp(leaf: Leaf, stamps: Mapping[str, Stamp]) -> Stamp:
+    """Return the stamp of a leaf from an earlier time. Names of an unknown grant get one that fits no answer."""
+    names = extension(x509.load_der_x509_certificate(leaf.chain[0]), x509.SubjectAlternativeName) or ()
+    return stamps.get(fingerprint(leaf.chain[0]), Stamp("?" if len(names) > 1 else ""))
+
+
+def received(service: Service, leaf: Leaf, stamp: Stamp, now: Now) -> Service:
     """Return the service after a new leaf."""
-    held = Held.of(leaf)
+    held = Held.of(leaf, stamp)
     return Service(service.used, held, now.monotonic + _PAUSE_MIN, now.monotonic + held.half_life)
 
 
@@ -99,8 +113,20 @@ def failed(service: Service, now: Now, chance: float, retry_after: float | None,
 def following(service: Service, signing: Signing, window: float, now: Now) -> Service:
     """Return the service after a change of the CA. A leaf with another issuer or other names is due within the window."""
     held = service.newest
-    if held is None or _is_like_new(held.issued, signing):
+    if held is None or Signing(_issuer(held.issued), held.stamp.naming) == signing:
         return service
+    return _due_within(service, held, window, now)
+
+
+def granted(service: Service, revision: str | None, window: float, now: Now) -> Service:
+    """Return the service after news of its grant. A leaf of another revision is due within the window."""
+    held = service.newest
+    if held is None or revision in {None, held.stamp.revision}:
+        return service
+    return _due_within(service, held, window, now)
+
+
+def _due_within(service: Service, held: Held, window: float, now: Now) -> Service:
     return replace(service, order_from=-inf, order_by=min(service.order_by, now.monotonic + held.share * window))
 
 
@@ -127,10 +153,6 @@ def due_at(service: Service, lost: Lost | None, now: Now, time: float) -> float:
     return max(at, service.order_from)
 
 
-def _is_like_new(leaf: Leaf, signing: Signing) -> bool:
-    certificate = x509.load_der_x509_certificate(leaf.chain[0])
-    authority = extension(certificate, x509.AuthorityKeyIdentifier)
-    names = extension(certificate, x509.SubjectAlternativeName)
-    if authority is None or names is None or (authority.key_identifier or b"").hex(":") != signing.key_id:
-        return False
-    return {*names.get_values_for_type(x509.DNSName)} == {*dns_names(leaf.service, signing.domains)}
+def _issuer(leaf: Leaf) -> str:
+    authority = extension(x509.load_der_x509_certificate(leaf.chain[0]), x509.AuthorityKeyIdentifier)
+    return "" if authority is None else (authority.key_identifier or b"").hex(":")

@@ -16,6 +16,7 @@ from caserver.client.model.clocks import SKEW, Now, ServerClock
 from caserver.client.model.leaves import Held, Service
 from caserver.client.model.roots import STEP, KnownCA, ca_of, followed, handed_over
 from caserver.client.model.stored import from_trust, revised, to_trust
+from caserver.client.model.trust import Stamp
 from caserver.pki.certificates import format_time
 
 _NO_ROOTS = TrustBundle("", ())
@@ -26,6 +27,14 @@ class Signed(Struct, frozen=True):
 
     leaves: tuple[Leaf, ...]
     asked: Signing  # at the time of the order
+    revisions: Mapping[str, str] = {}  # of their grants, by service
+
+
+class Granted(Struct, frozen=True):
+    """A server has named the present grants, after the last leaves arrived."""
+
+    revisions: Mapping[str, str]  # by service; without those that the client may not have
+    asked: str  # ``Shown.grants`` at the time of the question
 
 
 class Failed(Struct, frozen=True):
@@ -40,7 +49,7 @@ class Refused(Struct, frozen=True):
     """A server has shown roots that must not be used. The other clients refuse them, too, so this one is not late."""
 
 
-Event = Shown | Signed | Failed | Refused | None  # None: only time has passed
+Event = Shown | Signed | Granted | Failed | Refused | None  # None: only time has passed
 
 
 class Memory(Struct, frozen=True):
@@ -57,6 +66,12 @@ class Memory(Struct, frozen=True):
     started_at: float | None = None  # monotonic; of a new process, until it knows as much as the other clients
     due: Mapping[str, float] = {}  # monotonic time of the next order for each service
     identities: Identities = Identities()  # for the services; the version rises with each change
+    grants: str | None = None  # the last ``Shown.grants`` with which the leaves were compared
+
+    @property
+    def lacks_grants(self) -> bool:
+        """Whether a grant may have changed since that comparison."""
+        return self.shown is not None and self.shown.grants != self.grants
 
     @property
     def listed(self) -> TrustBundle:
@@ -78,7 +93,11 @@ def begin(
 ) -> Memory:
     """Return the first memory. ``before`` are the identities before a reload, or with version 0 those of a former process."""
     found = before or Identities()
-    held = {name: Held.of(leaf, is_unwanted=renew) for name, leaf in {**found.unused, **found.leaves}.items()}
+    stamps = found.trust.stamps if found.trust else {}
+    held = {
+        name: Held.of(leaf, leaves.stored_stamp(leaf, stamps), is_unwanted=renew)
+        for name, leaf in {**found.unused, **found.leaves}.items()
+    }
     memory = Memory(
         services={name: Service(waiting=held.get(name), order_by=-inf if renew else inf) for name in services},
         wanted=wanted,
@@ -97,6 +116,8 @@ def step(memory: Memory, event: Event, now: Now) -> Memory:
             memory = _answered(memory, event, now)
         case Signed():
             memory = _signed(memory, event, now)
+        case Granted():
+            memory = _granted(memory, event, now)
         case Failed():
             changed = {
                 name: leaves.failed(memory.services[name], now, chance, event.retry_after, is_outage=event.is_outage)
@@ -152,7 +173,19 @@ def _answered(memory: Memory, shown: Shown, now: Now) -> Memory:
     ours, other = (ca, None) if before is memory.ca else (memory.ca, ca)
     has_missed = ca.lost is not None and (memory.has_missed or max(jump, now.monotonic - memory.shown_at) > STEP)
     memory = replace(memory, shown_at=now.monotonic, has_missed=has_missed)
-    return replace(memory, services=services, ca=ours, next_ca=other, shown=shown, clock=clock, started_at=None)
+    memory = replace(memory, services=services, ca=ours, next_ca=other, shown=shown, clock=clock, started_at=None)
+    is_new = memory.grants is None and not any(each.newest for each in services.values())
+    if memory.lacks_grants and (is_new or not shown.grants):  # there is nothing to ask
+        return _granted(memory, Granted(dict.fromkeys(services, ""), shown.grants), now)
+    return memory
+
+
+def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
+    window = memory.shown.window if memory.shown and memory.grants is not None else 0.0  # no wait after a start
+    services = {
+        name: leaves.granted(each, event.revisions.get(name), window, now) for name, each in memory.services.items()
+    }
+    return replace(memory, services=services, grants=event.asked)
 
 
 def _resumed(memory: Memory, shown: Shown, now: Now) -> Memory:
@@ -170,7 +203,8 @@ def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
         foreign = (name for name, each in services.items() if not (each.used and each.used.is_listed))
         services |= {name: replace(services[name], used=None, waiting=None) for name in foreign}
     for leaf in event.leaves:
-        service = leaves.received(services[leaf.service], leaf, now)
+        stamp = Stamp(event.asked.naming, event.revisions.get(leaf.service, ""))
+        service = leaves.received(services[leaf.service], leaf, stamp, now)
         if shown is not None and shown.signing != event.asked:  # perhaps the former root has signed it
             service = leaves.following(service, shown.signing, shown.window, now)
         services[leaf.service] = service
@@ -189,7 +223,8 @@ def _decided(memory: Memory, now: Now) -> Memory:
     services = {name: leaves.chosen(each, anchors, now, time) for name, each in memory.services.items()}
     used = {name: each.used.presented for name, each in services.items() if each.used}
     unused = {name: each.waiting.issued for name, each in services.items() if each.waiting and not each.used}
-    identities = replace(identities, leaves=used, unused=unused)
+    trust = identities.trust and replace(identities.trust, stamps=leaves.stamps_of(services.values()))
+    identities = replace(identities, leaves=used, unused=unused, trust=trust)
     identities = replace(identities, version=identities.version + (identities != memory.identities))
     lost = ca.lost if ca else None
     due = {name: leaves.due_at(each, lost, now, time) for name, each in services.items()}

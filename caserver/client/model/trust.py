@@ -16,6 +16,13 @@ class Handover(Struct, frozen=True):
     is_final: bool = False  # otherwise the lost roots stay as long as a leaf needs them
 
 
+class Stamp(Struct, frozen=True, array_like=True):
+    """The grant of a leaf, in words of the servers. A client only compares them."""
+
+    naming: str = ""  # as in ``Signing``
+    revision: str = ""  # of the grant for its service and host
+
+
 class Trust(Struct, frozen=True):
     """The names of the roots that a client trusts or refuses."""
 
@@ -30,6 +37,7 @@ class Trust(Struct, frozen=True):
     handover: Handover | None = None
     revisions: tuple[str, ...] = ()  # a name for each of the latest values of ``roots``, oldest first
     returns: dict[str, int] = {}  # as in ``Shown``; the highest counts so far
+    stamps: dict[str, Stamp] = {}  # by the fingerprint of a leaf; without empty ones
 
     @property
     def revision(self) -> str:

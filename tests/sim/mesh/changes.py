@@ -132,6 +132,29 @@ def revoke_service(world: World) -> None:
     world.operator.revoke(service=world.chance.choice(world.hosts).services[0])
 
 
+def grant_names(world: World) -> None:
+    """Give a service and one of its hosts other names, or none. The name of a service may be taken."""
+    chance, call = world.chance, world.operator.call
+    host = chance.choice([each for each in world.hosts if each.id])
+    service = chance.choice(host.services)
+    call("PUT", f"/v1/acl/host/{host.id}", {"IPAddresses": [f"{service}=2001:db8::{chance.randrange(9999)}"]})
+    names = chance.sample([f"n{number}.example.org" for number in range(9)], chance.randrange(3))
+    call("PUT", f"/v1/connect/ca/service/{service}", {"DNSNames": names})
+
+
+def change_subject(world: World) -> None:
+    has_one = world.cluster.machine.state.configuration.stored.effective.subject_domain
+    settings = {"LeafDNSNames": "{service}.mesh", "LeafCommonName": None if has_one else "{service}.mesh"}
+    world.operator.call("PATCH", "/v1/connect/ca/configuration", {"Config": settings})
+
+
+def renew_service(world: World) -> None:
+    host = world.chance.choice(world.hosts)
+    held = host.in_files(host.services[0])
+    world.operator.call("PUT", "/v1/connect/ca/renew", service=host.services[0])
+    world.witness.renewed.update(held.chain[:1] if held else ())
+
+
 def _copied(world: World, services: list[str]) -> tuple[Host, Host]:
     original = world.chance.choice([each for each in world.hosts if each.kind == "joined"])
     copy = Host(world, f"copy{len(world.copies)}-of-{original}", "joined", services or original.services)
@@ -155,4 +178,5 @@ CHANGES: tuple[Change, ...] = (
     ),
     *(restore, restore, restore_into_new_cluster, restore_into_new_cluster, upgrade, transfer_leadership),
     *(reload_agents, restart_agents, clone, delete_and_join_again, revoke_host, revoke_service),
+    *(grant_names, grant_names, change_subject, renew_service),
 )

@@ -30,6 +30,7 @@ ROTATION = Plan(1, [Episode(change=changes.rotate, seconds=0, quiet=14 * DAY)])
 WITHDRAWAL = Plan(1, [Episode(change=each, seconds=0) for each in (changes.withdraw, changes.restore_into_new_cluster)])
 FUTURE = Plan(1, [Episode([servers_a_year_ahead], seconds=80)], rotation_days=30)
 COPIES = [Episode(change=each, seconds=0) for each in (changes.delete_and_join_again, changes.clone)]
+GRANTS = (changes.renew_service, changes.grant_names, changes.change_subject, changes.change_subject, changes.restore)
 # The bug, a run that shows it, and the invariant that it breaks.
 FOUND = {
     "a plan by a wrong clock stays": (Plan(1, [Episode([follower_ahead], seconds=0, quiet=4 * DAY)]), "recovered"),
@@ -38,6 +39,7 @@ FOUND = {
     "the old root goes on day six": (ROTATION, "accepted"),
     "agents keep whole chains": (WITHDRAWAL, "accepted"),
     "agents forget withdrawals": (WITHDRAWAL, "withdrawn"),
+    "agents ignore grants": (Plan(1, [Episode(change=each, seconds=0) for each in GRANTS]), "granted"),
 }
 
 

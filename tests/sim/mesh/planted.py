@@ -12,7 +12,7 @@ from caserver.client.feed import Feed
 from caserver.client.model.answer import Shown
 from caserver.client.model.clocks import SKEW
 from caserver.client.model.roots import Listed
-from caserver.client.model.step import step
+from caserver.client.model.step import Granted, step
 from caserver.environment import epoch_seconds
 from caserver.state.commands import PruneRoots
 from caserver.state.lifecycle import may_prune
@@ -46,6 +46,10 @@ def _forgets_withdrawals(memory, event, now):
     return replace(memory, ca=memory.ca and replace(memory.ca, records=memory.ca.having(Listed)))
 
 
+def _ignores_grants(memory, event, now):
+    return step(memory, replace(event, revisions={}) if isinstance(event, Granted) else event, now)
+
+
 def _with_the_present_key(host, entropy):
     file = host.disk / "state" / "host.key"
 
@@ -70,4 +74,5 @@ PLANTED = {
     "the old root goes on day six": Parts(server_tasks=(_prune_after_two_leaf_lifetimes,)),
     "agents keep whole chains": Parts(feed=partial(Feed, step=_keeps_whole_chains)),
     "agents forget withdrawals": Parts(feed=partial(Feed, step=_forgets_withdrawals)),
+    "agents ignore grants": Parts(feed=partial(Feed, step=_ignores_grants)),
 }

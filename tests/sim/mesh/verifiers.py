@@ -26,6 +26,8 @@ class Certificate(bytes):
         self.key_id, self.issuer_id = own.digest if own else b"", issuer.key_identifier if issuer else b""
         names = extensions.get(x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
         self.service = "".join(names.get_values_for_type(x509.UniformResourceIdentifier)).partition("/svc/")[2]
+        self.names = {str(each.value) for each in names if not isinstance(each, x509.UniformResourceIdentifier)}
+        self.names |= {each.rfc4514_string() for each in parsed.subject}
 
     def is_valid(self, now: float) -> bool:
         return self.begins <= now <= self.ends

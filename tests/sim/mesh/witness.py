@@ -7,6 +7,7 @@
 * foreign: a root that a service writes into its files reaches no other service.
 * given: no machine gets a token or a leaf for a service that it was not given.
 * recovered: two minutes after the last fault, and from then on, every service has a working leaf and reports health.
+* granted: by then, each leaf has exactly the names of its service and host, and none is older than a ``renew``.
 * traded: no agent replaces a working leaf by a broken one.
 
 Each exemption has a name that begins with "exempt", and is counted like the checks.
@@ -57,6 +58,7 @@ class Witness:
         self.withdrawn: set[Certificate] = set()
         self._recorded: set[Certificate] = set()  # withdrawn by the present cluster, above level 1
         self._withdrawn_at = 0.0
+        self.renewed: set[Certificate] = set()  # leaves whose holders the present cluster has told to take new keys
         self.is_abrupt = False  # the operator does something that the manual says breaks hosts until they hear of it
         self.abrupt: list[float] = []  # times of such changes of the roots
         self.breaks = 0  # changes after which programs without an agent must fetch roots and leaves again
@@ -84,6 +86,7 @@ class Witness:
             self._recorded |= gone if state.level > 1 else set()
         if command is None:
             self._recorded.clear()
+            self.renewed.clear()
         else:
             self._check_returned(self.withdrawn & ({*self.roots} - {*before}))
         is_restore = command is None or isinstance(command, RestoreCommit)
@@ -144,6 +147,21 @@ class Witness:
                     world.check("accepted", fault and f"the hosts {[*peers]} reject {name}: {fault}")
         if self.is_calm:
             world.check("recovered", self.damage())
+
+    def check_grants(self) -> None:
+        state = self._world.cluster.machine.state
+        domains, subject = state.configuration.stored.effective.naming
+        common = [claim for each in state.grants.services.values() for claim in each.claims] if state.grants else []
+        for host in self._world.hosts:
+            claims = [*common, *(getattr(state.acl.host(host.id), "claims", ()) or ())]
+            for service in host.services:
+                leaf = host.in_files(service).chain[0]
+                names = {each.name for each in claims if each.service == service}
+                names |= {f"{service}.{each}" for each in domains} | ({f"CN={service}.{subject}"} if subject else set())
+                self._world.check(
+                    "granted", leaf.names != names and f"{service} on {host} has {leaf.names}, not {names}"
+                )
+                self._world.check("granted", leaf in self.renewed and f"{service} on {host} has kept its key")
 
     def damage(self) -> str:
         """Return why a service has not recovered; empty if all have."""

@@ -170,6 +170,7 @@ class World:
             self._disturb(episode)
             self._recover()
             self.pass_time(episode.quiet)
+            self.witness.check_grants()
         self.verdict.set_result("")
 
     def _disturb(self, episode: Episode) -> None:
@@ -219,6 +220,7 @@ class World:
             except ClientError as exc:
                 self.note(failure := f"== the operator cannot repair the mesh: {exc}")
         self.check("recovered", failure or self.witness.damage())
+        self.witness.check_grants()
         self.witness.is_calm, self.witness.is_abrupt, self.has_faults = True, False, False
         self.programs.fetch()
 

@@ -121,13 +121,13 @@ def test_a_root_that_the_server_names_as_withdrawn_gets_no_delay(ca):
 
 def test_leaves_with_other_dns_names_than_new_ones_are_replaced(ca: FakeCA) -> None:
     ca.window = 0
-    with feeding(ca, "web", "no_label") as feed:
-        before = leaves(feed, "web", "no_label")
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
         ca.domains = ("service.consul",)
         ca.wake()
         replaced(feed, before)
 
-    assert ca.orders == [["no_label", "web"], ["web"]]
+    assert ca.orders == [["web"], ["web"]]
 
 
 def test_a_leaf_is_renewed_at_half_of_its_life(ca: FakeCA) -> None:
