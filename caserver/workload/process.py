@@ -31,7 +31,14 @@ from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify, release_reloads
 from caserver.net.unix_socket import UnixSocket
 from caserver.telemetry import logs
-from caserver.telemetry.metrics import WORKLOAD_COMMANDS, WORKLOAD_EXPIRY, WORKLOAD_PROBLEM, Reading, prometheus
+from caserver.telemetry.metrics import (
+    WORKLOAD_COMMANDS,
+    WORKLOAD_EXPIRY,
+    WORKLOAD_LIFETIME,
+    WORKLOAD_PROBLEM,
+    Reading,
+    prometheus,
+)
 from caserver.workload.access import (
     Access,
     ClocksDiffer,
@@ -417,6 +424,8 @@ class Agent:
         for each in self._delivery.workloads:
             labels = {"service": each.service}
             yield Reading(WORKLOAD_EXPIRY, self._delivery.seconds_left(each), labels)
+            leaf = self._delivery.held(each).leaf
+            yield Reading(WORKLOAD_LIFETIME, leaf.not_after - leaf.not_before if leaf else 0, labels)
             problem = self._delivery.held(each).error or self.problem(each.service)
             yield Reading(
                 WORKLOAD_PROBLEM, bool(problem) or self._is_unsaved or not self._delivery.is_ready(each), labels

@@ -121,10 +121,14 @@ groups:
           summary: "A service at {{ $labels.instance }} was not reloaded. It uses its former leaf and roots."
           runbook_url: caserver/docs/runbooks/host-problem.md
 
-      # This fits every LeafCertTTL: even a leaf of one hour is renewed before its last 20 minutes.
+      # An agent renews a leaf before the last 45 % of its life. Older agents do not report that life, so it is estimated.
+      # A short leaf would expire before the alerts above report a dead agent or a failed reload.
       - alert: CaserverWorkloadLeafExpires
         expr: >-
           caserver_workload_expiry_seconds{job="caserver-workload"} < 20 * 60
+            <= 0.4 * (caserver_workload_lifetime_seconds or max_over_time(caserver_workload_expiry_seconds[30m]))
+          or (last_over_time(caserver_workload_expiry_seconds{job="caserver-workload"}[30m]) < 20 * 60
+            and on (job, instance) (up == 0 or caserver_workload_commands > 0))
           or (caserver_workload_expiry_seconds{job="caserver-workload"} < 86400 and caserver_workload_problem == 1)
         for: 2m
         labels: {severity: critical}

@@ -36,6 +36,7 @@ LEADS, AUTOPILOT = server("consul_server_isLeader"), server("consul_autopilot_he
 EXPIRING = server("caserver_expiring_seconds", subject="Root")
 AGENT, COMMANDS = host("up", ""), host("caserver_workload_commands", "")
 EXPIRY, PROBLEM = host("caserver_workload_expiry_seconds"), host("caserver_workload_problem")
+LIFETIME, SHORT = host("caserver_workload_lifetime_seconds"), "540-60x4 540-60x4 540"
 HEALTHY = {UP1: 1, UP2: 1, UP3: 1, LEADS: 1, AUTOPILOT: 1, AGENT: 1, COMMANDS: 0, EXPIRY: 2 * DAY, PROBLEM: 0}
 LEADERLESS = {LEADS: 0, AUTOPILOT: GONE, code("NoLeader"): 1}
 # What differs from HEALTHY, as a constant or a value for each minute; and all alerts that fire within ten minutes.
@@ -66,6 +67,14 @@ SITUATIONS = {
     "problem": ({PROBLEM: 1}, "WorkloadProblem"),
     "long problem": ({PROBLEM: 1, EXPIRY: DAY // 2}, "WorkloadProblem WorkloadLeafExpires"),
     "leaf of one hour": ({EXPIRY: 26 * 60}, ""),
+    "leaf of ten minutes": ({EXPIRY: SHORT, LIFETIME: 600}, ""),
+    "the same with an older agent": ({EXPIRY: SHORT}, ""),
+    "a grant shortens the leaf": ({EXPIRY: f"{DAY} {SHORT}", LIFETIME: f"{3 * DAY} 600x9"}, ""),
+    "a short leaf has a minute left": ({EXPIRY: "330 270 540-60x8", LIFETIME: 600}, "WorkloadLeafExpires"),
+    "an older agent does not renew": ({EXPIRY: "330 270 540-60x8"}, "WorkloadLeafExpires"),
+    "a long leaf is not renewed": ({EXPIRY: "1500-60x10", LIFETIME: 3 * DAY}, "WorkloadLeafExpires"),
+    "short leaf, agent gone for 3 minutes": ({AGENT: "1x6 0x3", EXPIRY: "400x6 stale"}, "WorkloadLeafExpires"),
+    "short leaf, no reload for 3 minutes": ({COMMANDS: "0x6 1x3", EXPIRY: SHORT}, "WorkloadLeafExpires"),
     "no leaf": ({EXPIRY: 0}, "WorkloadLeafExpires"),
     "reload": ({COMMANDS: "0 1 0x8"}, ""),
     "failing reload": ({COMMANDS: 1}, "WorkloadCommandFails"),
