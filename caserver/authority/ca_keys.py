@@ -104,11 +104,12 @@ class CAKeys:
         """Return a stored configuration with its secrets; InvalidConfig if its provider is unknown."""
         return open_stored(stored, self.keyring, self.providers)
 
-    def provider(self, configuration: CAConfiguration, root: CARoot | None, *, trust_domain: str) -> Provider:
-        """Build a provider for a new configuration, or for ``root``."""
+    def provider(self, configuration: CAConfiguration, root: CARoot | None, state: CAState) -> Provider:
+        """Build a provider of the CA in ``state``: for a new configuration, or for ``root``."""
         key = None if root is None else open_root_key(root, self.keyring)
+        trust_domain, cluster_id = state.trust_domain or "", state.cluster_id or ""
         build = self.providers[configuration.provider].build
-        return build(configuration, trust_domain=trust_domain, root=root, signing_key=key)
+        return build(configuration, trust_domain=trust_domain, cluster_id=cluster_id, root=root, signing_key=key)
 
     def cleanup(self, stored: StoredConfiguration) -> Cleanup | None:
         """Return the cleanup of a configuration's provider, if it has one."""
@@ -123,7 +124,7 @@ class CAKeys:
             epoch=state.ca_epoch,
             trust_domain=trust_domain,
             effective=stored.effective,
-            provider=self.provider(configuration, root, trust_domain=trust_domain),
+            provider=self.provider(configuration, root, state),
             pem=pem,
             not_before=facts.not_before,
             not_after=issues_until(root),

@@ -1,4 +1,4 @@
-"""Initializes a cluster: sets its level, its cluster ID and its first CA configuration, once.
+"""Initializes a cluster: sets its level, its cluster ID, its trust domain and its first CA configuration, once.
 
 The configuration comes from the settings file of the leader, or from an operator's request if that file is wrong. It must
 work before it is stored: the provider is asked first. Until then the files can be corrected; later they have no effect.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import structlog
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from caserver.acl.gate import HMAC_KEY_PURPOSE
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
@@ -19,13 +19,15 @@ from caserver.authority.upgrade import raise_level
 from caserver.environment import Clock, Entropy, epoch_seconds, within
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
 from caserver.operations.ca import ChangeConfiguration
+from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
-from caserver.pki.spiffe import cluster_id_from
+from caserver.pki.spiffe import cluster_id_from, signing_uri
 from caserver.providers.ports import Inspection
-from caserver.state.commands import Applied, Initialize, Reason, Refused
+from caserver.state.commands import Applied, Initialize, InitializeWithDomain, Reason, Refused
 from caserver.state.configuration import CAConfiguration, parse_update, seal
 from caserver.state.levels import common_level, require_level_for
 from caserver.state.log import Log, submit
+from caserver.state.model import CAState
 from caserver.text.fields import fault_text
 
 HMAC_KEY_BYTES = 32
@@ -88,7 +90,14 @@ class Initialization:
         """Return whether this configuration was stored; another one may have been first."""
         await raise_level(self._log, self._clock, common_level(self._log.leadership))
         require_level_for(self._log.state, self._log.leadership, configuration)
-        cluster_id = await self._checked_cluster_id(configuration, cluster_id)
+        chosen = configuration.trust_domain
+        cluster_id, inspection = await (
+            self._id_beside(configuration, chosen) if chosen else self._id_as_domain(configuration, cluster_id)
+        )
+        require_level_for(self._log.state, self._log.leadership, configuration, inspection.chain)
+        for pem in filter(None, (*inspection.chain, inspection.root_pem)):
+            if faults := dns_name_faults(pem, configuration.effective.leaf_domains):
+                raise InvalidConfig(fault_text(faults))
         hmac_key, nonce = self._entropy.bytes(HMAC_KEY_BYTES), self._entropy.bytes(NONCE_BYTES)
         keyring = self._keys.keyring
         command = Initialize(
@@ -97,6 +106,8 @@ class Initialization:
             configuration=seal(configuration, keyring, self._entropy.bytes(NONCE_BYTES)),
             sealed_hmac_key=keyring.seal(hmac_key, purpose=HMAC_KEY_PURPOSE, nonce=nonce),
         )
+        if chosen:
+            command = InitializeWithDomain(**structs.asdict(command), trust_domain=chosen)
         try:
             result = await submit(self._log, command)
         except CommitUnknown:
@@ -109,7 +120,21 @@ class Initialization:
         _log.info("cluster initialized", cluster_id=self._log.state.cluster_id)
         return isinstance(result, Applied)
 
-    async def _checked_cluster_id(self, configuration: CAConfiguration, given: str | None) -> str:
+    async def _id_beside(self, configuration: CAConfiguration, chosen: str) -> tuple[str, Inspection]:
+        """Return a new ID for a cluster with a chosen trust domain. Refuse the root of another cluster with that name."""
+        cluster_id = cluster_id_from(self._entropy.bytes(16))
+        inspection = await self._inspect(configuration, cluster_id)
+        if configuration.settings.keeps_root_key and inspection.root_pem and not self.is_done:
+            root = load_certificate(inspection.root_pem)
+            if generated_names(root.subject.public_bytes()) and signing_uri(chosen) in uri_sans(root):
+                raise InvalidConfig(
+                    f"TrustDomain: another cluster has generated the root at the provider for {chosen}, so both would "
+                    "issue the same identities; use another root or name. To replace a lost cluster, start with "
+                    "`-restore`, its backup and an empty data_dir instead"
+                )
+        return cluster_id, inspection
+
+    async def _id_as_domain(self, configuration: CAConfiguration, given: str | None) -> tuple[str, Inspection]:
         """Return the ID of the new cluster: the given one, that in the URI of an existing root, or a new one.
 
         Clusters may share a root that one of them has generated; that must not give them the same identities.
@@ -129,14 +154,11 @@ class Initialization:
                 of_root=named,
                 cluster_id=cluster_id,
             )
-        require_level_for(self._log.state, self._log.leadership, configuration, inspection.chain)
-        for pem in filter(None, (*inspection.chain, inspection.root_pem)):
-            if faults := dns_name_faults(pem, configuration.effective.leaf_domains):
-                raise InvalidConfig(fault_text(faults))
-        return cluster_id
+        return cluster_id, inspection
 
     async def _inspect(self, configuration: CAConfiguration, cluster_id: str) -> Inspection:
-        provider = self._keys.provider(configuration, None, trust_domain=f"{cluster_id}.consul")
+        planned = CAState(cluster_id=cluster_id, chosen_domain=configuration.trust_domain or UNSET)
+        provider = self._keys.provider(configuration, None, planned)
         try:
             return await within(self._clock, INSPECT_TIMEOUT, provider.inspect())
         except TimeoutError:

@@ -46,6 +46,11 @@ _NEW_CA = (
         "Give each leaf SERVICE.NAME as its DNS name and common name, which ordinary clients and databases check.",
         placeholder="name",
     ),
+    Flag(
+        "trust-domain",
+        "Name of the CA in every SPIFFE ID, such as example.org. It cannot change later. The default is UUID.consul.",
+        placeholder="name",
+    ),
 )
 _SECRET_FILE = Flag(
     "secret-file", "File with the secret of the lost cluster.", placeholder="path", key="cluster_secret_file"
@@ -134,6 +139,7 @@ def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
 def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, str]:
     """Return the settings of the new CA, and add the faults of their flags."""
     from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, template_of  # noqa: PLC0415 - as below
+    from caserver.pki.spiffe import choice_problem  # noqa: PLC0415
 
     settings = {}
     if given := parsed.text("domain"):
@@ -144,6 +150,10 @@ def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, str]:
             faults.append(f"-domain: a common name has at most {COMMON_NAME_MAX} characters; give a shorter domain")
         else:
             settings = dict.fromkeys(("leaf_dns_names", "leaf_common_name"), template_of(domain))
+    if chosen := parsed.text("trust-domain"):
+        if problem := choice_problem(chosen):
+            faults.append(f'-trust-domain: "{chosen}" {problem}; give a name such as example.org')
+        settings["trust_domain"] = chosen
     return settings
 
 
@@ -376,8 +386,9 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]
     if _SECRET_FILE.name in parsed.given and "datacenter" not in parsed.given:
         complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
     saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else "an unknown time"
+    cluster = f" (cluster ID {snapshot.state.cluster_id})" if snapshot.state.chosen_domain else ""
     return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, (
-        f"The servers begin with the CA {snapshot.state.trust_domain}, as saved at {saved}.\n"
+        f"The servers begin with the CA {snapshot.state.trust_domain}{cluster}, as saved at {saved}.\n"
         "The old servers must not run any more. Repeat every later deletion, denial and withdrawal.\n"
         "Hosts keep calling the old addresses: move their DNS names, or see `caserver help restore`.\n"
     )

@@ -101,6 +101,7 @@ def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     return {
         **saved,
         "TrustDomain": state.trust_domain or "",
+        **({"ClusterID": state.cluster_id} if state.chosen_domain else {}),
         "Level": state.level,
         **counts,
         "Roots": _roots(state.roots),

@@ -90,6 +90,10 @@ class Takeover:
 
     def configuration(self, provider: str | None = None, ca_config: Mapping[str, object] = Map()) -> CAConfiguration:
         """Return the configuration. If a server's file names the same external provider, its way there replaces Consul's."""
+        if Fields(ca_config).raw("TrustDomain"):
+            raise InvalidArchive(
+                f"a CA of Consul keeps its trust domain {self.cluster_id}.consul; remove trust_domain from ca_config"
+            )
         settings, keys = self.settings, {fold(key) for key in self._formats[self.provider].keys}
         if provider == self.provider != DEFAULT_PROVIDER:
             settings = {key: value for key, value in settings.items() if fold(key) not in keys}

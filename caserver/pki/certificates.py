@@ -79,19 +79,25 @@ def serial_from(raw16: bytes) -> int:
     return int.from_bytes(raw16, "big") & (2**126 - 1) | 2**126
 
 
-def root_common_name(trust_domain: str, raw: bytes, *, provider: str = "consul") -> str:
+def root_common_name(cluster_id: str, raw: bytes, *, provider: str = "consul") -> str:
     """Return ``pri-<8 base-36 digits>.<provider>.ca.<8 digits of the cluster id>.consul``; ``raw`` has 8 bytes or more."""
     number = int.from_bytes(raw, "big")
     letters = ""
     for _ in range(ROOT_NAME_LETTERS):
         number, digit = divmod(number, len(_BASE36))
         letters += _BASE36[digit]
-    return f"pri-{letters}.{provider}.ca.{trust_domain[:8]}.consul"
+    return f"pri-{letters}.{provider}.ca.{cluster_id[:8]}.consul"
 
 
-def intermediate_common_name(trust_domain: str, raw: bytes) -> str:
+def generated_names(der: bytes, cluster_id: str = "") -> list[str]:
+    """Find the results of ``root_common_name``, of this cluster or of any."""
+    cluster = re.escape(cluster_id[:8]) or "[0-9a-f]{8}"
+    return [each.decode() for each in re.findall(rf"pri-\w+\.\w+\.ca\.{cluster}\.consul".encode(), der)]
+
+
+def intermediate_common_name(cluster_id: str, raw: bytes) -> str:
     """Return the name in a CSR. It is no host name: Java would apply the DNS constraints of higher CAs to it."""
-    return f"{root_common_name(trust_domain, raw).partition('.')[0]} mesh CA {trust_domain[:8]}"
+    return f"{root_common_name(cluster_id, raw).partition('.')[0]} mesh CA {cluster_id[:8]}"
 
 
 @lru_cache(maxsize=256)

@@ -21,7 +21,7 @@ from caserver.pki.given_chain import key_usage_fault
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
-from caserver.pki.spiffe import PORTABLE_NAME, ServiceID, parse_service_uri
+from caserver.pki.spiffe import PORTABLE_NAME, ServiceID, is_chosen, parse_service_uri
 from caserver.text.fields import ROOT_ID_SHOWN, Secret
 from caserver.text.pem import certificates
 from caserver.text.quoting import last_argument
@@ -71,6 +71,12 @@ class TrustBundle(Struct, frozen=True):
     trust_domain: str = field(name="TrustDomain")
     roots: tuple[Root, ...] = field(name="Roots")
     distrusted: tuple[str, ...] = ()  # IDs; not part of the answer with the roots
+    cluster_id: str = ""  # for the names of generated roots; by default, the trust domain begins with it
+
+    @property
+    def unless_namesake(self) -> str:
+        """The end of a finding that takes a leaf of this trust domain for a leaf of this CA."""
+        return ", unless it is from another CA with the same trust domain" if is_chosen(self.trust_domain) else ""
 
     def accepting(
         self, start: Iterable[x509.Certificate], chain: Sequence[x509.Certificate], at: datetime
@@ -234,7 +240,7 @@ def _check_chain(
     if own is None:
         issuer = leaf.issuer.rfc4514_string()
         problem = f"this CA no longer knows the issuer {issuer}: its root was removed, or the chain is incomplete"
-        return Check("chain", problem, renewal, now)
+        return Check("chain", problem + bundle.unless_namesake, renewal, now)
     for root in bundle.roots:  # a withdrawal also removes the roots that have cross-signed the distrusted one
         if root.id in bundle.distrusted and own in (root, *bundle.accepting([load_certificate(root.pem)], known, now)):
             return Check("chain", f"services reject the leaf after the withdrawal of the distrusted {root}", renewal)

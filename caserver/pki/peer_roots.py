@@ -5,7 +5,6 @@ A server shows them in two ways: it may name them when it asks for a client cert
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
@@ -13,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.errors import InvalidConfig
-from caserver.pki.certificates import load_certificate, uri_sans
+from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.diagnosis import Check, Root, TrustBundle
 from caserver.text.pem import certificates
@@ -83,8 +82,8 @@ def _by_names(
     names = {root: load_certificate(root.pem).subject.public_bytes() for root in bundle.roots}
     below = [load_certificate(pem) for root in bundle.roots for pem in root.intermediates or ()]
     known = b"".join([*names.values(), *(each.subject.public_bytes() for each in below)])
-    generated = rf"pri-\w+\.\w+\.ca\.{re.escape(bundle.trust_domain[:8])}\.consul".encode()
-    removed = [each.decode() for each in re.findall(generated, request) if each not in known]
+    generated = generated_names(request, bundle.cluster_id or bundle.trust_domain)
+    removed = [each for each in generated if each.encode() not in known]
     found = {"removed": _removed(", ".join(removed))} if removed else {}
     chain = active.chain(now)
     if names[active] in request:
@@ -108,7 +107,7 @@ def _by_handshakes(
     known = [each for root in bundle.roots for each in root.chain(now)]
     is_ours = any(uri.startswith(f"spiffe://{bundle.trust_domain}/") for uri in uri_sans(own[0]))
     if is_ours and not bundle.accepting(own[:1], [*own[1:], *known], now):
-        return {"removed": _removed("that of your certificate")}
+        return {"removed": _removed(f"that of your certificate{bundle.unless_namesake}")}
     return {}
 
 

@@ -1,7 +1,9 @@
 """Cluster IDs, trust domains and SPIFFE IDs of services.
 
-A trust domain is ``<cluster ID>.consul``. A service is ``spiffe://<trust domain>/ns/default/dc/<dc>/svc/<service>``, with the
-service percent-encoded as Go's ``url.URL`` writes a path: Consul's agents put that into their CSRs. URIs are decoded only here;
+A trust domain is ``<cluster ID>.consul``, or a name that an operator chose. Only the cluster ID tells two CAs apart.
+
+A service is ``spiffe://<trust domain>/ns/default/dc/<dc>/svc/<service>``, with the service percent-encoded as Go's
+``url.URL`` writes a path: Consul's agents put that into their CSRs. URIs are decoded only here;
 all other code compares decoded names.
 """
 
@@ -25,6 +27,8 @@ _SERVICE_PATH = re.compile(r"/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
 _UNRESERVED = re.compile(r"[A-Za-z0-9._~-]*")
 _BAD_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]{1,255}")
+_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_HOST = re.compile(rf"(?=.{{1,253}}$)(?:{_LABEL}\.)*{_LABEL}")
 _PATH_SAFE = "$&+,:;=@~"  # not encoded by Go's url.URL, like letters, digits and "-._"
 
 
@@ -39,6 +43,23 @@ def normalise_cluster_id(text: str) -> str:
     if _CLUSTER_ID.fullmatch(lowered) is None:
         raise ValueError("cluster_id was supplied but was not a valid UUID")
     return lowered
+
+
+def is_chosen(trust_domain: str) -> bool:
+    """Return whether a trust domain lacks a cluster ID, so that unrelated CAs may have it, too."""
+    return re.fullmatch(rf"{_CLUSTER_ID.pattern}\.consul", trust_domain) is None
+
+
+def choice_problem(trust_domain: str) -> str | None:
+    """Return why a new CA cannot have this trust domain.
+
+    SPIFFE-ID 2.1 allows more. But Go rejects a URI with an empty label, and Java finds only an RFC 2396 host name in one.
+    """
+    if _HOST.fullmatch(trust_domain) is None:
+        return "is not a DNS name of lower-case letters, digits and hyphens"
+    if trust_domain.rpartition(".")[2][0].isdigit():
+        return "has a last label that begins with a digit, like an IP address"
+    return None if is_chosen(trust_domain) else "has the form that only ClusterID gives"
 
 
 class ServiceID(Struct, frozen=True):

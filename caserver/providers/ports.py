@@ -118,11 +118,11 @@ class Leftovers(Struct, frozen=True):
 class Cleanup(Protocol):
     """Removes what ``Provider.prepare`` created at an external server."""
 
-    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers:
+    def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers:
         """Describe what ``remove`` would delete, without I/O."""
 
     async def remove(
-        self, configuration: CAConfiguration, *, trust_domain: str, epoch: int, keep: Backend | None
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
     ) -> None:
         """Delete the objects of ``epoch``, except those of ``keep``, the backend of the active root."""
 
@@ -133,9 +133,18 @@ class ProviderFactory(ConfigFormat, Protocol):
     cleanup: Cleanup | None = None  # None: it creates nothing outside the replicated state
 
     def build(
-        self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
+        self,
+        configuration: CAConfiguration,
+        *,
+        trust_domain: str,
+        cluster_id: str,
+        root: CARoot | None,
+        signing_key: Secret | None,
     ) -> Provider:
-        """Build a provider without I/O: for a new configuration, or for ``root`` and its open key."""
+        """Build a provider without I/O: for a new configuration, or for ``root`` and its open key.
+
+        Name objects by ``cluster_id``: other clusters may have the same trust domain.
+        """
 
 
 Providers = Mapping[str, ProviderFactory]  # by the name that ``Provider`` has in a configuration

@@ -1,4 +1,4 @@
-"""The keys of Config that all providers share: lifetimes, key types, limits and the cluster ID.
+"""The keys of Config that all providers share: lifetimes, key types, limits, names and the cluster ID.
 
 All values are decoded first, then checked in the order of Consul's ``Validate``, then by our additional rules.
 """
@@ -12,7 +12,7 @@ from dataclasses import replace
 from msgspec import UNSET, UnsetType, structs
 
 from caserver.pki.dns_names import COMMON_NAME_MAX, DOMAINS_MAX, common_name, domain_of
-from caserver.pki.spiffe import normalise_cluster_id
+from caserver.pki.spiffe import choice_problem, normalise_cluster_id
 from caserver.state.model import HOUR, Effective
 from caserver.text.fields import Fault, Fields, fold, format_go_duration
 
@@ -29,6 +29,7 @@ SHARED_KEYS = (
     "LeafDNSNames",
     "LeafCommonName",
     "ClusterID",
+    "TrustDomain",
     "SkipValidate",
 )
 
@@ -74,6 +75,7 @@ class ConfigReader:
         templates, subject = fields.texts("LeafDNSNames"), fields.text("LeafCommonName") or ""
         own(fields)
         fields.text("ClusterID")
+        fields.text("TrustDomain")
         self._undecoded = tuple(fields.faults[already:])
         self._faulty = frozenset(fold(fault.field.rsplit(".", 1)[-1]) for fault in self._undecoded)
         domains = self._domains(templates)
@@ -106,6 +108,24 @@ class ConfigReader:
             return None
         if expected is not None and chosen != expected:
             self.fault("ClusterID", f"is {chosen}, the cluster is {expected}", "it is fixed at bootstrap: leave it out")
+        return chosen
+
+    def trust_domain(self, former: str | None, *, is_fixed: bool) -> str | None:
+        """Return the TrustDomain in Config, otherwise the ``former`` one. It is fixed once the CA is initialized."""
+        chosen = (self.fields.text("TrustDomain") if self.decoded("TrustDomain") else None) or former
+        if chosen is None:
+            return None
+        shown = quoted(chosen[:_SHOWN_MAX])
+        if is_fixed:
+            if chosen != former:
+                remedy = "leave it out: only a new CA can choose one, with `caserver init -trust-domain`"
+                self.fault("TrustDomain", f"is {shown}, but this CA has {former or 'a generated one'}", remedy)
+        elif problem := choice_problem(chosen):
+            self.fault("TrustDomain", f"{shown} {problem}", "use a name such as example.org")
+        elif self.fields.raw("ClusterID"):
+            self.fault(
+                "ClusterID", "is set beside TrustDomain", "leave it out: a generated ID tells CAs with one name apart"
+            )
         return chosen
 
     def faults(self) -> list[Fault]:

@@ -70,6 +70,7 @@ class CAConfiguration(msgspec.Struct, frozen=True):
     cluster_id: str | None = None  # lower-case UUID, where Config carries one
     settings: ProviderSettings = msgspec.field(default_factory=ProviderSettings)
     needs_uri: bool = False  # root_cert is new, and must name the trust domain; not stored
+    trust_domain: str | None = None  # if it was chosen; then every configuration of the CA has it in ``given``
 
     __repr__ = object.__repr__  # hides the secrets
 
@@ -136,7 +137,7 @@ def parse_update(
     ``stored`` is the configuration in force. Secrets that are absent or redacted stay as they are; so do the settings that
     decide the root, if the same provider is kept. Other absent settings return to their defaults; with ``patch`` they stay.
     With ``in_force`` false, ``stored`` only provides secrets that are redacted. A ClusterID in Config must equal
-    ``cluster_id``.
+    ``cluster_id``. TrustDomain always stays.
     """
     read = _decode_body(body, [key for name in formats for key in known_keys(formats, name)])
     if stored is not None and in_force:
@@ -172,6 +173,10 @@ def _read_config(reading: Reading, formats: Formats, cluster_id: str | None) -> 
     found = form.read(reading)
     reader.check(found.effective)
     found = msgspec.structs.replace(found, cluster_id=reader.cluster_id(cluster_id))
+    former = reading.stored.trust_domain if reading.stored else None
+    if chosen := reader.trust_domain(former, is_fixed=reading.in_force):
+        given = {**found.given, reader.fields.spelling("TrustDomain") or "TrustDomain": chosen}
+        found = msgspec.structs.replace(found, trust_domain=chosen, given=given)
     reader.fields.finish(also_known=known_keys(formats, reading.provider))
     return found, in_spelling_of(reading.config, reader.faults(), form)
 
@@ -296,6 +301,7 @@ def open_stored(stored: StoredConfiguration, keyring: Keyring, formats: Formats)
         root_cert=stored.root_cert,
         force_without_cross_signing=stored.force_without_cross_signing,
         cluster_id=None if cluster_id is None else normalise_cluster_id(cluster_id),
+        trust_domain=Fields(given).text("TrustDomain") or None,
         settings=formats[stored.provider].opened(given, json.loads(secrets.get(_secrets_name(stored.provider), "{}"))),
     )
 
@@ -304,6 +310,7 @@ def same_meaning(one: CAConfiguration, other: CAConfiguration) -> bool:
     """Return whether two configurations differ at most in spelling, such as ``72h`` and ``72h0m0s``."""
     return (
         one.provider == other.provider
+        and one.trust_domain == other.trust_domain
         and one.effective == other.effective
         and one.force_without_cross_signing == other.force_without_cross_signing
         and same_pem(one.root_cert, other.root_cert)

@@ -32,8 +32,9 @@ def require_level_for(
     settings = configuration.settings
     name = ", ".join(settings.values) if configuration.provider == DEFAULT_PROVIDER else configuration.provider
     require_level(state, leadership, settings.level, name)
-    if fold("LeafCommonName") in map(fold, configuration.given):  # older servers refuse even an empty one
-        require_level(state, leadership, GRANTS_LEVEL, "LeafCommonName")
+    for key in ("LeafCommonName", "TrustDomain"):
+        if fold(key) in map(fold, configuration.given):  # older servers refuse even an empty one
+            require_level(state, leadership, GRANTS_LEVEL, key)
     if chain or len(blocks(configuration.root_cert or "")) > 1:
         require_level(state, leadership, CHAIN_LEVEL, "a chain of certificates")
 

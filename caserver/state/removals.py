@@ -183,7 +183,7 @@ def _barred(root: CARoot) -> BarredRoot:
 
 
 def predates_removal(snapshot: CAState, state: CAState) -> bool:
-    """Return whether the cluster has distrusted or withdrawn a root of its trust domain that the snapshot has not."""
+    """Return whether the cluster has distrusted or withdrawn a root of the same CA that the snapshot has not."""
     if snapshot.cluster_id != state.cluster_id or state.active_root is None:
         return False
     if not spent_certificates(state) <= spent_certificates(snapshot):  # the root has returned since

@@ -85,11 +85,20 @@ def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
             yield ("host", host.id), _Item(kind, host.id, described, kind)
 
 
+def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
+    if before.trust_domain not in {None, after.trust_domain}:
+        yield f"the trust domain changes from {before.trust_domain} to {after.trust_domain}"
+    elif before.cluster_id not in {None, after.cluster_id}:
+        yield (
+            f"the snapshot is of another CA with the same trust domain {after.trust_domain}: the cluster ID changes from "
+            f"{before.cluster_id} to {after.cluster_id}, and agents of the replaced CA refuse these servers"
+        )
+
+
 def _warnings(
     before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
 ) -> Iterator[str]:
-    if before.cluster_id not in {None, after.cluster_id}:
-        yield f"the trust domain changes from {before.trust_domain} to {after.trust_domain}"
+    yield from _other_ca(before, after)
     if not is_own or before.cluster_id != snapshot.cluster_id or before.index < snapshot.index:
         yield UNKNOWN_PAST
     elif snapshot.level < REMOVALS_LEVEL:

@@ -81,7 +81,7 @@ def short_duration(seconds: float) -> str:
 def _values(configuration: CAConfiguration) -> dict[str, object]:
     """Return all settings by key; equal values mean the same."""
     effective, private_key = configuration.effective, configuration.private_key
-    values: dict[str, object] = {"Provider": configuration.provider}
+    values: dict[str, object] = {"Provider": configuration.provider, "TrustDomain": configuration.trust_domain}
     values |= {key: getattr(effective, name) for key, name in {**_DURATIONS, **_OTHERS}.items()}
     values["LeafDNSNames"] = ", ".join(map(template_of, effective.leaf_domains))
     values["LeafCommonName"] = template_of(effective.subject_domain) if effective.subject_domain else ""

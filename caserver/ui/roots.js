@@ -44,5 +44,5 @@ function issuer(cert, roots) {
 
 const expiry = (time) => h('td', { class: 'n' }, stamp(time), h('small', null, relative(time)));
 
-/** Names of generated roots end with the trust domain, which is the same for all. */
+/** Names of generated roots end with a part of the cluster ID, which is the same for all. */
 const shortName = (subject) => subject.replace(/^(pri-\w+)\..*/, '$1');

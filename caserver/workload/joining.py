@@ -25,6 +25,7 @@ from caserver.client.host_keys import StoredKey, adopt
 from caserver.client.host_proofs import Joined, Proofs
 from caserver.client.join_string import NEW_ONE, JoinString, read_join
 from caserver.client.login import former_host_hint
+from caserver.client.model.roots import are_namesakes
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state
@@ -92,6 +93,7 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
             if found != (expected := wanted.trust_domain or (before.trust_domain if before else found)):
                 remedy = f'check the file; to move this host, set trust_domain = "{found}"'
                 raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
+            _refuse_namesake(join_file, wanted.state_path, roots)
             key, answer = _send(ca, given, join_file, state_dir, roots)
         if pems := ca.authorities.pems if given.fingerprints else ():
             ca.authorities.warn_of_others(settings)
@@ -183,6 +185,20 @@ def _trust_domain(roots: Answer) -> str:
         return str(roots.json()["TrustDomain"])
     except (TypeError, KeyError) as exc:
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc
+
+
+def _refuse_namesake(join_file: Path, state_file: Path, roots: Answer) -> None:
+    """Keep the key and the servers of this host if the agent would refuse the new CA."""
+    ours, found = read_state(state_file).trust, _trust_domain(roots)
+    if (
+        ours
+        and ours.trust_domain == found
+        and are_namesakes(found, ours.origin, roots.headers.get("X-Caserver-Origin", ""))
+    ):
+        remedy = (
+            f"check the file; to move this host, stop the agent, and delete {state_file} and the files of its services"
+        )
+        raise ClientError(f"{join_file} is for another CA with the same trust domain {found}", remedy)
 
 
 def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path, roots: Answer) -> Joined:

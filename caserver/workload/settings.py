@@ -25,7 +25,7 @@ from caserver.workload.access import Access, HostKey, JoinedHost, PlatformLogin
 
 _KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
-_TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+\.consul")
+_TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+")  # SPIFFE-ID 2.1
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 # Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
 _OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")

@@ -54,7 +54,7 @@ class Preparation:
         configuration = self._keys.configuration(change.configuration)
         renewed = state.active_root if change.renew else None
         known = renewed or state.root(change.returns_to)
-        provider = self._keys.provider(configuration, known, trust_domain=state.trust_domain or "")
+        provider = self._keys.provider(configuration, known, state)
         prepared = await provider.prepare(now=self._clock.now(), epoch=change.epoch)
         _require_abilities(configuration.settings, prepared)
         new = NewIssuer(provider, prepared, configuration.settings.signs_here, configuration.effective.leaf_domains)

@@ -187,6 +187,12 @@ class Rotation:
                 root_id=active.id, root_pem=active.pem, warnings=(exc.detail,), chain=given_chain(active)
             )
         require_level_for(state, self._log.leadership, wanted, inspection.chain)
+        if state.chosen_domain and inspection.root_id and state.root(inspection.root_id) is None:
+            shared = (
+                f"no other cluster below this root may have the trust domain {state.chosen_domain}: "
+                "services would accept its leaves as yours"
+            )
+            inspection = replace(inspection, warnings=(*inspection.warnings, shared))
         now, leaves = epoch_seconds(self._clock), self._reissued(state)
         planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves)
         if planned.plan.rotated and cross_signs(active, inspection.root_id, wanted, epoch_seconds(self._clock)):
@@ -205,7 +211,7 @@ class Rotation:
 
     async def _inspect(self, state: CAState, wanted: CAConfiguration, root: CARoot | None = None) -> Inspection:
         """Inspect the given root, or the one that ``wanted`` leads to."""
-        provider = self._keys.provider(wanted, root, trust_domain=state.trust_domain or "")
+        provider = self._keys.provider(wanted, root, state)
         return await self._tasks.at_provider(provider.inspect())
 
     async def _store(self, planned: PlannedChange, request_id: str) -> Plan:

@@ -66,7 +66,7 @@ class SigningRequest:
             raise NotInitialized("the CA is not initialized yet; try again in a moment")
         effective = state.configuration.stored.effective
         key = await self._workers.run(self._entropy.private_key, effective.private_key_type, effective.private_key_bits)
-        name = intermediate_common_name(state.trust_domain, self._entropy.bytes(16))
+        name = intermediate_common_name(state.cluster_id or "", self._entropy.bytes(16))
         csr = await self._workers.run(
             partial(make_intermediate_csr, key, trust_domain=state.trust_domain, common_name=name)
         )

@@ -101,7 +101,7 @@ class Cleanups:
             return
         active = state.active_root
         keep = None if active is None else MappingProxyType(dict(active.backend))
-        remove = partial(provider.remove, trust_domain=state.trust_domain or "", epoch=cleanup.epoch, keep=keep)
+        remove = partial(provider.remove, cluster_id=state.cluster_id or "", epoch=cleanup.epoch, keep=keep)
         try:
             await remove(former)
         except (ProviderRefused, InvalidConfig):
@@ -163,7 +163,7 @@ class Cleanups:
             return None  # attempts fail for the same reason, which is shown
         if (provider := self._keys.cleanup(cleanup.configuration)) is None:
             return None
-        return provider.leftovers(configuration, trust_domain=state.trust_domain or "", epoch=cleanup.epoch)
+        return provider.leftovers(configuration, cluster_id=state.cluster_id or "", epoch=cleanup.epoch)
 
     def _error(self, cleanup: PendingCleanup) -> str:
         backoff = self._backoffs.get(cleanup.id)

@@ -30,6 +30,7 @@ _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts 
 def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     # Imported here because they load cryptography, which is slow.
     from msgspec.json import decode  # noqa: PLC0415
+    from msgspec.structs import replace  # noqa: PLC0415
 
     from caserver.environment import SystemClock  # noqa: PLC0415
     from caserver.pki import diagnosis  # noqa: PLC0415
@@ -39,6 +40,8 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     # Stale, because a CA without a leader or a root is checked, too.
     answer = api.call("Error reading the trust bundle", "GET", "/v1/connect/ca/roots", query={"stale": ""})
     bundle, now = decode(answer.body, type=diagnosis.TrustBundle), server_now(answer.headers) or here
+    if bundle.roots:
+        bundle = replace(bundle, cluster_id=str(answer.json()["Roots"][0].get("ExternalTrustDomain", "")))
     checks = [diagnosis.check_clock(here, now)]
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
     if not bundle.roots or not any(map(parsed.text, _SUBJECTS)):

@@ -72,7 +72,13 @@ class BuiltinFactory(ProviderFactory):
         return _WithoutURI() if Fields(given).flag(WITHOUT_URI) else ProviderSettings()
 
     def build(
-        self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
+        self,
+        configuration: CAConfiguration,
+        *,
+        trust_domain: str,
+        cluster_id: str,
+        root: CARoot | None,
+        signing_key: Secret | None,
     ) -> Provider:
         """Build the provider."""
         known = None
@@ -80,7 +86,13 @@ class BuiltinFactory(ProviderFactory):
             known = Root(issuer_of(root), load_private_key(signing_key, trusted=True))
         clock, entropy, workers = self._clock, self._entropy, self._workers
         return BuiltinProvider(
-            configuration, trust_domain=trust_domain, clock=clock, entropy=entropy, workers=workers, root=known
+            configuration,
+            trust_domain=trust_domain,
+            cluster_id=cluster_id,
+            clock=clock,
+            entropy=entropy,
+            workers=workers,
+            root=known,
         )
 
 
@@ -159,13 +171,13 @@ def initial_root_faults(
     if configuration.root_cert is None:
         return []
     cluster_id, faults = configuration.cluster_id or cluster_id_of_root(configuration.root_cert), []
-    if cluster_id is None and configuration.needs_uri:
-        remedy = f'set ClusterID = "{spare_id}" (or another UUID), and create a root that contains it'
+    if not (cluster_id or configuration.trust_domain) and configuration.needs_uri:
+        remedy = f'set ClusterID = "{spare_id}" (or another UUID) or TrustDomain, and create a root that contains it'
         faults.append(Fault("RootCert", "contains no cluster ID, and ClusterID is not set", remedy))
     faults += operator_root_faults(
         configuration.root_cert,
         key,
-        trust_domain=f"{cluster_id or spare_id}.consul",
+        trust_domain=configuration.trust_domain or f"{cluster_id or spare_id}.consul",
         now=now,
         leaf_ttl=configuration.effective.leaf_ttl if check_validity else None,
         needs_uri=configuration.needs_uri,

@@ -70,13 +70,14 @@ class BuiltinProvider:
         configuration: CAConfiguration,
         *,
         trust_domain: str,
+        cluster_id: str,
         clock: Clock,
         entropy: Entropy,
         workers: Workers,
         root: Root | None = None,
     ) -> None:
         self._configuration = configuration
-        self._trust_domain = trust_domain
+        self._trust_domain, self._cluster_id = trust_domain, cluster_id
         self._clock = clock
         self._entropy = entropy
         self._workers = workers
@@ -198,7 +199,7 @@ class BuiltinProvider:
             make_root,
             key,
             trust_domain=self._trust_domain,
-            common_name=root_common_name(self._trust_domain, self._entropy.bytes(16)),
+            common_name=root_common_name(self._cluster_id, self._entropy.bytes(16)),
             serial=serial_from(self._entropy.bytes(16)),
             not_before=not_before,
             not_after=not_before + timedelta(seconds=self._configuration.effective.root_ttl),

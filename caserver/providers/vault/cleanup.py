@@ -17,13 +17,13 @@ _log = structlog.get_logger(__name__)
 
 
 async def remove(
-    session: VaultSession, vault: VaultConfiguration, *, trust_domain: str, epoch: int, keep: Backend | None
+    session: VaultSession, vault: VaultConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
 ) -> None:
     """Delete the issuers, the key and the role of ``epoch``, and the engine if caserver mounted it and it is empty.
 
     Nothing of ``keep``, the backend of the active root, is deleted.
     """
-    engine, name = intermediate_engine(session, vault), epoch_name(trust_domain, epoch)
+    engine, name = intermediate_engine(session, vault), epoch_name(cluster_id, epoch)
     mount = await engine.mount()
     if mount.presence is Presence.HIDDEN:
         # Only a token with these permissions proves that nothing is left.
@@ -43,7 +43,7 @@ async def remove(
             await engine.delete_key(key_id)
     if name != active.get("role"):
         await engine.delete_role(name)
-    if active or mount.description != engine_description(trust_domain):
+    if active or mount.description != engine_description(cluster_id):
         return
     if not await engine.issuers() and not await engine.keys():
         await engine.unmount()

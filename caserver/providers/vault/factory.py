@@ -59,7 +59,13 @@ class VaultFactory(ProviderFactory):
         return config_keys.opened(given, secrets)
 
     def build(
-        self, configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
+        self,
+        configuration: CAConfiguration,
+        *,
+        trust_domain: str,
+        cluster_id: str,
+        root: CARoot | None,
+        signing_key: Secret | None,
     ) -> Provider:
         """Build the provider."""
         from caserver.providers.vault.provider import VaultProvider  # noqa: PLC0415 - see above
@@ -68,6 +74,7 @@ class VaultFactory(ProviderFactory):
             configuration,
             _settings(configuration),
             trust_domain=trust_domain,
+            cluster_id=cluster_id,
             sessions=self._sessions,
             clock=self._clock,
             entropy=self._entropy,
@@ -75,18 +82,18 @@ class VaultFactory(ProviderFactory):
             root=root,
         )
 
-    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers:
+    def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers:
         """Describe what ``remove`` would delete."""
-        return naming.leftovers(self._local, _settings(configuration), trust_domain=trust_domain, epoch=epoch)
+        return naming.leftovers(self._local, _settings(configuration), cluster_id=cluster_id, epoch=epoch)
 
     async def remove(
-        self, configuration: CAConfiguration, *, trust_domain: str, epoch: int, keep: Backend | None
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
     ) -> None:
         """Delete the intermediate of ``epoch``."""
         from caserver.providers.vault.cleanup import remove  # noqa: PLC0415 - see above
 
         vault = _settings(configuration)
-        await remove(self._sessions.get(vault), vault, trust_domain=trust_domain, epoch=epoch, keep=keep)
+        await remove(self._sessions.get(vault), vault, cluster_id=cluster_id, epoch=epoch, keep=keep)
 
 
 def _settings(configuration: CAConfiguration) -> VaultConfiguration:

@@ -85,6 +85,7 @@ class VaultProvider:
         vault: VaultConfiguration,
         *,
         trust_domain: str,
+        cluster_id: str,
         sessions: Sessions,
         clock: Clock,
         entropy: Entropy,
@@ -92,7 +93,7 @@ class VaultProvider:
         root: CARoot | None,
     ) -> None:
         self._configuration = configuration
-        self._trust_domain = trust_domain
+        self._trust_domain, self._cluster_id = trust_domain, cluster_id
         self._sessions = sessions
         self._clock, self._entropy, self._workers = clock, entropy, workers
         self._vault = vault
@@ -110,7 +111,7 @@ class VaultProvider:
         is_new = self._issuers is None  # only a new cluster asks who else has used the paths
         keys = await self._intermediate_engine.keys() if is_new and survey.intermediate.is_pki else {}
         roots = await self._root_engine.issuers() if is_new and chain else ()
-        prefix = naming.cluster_prefix(self._trust_domain)
+        prefix = naming.cluster_prefix(self._cluster_id)
         return Inspection(
             root_id=None if pem is None else RootID(describe(pem).id),
             root_pem=pem,
@@ -135,7 +136,7 @@ class VaultProvider:
         if root is None:
             raise ProviderRefused(f"the root was deleted from {_shown(self._root_engine)}")
         pem, issuer = await self._find_or_create_intermediate(survey, root_pem, root, now=now, epoch=epoch)
-        role = naming.epoch_name(self._trust_domain, epoch)
+        role = naming.epoch_name(self._cluster_id, epoch)
         await self._write_role(role, pem, self._configuration.effective.leaf_domains, now)
         is_new = self._issuers is None
         self._issuers = _Issuers(chain, pem, root.id, issuer.id, issuer.key_id, role)
@@ -282,7 +283,7 @@ class VaultProvider:
     def _permissions(self, survey: _Survey, *, generate: bool) -> list[permissions.Permission]:
         lease, root, intermediate = self._session.lease, self._root_engine, self._intermediate_engine
         mount = survey.intermediate
-        is_own = mount.presence is Presence.FREE or mount.description == naming.engine_description(self._trust_domain)
+        is_own = mount.presence is Presence.FREE or mount.description == naming.engine_description(self._cluster_id)
         return [
             *permissions.for_token(self._session.endpoint.namespace, renewable=lease is not None and lease.renewable),
             *permissions.for_root(
@@ -294,7 +295,7 @@ class VaultProvider:
             *permissions.for_intermediate(
                 intermediate.namespace,
                 intermediate.path,
-                naming.epoch_name(self._trust_domain, 0),  # the policy is the same for all epochs
+                naming.epoch_name(self._cluster_id, 0),  # the policy is the same for all epochs
                 mount=is_own and mount.managed,
             ),
         ]
@@ -313,9 +314,9 @@ class VaultProvider:
     async def _create_root(self, survey: _Survey, epoch: int) -> str:
         engine, effective = self._root_engine, self._configuration.effective
         if survey.root.presence is Presence.FREE:
-            await engine.create(naming.root_engine_description(self._trust_domain))
+            await engine.create(naming.root_engine_description(self._cluster_id))
         await engine.generate_root(
-            name=naming.epoch_name(self._trust_domain, epoch),
+            name=naming.epoch_name(self._cluster_id, epoch),
             common_name=self._new_common_name(engine),
             uri=signing_uri(self._trust_domain),
             key_type=effective.private_key_type,
@@ -331,9 +332,9 @@ class VaultProvider:
         self, survey: _Survey, root_pem: str, root: Issuer, *, now: datetime, epoch: int
     ) -> tuple[str, Issuer]:
         """Return the certificate and the issuer of the intermediate for ``epoch``."""
-        engine, name = self._intermediate_engine, naming.epoch_name(self._trust_domain, epoch)
+        engine, name = self._intermediate_engine, naming.epoch_name(self._cluster_id, epoch)
         if survey.intermediate.presence is Presence.FREE:
-            await engine.create(naming.engine_description(self._trust_domain))
+            await engine.create(naming.engine_description(self._cluster_id))
         key_id = (await engine.keys()).get(name)
         found = None if key_id is None else await self._find_intermediate(key_id, root_pem, now)
         if found is not None:
@@ -358,7 +359,7 @@ class VaultProvider:
         effective = self._configuration.effective
         return await self._intermediate_engine.make_intermediate_csr(
             key_id=key_id,
-            name=naming.epoch_name(self._trust_domain, epoch),
+            name=naming.epoch_name(self._cluster_id, epoch),
             common_name=self._new_common_name(self._intermediate_engine),
             uri=signing_uri(self._trust_domain),
             key_type=effective.private_key_type,
@@ -378,7 +379,7 @@ class VaultProvider:
     def _new_common_name(self, engine: PKIEngine) -> str:
         """Return a name that no other CA has. Go and OpenSSL count path lengths differently if two names are equal."""
         raw = hashlib.sha256(f"{engine.full_path} {self._clock.now()}".encode()).digest()
-        return root_common_name(self._trust_domain, raw, provider="vault")
+        return root_common_name(self._cluster_id, raw, provider="vault")
 
     def _backend(self, issuers: _Issuers) -> Backend:
         """Return what the replicated state stores; ``_issuers_of`` reads it."""

@@ -16,7 +16,7 @@ from caserver.config.agent_config import AgentConfig
 from tests.testkit.processes.cluster import agent_command, free_ports, keygen, wait_for
 
 PORTS = ("http", "https", "server", "forward")
-NEW_CA = ("-domain=Mesh.Internal.",)
+NEW_CA = ("-domain=Mesh.Internal.", "-trust-domain=example.org")
 
 
 def loaded(folder):
@@ -49,6 +49,7 @@ def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
         capsys.readouterr()
         leaf = x509.load_pem_x509_certificate((tmp_path / "web.crt").read_bytes())
         assert leaf.subject.rfc4514_string() == ("CN=web.mesh.internal" if options else "")
+        assert (b"spiffe://example.org/ns/default/dc/dc1/svc/web" in leaf.tbs_certificate_bytes) == bool(options)
         assert main(["connect", "ca", "leaf", "web"], environ | {"CONSUL_HTTP_TOKEN_FILE": ""}) == 1
 
     assert "403" in capsys.readouterr().err
@@ -122,6 +123,7 @@ def test_the_empty_working_directory_can_be_used(tmp_path, monkeypatch):
         ("a=192.0.2.1 b=::ffff:192.0.2.1", ["the address is repeated"]),
         ("-domain={service}.mesh a=0.0.0.0", ['-domain: "{service}.mesh" is not a DNS name', "every address"]),
         (f"-domain={'x' * 63} a=192.0.2.1", ["-domain: a common name has at most 64"]),
+        ("-trust-domain=spiffe://example.org a=192.0.2.1", ['-trust-domain: "spiffe://example.org" is not a DNS']),
         ("-domain= a=192.0.2.1", ["-domain: no value"]),
         ("192.0.2.1", ["no address"]),
         ("a=0.0.0.0 b=::", ["means every address"] * 2),

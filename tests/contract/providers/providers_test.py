@@ -25,7 +25,7 @@ from tests.testkit.judges.paths import verify_chain
 from tests.testkit.programs import openssl
 from tests.testkit.programs.vault import VaultLab, listed, now, order
 from tests.testkit.programs.vault_programs import both_programs
-from tests.testkit.rigs.nodes import TRUST_DOMAIN
+from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
 pytestmark = both_programs
 
@@ -55,7 +55,9 @@ class Subject:
         if self.kind == "vault":
             return self._vault.provider(configuration, root)
         key = None if prepared is None or prepared.signing_key is None else Secret(prepared.signing_key.reveal())
-        return self._builtin.build(configuration, trust_domain=TRUST_DOMAIN, root=root, signing_key=key)
+        return self._builtin.build(
+            configuration, trust_domain=TRUST_DOMAIN, cluster_id=CLUSTER_ID, root=root, signing_key=key
+        )
 
     async def clean_up(self, configuration: CAConfiguration, *epochs: int, keep: Backend) -> None:
         if self.kind == "vault":

@@ -55,6 +55,7 @@ class FakeVault:
     clock: Clock
     roots: dict[str, list[Pair]] = field(default_factory=dict)  # the last one is the default
     signers: dict[str, dict[int, Pair]] = field(default_factory=dict)  # path -> epoch -> issuer
+    cleaned_for: set[str] = field(default_factory=set)  # cluster IDs; the real one finds its keys by them
     revoked: set[str] = field(default_factory=set)  # tokens that can no longer clean up
     operator_mounts: set[str] = field(default_factory=set)  # intermediate paths that an operator mounted
     down: CaserverError | None = None
@@ -73,17 +74,18 @@ class FakeVault:
         """Return a factory that reads configurations like the real one."""
         return FakeFactory(FORMATS["vault"], self.build, self)
 
-    def build(self, configuration, *, trust_domain, root, signing_key) -> Provider:
+    def build(self, configuration, *, trust_domain, cluster_id, root, signing_key) -> Provider:
         return FakeVaultProvider(self, configuration, trust_domain, root)
 
-    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers:
-        return naming.leftovers(VaultLocal(), configuration.settings, trust_domain=trust_domain, epoch=epoch)
+    def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers:
+        return naming.leftovers(VaultLocal(), configuration.settings, cluster_id=cluster_id, epoch=epoch)
 
     async def remove(
-        self, configuration: CAConfiguration, *, trust_domain: str, epoch: int, keep: Backend | None
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
     ) -> None:
         path, token = configuration.settings.intermediate_pki_path, configuration.settings.token
         await self.reached("clean up")
+        self.cleaned_for.add(cluster_id)
         if token is not None and token.reveal() in self.revoked:
             raise ProviderRefused("permission denied")
         epochs = self.signers.get(path)

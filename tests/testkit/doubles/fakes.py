@@ -529,18 +529,18 @@ class FakeCleanup:
         self._inner = inner
         self._control = control
 
-    def leftovers(self, configuration: CAConfiguration, *, trust_domain: str, epoch: int) -> Leftovers | None:
+    def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers | None:
         if self._inner is None:
             return None
-        return self._inner.leftovers(configuration, trust_domain=trust_domain, epoch=epoch)
+        return self._inner.leftovers(configuration, cluster_id=cluster_id, epoch=epoch)
 
     async def remove(
-        self, configuration: CAConfiguration, *, trust_domain: str, epoch: int, keep: Backend | None
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
     ) -> None:
         self._control.note("cleanup")
         self._control.cleaned_up.append(epoch)
         if self._inner is not None:
-            await self._inner.remove(configuration, trust_domain=trust_domain, epoch=epoch, keep=keep)
+            await self._inner.remove(configuration, cluster_id=cluster_id, epoch=epoch, keep=keep)
 
 
 class FakeFactory:
@@ -555,9 +555,16 @@ def controlled(factory: ProviderFactory, control: ProviderControl) -> ProviderFa
     """Return ``factory`` with providers and a cleanup that obey ``control``."""
 
     def build(
-        configuration: CAConfiguration, *, trust_domain: str, root: CARoot | None, signing_key: Secret | None
+        configuration: CAConfiguration,
+        *,
+        trust_domain: str,
+        cluster_id: str,
+        root: CARoot | None,
+        signing_key: Secret | None,
     ) -> Provider:
-        inner = factory.build(configuration, trust_domain=trust_domain, root=root, signing_key=signing_key)
+        inner = factory.build(
+            configuration, trust_domain=trust_domain, cluster_id=cluster_id, root=root, signing_key=signing_key
+        )
         return FakeProvider(inner, control)
 
     return FakeFactory(factory, build, FakeCleanup(factory.cleanup, control))

@@ -68,7 +68,7 @@ class KeyDevice(ProviderFactory):
     def opened(self, given, secrets):
         return self._settings(Fields(given).text("Slot"), Secret(secrets["PIN"]) if secrets else None)
 
-    def build(self, configuration, *, trust_domain, root, signing_key):
+    def build(self, configuration, *, trust_domain, cluster_id, root, signing_key):
         return DeviceProvider(self, configuration, trust_domain, root, signing_key)
 
     def certificate(self, key, name, trust_domain, seconds):

@@ -24,7 +24,7 @@ from caserver.state.model import CARoot, Effective, Index, RootID
 from caserver.text.fields import Secret
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs.openbao import Server, unique
-from tests.testkit.rigs.nodes import TRUST_DOMAIN
+from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
 THREADS = 4
 DAY = timedelta(days=1)
@@ -71,14 +71,16 @@ class VaultLab:
 
     def provider(self, configuration: CAConfiguration, root: CARoot | None = None) -> Provider:
         """Return a provider as a leader builds it: for a new configuration, or for ``root``."""
-        return self.factory().build(configuration, trust_domain=TRUST_DOMAIN, root=root, signing_key=None)
+        return self.factory().build(
+            configuration, trust_domain=TRUST_DOMAIN, cluster_id=CLUSTER_ID, root=root, signing_key=None
+        )
 
     async def clean_up(self, configuration: CAConfiguration, *epochs: int, keep: Backend | None = None) -> None:
         """Remove the leftovers of the epochs."""
         cleanup = self.factory().cleanup
         assert cleanup is not None
         for epoch in epochs:
-            await cleanup.remove(configuration, trust_domain=TRUST_DOMAIN, epoch=epoch, keep=keep)
+            await cleanup.remove(configuration, cluster_id=CLUSTER_ID, epoch=epoch, keep=keep)
 
     def close(self) -> None:
         self.workers.close()

@@ -197,6 +197,11 @@ def test_files_of_vault_need_the_settings_of_the_server():
     assert takeover.configuration("vault", {**VAULT, "leaf_cert_ttl": "5h"}).effective.leaf_ttl == 9 * HOUR
 
 
+def test_a_chosen_trust_domain_is_refused():
+    with pytest.raises(InvalidArchive, match="keeps its trust domain"):
+        taken().configuration(None, {"trust_domain": "example.org"})
+
+
 def test_records_of_later_versions_are_understood_or_skipped():
     peer = {"Datacenter": "west", "PeerName": "other", "Service": {"ID": "consul"}}
     templated = [

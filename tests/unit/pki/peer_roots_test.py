@@ -20,12 +20,12 @@ LINKS = (
 NEW, OLD = mesh.leaf(ACTIVE, "ec-521") + "".join(LINKS), mesh.leaf(FIRST, "ec-256")
 
 
-def checks(*trusted, own="", former=(FIRST, SECOND), verifies=True):
+def checks(*trusted, own="", former=(FIRST, SECOND), verifies=True, domain=mesh.TRUST_DOMAIN, cluster_id=""):
     """Check a server that names its roots only if we have no certificate."""
     roots = [load_certificate(each) for each in trusted]
     listed = (*(Root("former", each, None, "", active=False) for each in former), Root("a", ACTIVE, LINKS, "", True))
     return check_peer_roots(
-        TrustBundle(mesh.TRUST_DOMAIN, listed),
+        TrustBundle(domain, listed, cluster_id=cluster_id),
         NOW,
         request=b"\r" + b"".join(each.subject.public_bytes() for each in roots if not own),
         served_pem=NEW,
@@ -52,6 +52,13 @@ def test_the_root_of_another_cluster_is_no_problem():
     (found,) = checks(ACTIVE, mesh.root("ec-256", name="pri-00000001.consul.ca.99999999.consul"))
 
     assert not found.remedy
+
+
+@pytest.mark.parametrize(("cluster_id", "is_ours"), [("11111111-2222", True), ("99999999-2222", False)])
+def test_with_a_chosen_trust_domain_the_cluster_id_tells_whose_root_it_is(cluster_id, is_ours):
+    found = checks(FIRST, ACTIVE, former=[SECOND], domain="example.org", cluster_id=cluster_id)
+
+    assert ("withdrawn" in found[-1].result) == is_ours
 
 
 def test_without_evidence_nothing_counts_as_checked():

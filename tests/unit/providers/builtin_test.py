@@ -19,7 +19,7 @@ from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs.vault import listed
-from tests.testkit.rigs.nodes import TRUST_DOMAIN, operator_root
+from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN, operator_root
 
 T = TypeVar("T")
 CLOCK = ManualClock()
@@ -37,7 +37,13 @@ class CountingWorkers(InlineWorkers):
 
 def provider(config: Mapping[str, object] | None = None, *, workers: InlineWorkers | None = None) -> Provider:
     factory = BuiltinFactory(CLOCK, SeededEntropy(), workers or InlineWorkers()).build
-    return factory(parse_initial("consul", config or {}), trust_domain=TRUST_DOMAIN, root=None, signing_key=None)
+    return factory(
+        parse_initial("consul", config or {}),
+        trust_domain=TRUST_DOMAIN,
+        cluster_id=CLUSTER_ID,
+        root=None,
+        signing_key=None,
+    )
 
 
 def order(serial: int = 5, public_key: bytes | None = None) -> SigningOrder:
@@ -77,7 +83,9 @@ async def test_two_providers_generate_two_roots() -> None:
     factory = BuiltinFactory(CLOCK, entropy, InlineWorkers()).build
     roots = set()
     for _ in range(2):
-        each = factory(parse_initial("consul", {}), trust_domain=TRUST_DOMAIN, root=None, signing_key=None)
+        each = factory(
+            parse_initial("consul", {}), trust_domain=TRUST_DOMAIN, cluster_id=CLUSTER_ID, root=None, signing_key=None
+        )
         roots.add((await each.prepare(now=NOW, epoch=1)).root_pem)
     assert len(roots) == 2
 
@@ -181,6 +189,7 @@ async def test_a_later_leader_signs_with_the_same_root() -> None:
         parse_initial("consul", {}),
         trust_domain=TRUST_DOMAIN,
         root=listed(prepared, provider="consul"),
+        cluster_id=CLUSTER_ID,
         signing_key=Secret(prepared.signing_key.reveal()),
     )
     (signed,) = await later.sign_leaves([order()])

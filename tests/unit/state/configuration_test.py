@@ -438,7 +438,7 @@ class TestConfigFaults:
             (
                 "Config.Leaf: unknown key; known keys are AllowRootCertWithoutURI, AutoRotate, CSRMaxConcurrent, CSRMaxPerSecond, ClusterID, IntermediateCertTTL, "
                 "LeafCertTTL, LeafCommonName, LeafDNSNames, PrivateKey, PrivateKeyBits, PrivateKeyType, RootCert, RootCertTTL, RotationPeriod, "
-                "SkipValidate"
+                "SkipValidate, TrustDomain"
             ),
         ]
 

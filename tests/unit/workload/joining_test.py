@@ -8,6 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client import ClientError, ClientSettings, Secret
+from caserver.client.leaf import Identities
+from caserver.client.model.trust import Trust
+from caserver.client.state_file import write_state
 from caserver.workload import joining
 from caserver.workload.access import Access
 from caserver.workload.files import opened
@@ -28,6 +31,18 @@ def test_hosts_begin_to_join_at_different_servers(tmp_path, first):
             joining.join(tmp_path / "join", tmp_path, wanted)
 
     assert fakes[first].asked
+
+
+def test_a_host_does_not_join_another_ca_with_its_chosen_trust_domain(tmp_path):
+    fake = FakeCA(trust_domain="example.org", origin="theirs")
+    (tmp_path / "join").write_text(replace(JOIN, fingerprints=()).reveal())
+    write_state(tmp_path / "state", Identities(trust=Trust("example.org", origin="ours")))
+    with serving(fake) as address:
+        wanted = Settings(Access((address,), ClientSettings()), None, None, "INFO", False, (), "example.org")
+        with pytest.raises(ClientError, match="another CA with the same trust domain"):
+            joining.join(tmp_path / "join", tmp_path, replace(wanted, state_file=tmp_path / "state"))
+
+    assert {each.name for each in tmp_path.iterdir()} == {"join", "state"}
 
 
 def joined(directory, **members):

@@ -24,7 +24,7 @@ from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab, listed, now, order, with_vault
 from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.in_process import SteppedClock
-from tests.testkit.rigs.nodes import TRUST_DOMAIN
+from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
 pytestmark = both_programs
 
@@ -52,7 +52,9 @@ class Leader:
 
     def provider(self, login: VaultAuthMethod, **changes: object) -> Provider:
         configuration = with_vault(self._configuration, token=None, auth_method=login, **changes)
-        return self._factory.build(configuration, trust_domain=TRUST_DOMAIN, root=self._root, signing_key=None)
+        return self._factory.build(
+            configuration, trust_domain=TRUST_DOMAIN, cluster_id=CLUSTER_ID, root=self._root, signing_key=None
+        )
 
 
 @dataclass(frozen=True)

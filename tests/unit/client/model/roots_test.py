@@ -13,7 +13,7 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.roots import REMOVED_MAX, STEP, Barred, KnownCA, Listed, Removed, ca_of, followed
 from caserver.client.model.stored import from_trust, to_trust
 from caserver.client.trust import fingerprint
-from tests.testkit.builders.mesh import NOW, root
+from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, root
 
 PEMS = {name: root("ec-256", name=name, start=NOW + timedelta(days=day)) for day, name in enumerate("ABCD")}
 LATE = 2.0**40  # a time after the creation of all roots
@@ -81,13 +81,15 @@ TAKEN = {
         [replace(shown("C", 9, withdrawn="B"), time=1.0), restored("D", withdrawn="A")],
         "D",
     ),
-    "new cluster with the same root": ([shown("A", origin="1"), shown("A", origin="2")], "A"),
+    "new cluster with the same root": ([shown("A", domain=TRUST_DOMAIN, origin=each) for each in "12"], "A"),
+    "backup on a dev server, and back": ([shown("A", origin=each) for each in ("1", DEV, "1")], "A"),
     "restarted dev server": ([shown("A", origin=DEV), shown("B", domain="new", origin=DEV)], "B"),
 }
 REFUSED = {
     "backup from before a second withdrawal": ([*RETURN, AGAIN, returned(restored("A"))], "has removed"),
     "the same after a missed return": ([*RETURN[:2], AGAIN, returned(restored("A"))], "has removed"),
     "other trust domain": ([shown("A"), shown("A", domain="new")], 'trust_domain = "new"'),
+    "same chosen name and root": ([shown("A", origin="1"), shown("A", origin="2")], "another CA"),
     "same ID": ([shown("A", origin="1"), shown("BC", 90, origin="2")], "another CA"),
     "same ID without an origin": ([shown("A"), shown("B")], "another CA"),
     "same ID and the configured root, which is withdrawn": (
