@@ -2,6 +2,7 @@
 
 import itertools
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
@@ -10,8 +11,11 @@ import pytest
 
 from caserver.environment import release
 from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.pki.host_proof import make_proof
 from caserver.raft.engine import SNAPSHOT_EVERY
+from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.judges.invariants import verifies
+from tests.testkit.keys import private_key
 from tests.testkit.processes.changing import LONG_TIMEOUTS, check_load, replace_all, steady_load
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
@@ -34,6 +38,7 @@ from tests.testkit.processes.other_releases import (
     prefix,
 )
 from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.programs.openbao import unique
 from tests.testkit.traffic.handshake import Proxy, shake
 from tests.testkit.trials.torture_load import CONNECT
 
@@ -159,9 +164,9 @@ class Traffic:
             pass
 
 
-def joined_agent(cluster, directory, program):
+def joined_agent(cluster, directory, program, **names):
     directory.mkdir()
-    token = write(cluster.nodes[0], "/v1/acl/join-token", {"Services": [directory.name]}).json()["JoinToken"]
+    token = write(cluster.nodes[0], "/v1/acl/join-token", {"Services": [directory.name], **names}).json()["JoinToken"]
     (directory / "token").write_text(token)
     servers = ", ".join(f'"{node.url}"' for node in cluster)
     (directory / "workload.hcl").write_text(
@@ -321,6 +326,38 @@ def test_a_cluster_of_the_former_release_is_upgraded_with_agents_of_both_release
         node.prefix, node.extra = prefix(former), [f"-restore={tmp_path}/before-finish.snap"]
         cluster.start_ready()
         assert write(node, "/v1/connect/ca/csr").json()["CSR"] == csr
+
+
+def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp_path, former, vault_server):
+    config = {"address": vault_server.address, "token": vault_server.token}
+    config |= {"root_pki_path": unique("root"), "intermediate_pki_path": unique("leaves")}
+    config |= dict.fromkeys(("leaf_dns_names", "leaf_common_name"), "{service}.mesh")
+    connect = {"ca_provider": "vault", "ca_config": config}
+
+    def held(name):
+        return from_pem((tmp_path / name / "files/cert.pem").read_text())[0]
+
+    with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as agents:
+        n1, n2, _ = cluster
+        cluster.start_ready()
+        lead(cluster, n2)
+        for name, program, address in (("old", former, "192.0.2.1"), ("new", CURRENT, "2001:db8::1")):
+            write(n1, f"/v1/connect/ca/service/{name}", {"DNSNames": [f"{name}.org"], "TTL": "15m"})
+            agents.enter_context(joined_agent(cluster, tmp_path / name, program, IPAddresses=[address]))
+            assert held(name).names == {f"CN={name}.mesh", f"{name}.mesh", f"{name}.org", address}
+            assert 800 < held(name).ends - held(name).begins < 910
+        invited = write(n1, "/v1/acl/join-token", {"Services": ["web"], "DNSNames": ["n3"]}).json()["JoinToken"]
+        joining = {"Proof": make_proof(private_key("ec-256"), int(time.time())), "JoinToken": invited}
+        token = n1.request("POST", "/v1/acl/join", joining).json()["SecretID"]
+        assert from_pem(n1.get(f"{LEAF}web", token=token).json()["CertPEM"])[0].names == {"CN=web.mesh", "web.mesh"}
+
+        old, new = held("old"), held("new")
+        assert "upgrade them" in write(n1, "/v1/connect/ca/renew?service=old").text
+        assert "upgrade them" not in write(n1, "/v1/connect/ca/renew?service=new").text
+        cluster.kill(n2)
+        wait_for("a new key", lambda: held("new").parsed.public_key() != new.parsed.public_key() or None, within=120)
+
+        assert (held("old"), held("new").names) == (old, new.names)
 
 
 def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path, former):

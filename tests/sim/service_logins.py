@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from caserver.operations.grants import ChangeGrant, Names, RenewLeaves
 from caserver.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
@@ -69,6 +70,7 @@ class LoginClients:
             (self.make_join_token, 2),
             (self.join, 5),
             (self.update_host, 1),
+            (self.grant, 2),
             (self.delete_host, 1),
             (self.join_group, 3),
         )
@@ -148,6 +150,14 @@ class LoginClients:
             host = chance.choice(self.join_tokens).host
             services = (host.service, "second")[: chance.choice((1, 2))]
             await self.tokens.write(life, UpdateHost(host.id, services, f"host-{chance.randrange(9)}", None))
+
+    async def grant(self, life: Life) -> None:
+        """Let a service or a host claim one of a few addresses, or renew the leaves of the service."""
+        chance, service = self.tokens.clients.chance, self.tokens.clients.service()
+        names = Names(ip_addresses=(f"192.0.2.{chance.randrange(3)}",))
+        hosts = [UpdateHost(each.host.id, None, None, None, names) for each in self.join_tokens[-2:]]
+        requests = [ChangeGrant(service, names, chance.choice((0, 3000))), RenewLeaves(service), *hosts]
+        await self.tokens.write(life, chance.choice(requests))
 
     async def delete_host(self, life: Life) -> None:
         """Delete a host, which ends all its tokens."""

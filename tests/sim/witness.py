@@ -14,6 +14,7 @@ State
     no lost change        an acknowledged command is committed, and a rejected one never is
     no step back          the index of a server never decreases
     one active root       the state has exactly one active root
+    one owner             no two services or hosts have the same granted name
     known level           the cluster level rises only after every server has left the former release
 
 Leaves
@@ -50,6 +51,7 @@ from caserver.state.commands import (
     SetConfiguration,
     SetIntermediate,
 )
+from caserver.state.grants_apply import all_claims
 from caserver.state.model import CAState
 from tests.sim.bundles import Bundles
 from tests.sim.defects import DefectWatch
@@ -437,6 +439,8 @@ class Witness:
         self._bodies.setdefault(body, set()).add(took)
         if state.roots and sum(root.active for root in state.roots) != 1:
             self.fail(f"after entry {index} there is not exactly one active root")
+        if len(names := [claim.name for claim, _ in all_claims(state)]) != len(set(names)):
+            self.fail(f"after entry {index} a name has two owners")
         command = decode_command(body)
         self.count(f"{type(command).__name__} {'applied' if took else 'refused'}")
         if isinstance(command, IssueLeaves) and took:
