@@ -138,7 +138,7 @@ class Gate:
         token = self._valid(state, caller.token)
         if token is None and caller.token is not None:
             return PermissionDenied(UNKNOWN_TOKEN)
-        unnamed = permission.resource is Resource.SERVICE and not permission.name
+        unnamed = not permission.name and permission.resource is Resource.SERVICE
         covered = (could_authorize if unnamed else authorize)(
             self._rules_of(acl, token), permission, default_allow=mode.default_allow
         )

@@ -6,7 +6,7 @@ import asyncio
 import gzip
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cached_property, partial
 from hashlib import sha256
 from typing import TypeVar
@@ -233,9 +233,10 @@ class Call(Struct, frozen=True):
         address = (self.remote.rpartition(":")[0] or self.remote).removeprefix("::ffff:")
         if address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL):
             address += f" of {node.node_name}"  # at another server, it is another machine
-        with suppress(Unavailable):  # tokens cannot be checked, which does not matter while ACLs are off
-            return holder_of(node.gate.token(self.caller(node)), address, node.log.state.level)
-        return holder_of(None, address)
+        try:
+            return holder_of(node.gate.token(Caller(self.options.token)), address, node.log.state.level)
+        except Unavailable:  # tokens cannot be checked, which does not matter while ACLs are off
+            return holder_of(None, address)
 
     def is_pretty(self, node: NodeView) -> bool:
         """Whether the answer is indented."""
@@ -243,7 +244,7 @@ class Call(Struct, frozen=True):
 
     def check_datacenter(self, node: NodeView) -> None:
         """Raise InvalidRequest for another datacenter."""
-        if self.options.datacenter not in {"", node.settings().datacenter}:
+        if self.options.datacenter and self.options.datacenter != node.settings().datacenter:
             raise InvalidRequest("No path to datacenter")
 
     def check_namespace(self) -> None:

@@ -118,13 +118,13 @@ def _encode(request: Request, reply: Reply, headers: Mapping[str, str], *, gzip:
     if reply.status == _NOT_MODIFIED:
         pass  # it has no body, and the length would be that of the file
     elif reply.pieces is None or request.version != _VERSION:
-        fields["Content-Length"] = str(len(body) + sum(map(len, reply.pieces or ())))
+        fields["Content-Length"] = str(len(body) if reply.pieces is None else sum(map(len, reply.pieces)))
     else:
         fields["Transfer-Encoding"] = "chunked"
     if is_last:
         fields["Connection"] = "close"
     elif request.version != _VERSION:
         fields["Connection"] = "keep-alive"
-    lines = "".join([f"{name}: {value}\r\n" for name, value in fields.items()])
-    head = f"HTTP/{request.version} {reply.status} {_PHRASES[reply.status]}\r\n{lines}\r\n"
+    lines = "\r\n".join(map(": ".join, fields.items()))
+    head = f"HTTP/{request.version} {reply.status} {_PHRASES[reply.status]}\r\n{lines}\r\n\r\n"
     return head.encode("utf-8", "surrogateescape") + (b"" if request.method == "HEAD" else body)
