@@ -9,12 +9,15 @@ reads it. Other bytes wait up to a limit; above it, reading pauses. A client tha
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
+from itertools import zip_longest
 from ssl import SSLContext
 from typing import Any
+
+import structlog
 
 from caserver.api.http.incoming import Incoming, InvalidHTTP, Request
 from caserver.environment import Clock, within
@@ -28,8 +31,11 @@ SLOWEST = 256 << 10  # bytes per second that a large body needs
 # A refused body is skipped up to these limits, so that its sender can read the error (Go skips as many bytes).
 LINGER_BYTES = 256 << 10
 LINGER_SECONDS = 2.0
-HELD_MAX = 16  # answers that wait for each other
+GROUP = 32  # requests that take their steps together
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_log = structlog.get_logger("caserver.api")
+
+Steps = Iterator[None]  # work for one request; at each ``yield``, the others of its group catch up
 
 
 class SlowBody(CaserverError):
@@ -39,7 +45,7 @@ class SlowBody(CaserverError):
 class Front:
     """The shared part of all connections of a server."""
 
-    def __init__(self, begin: Callable[[Connection, Request], None], *, clock: Clock, idle_seconds: float) -> None:
+    def __init__(self, begin: Callable[[Connection, Request], Steps], *, clock: Clock, idle_seconds: float) -> None:
         """``begin`` answers a request, now or later, with ``Connection.answer``.
 
         ``idle_seconds`` is how long a client may take to send the head of a request, or to read an answer.
@@ -50,26 +56,28 @@ class Front:
         self.piece = memoryview(bytearray(PIECE))  # read buffer; its bytes are copied at once
         self.connections: set[Connection] = set()
         self.ended = asyncio.Event()  # a connection has ended
-        self._held: list[tuple[Connection, bytes]] = []
+        self._due: dict[Connection, None] = {}
+        self.last_read = 0  # ``id`` of a connection, which must not stay in memory for this
 
-    def answer_soon(self, connection: Connection, data: bytes) -> None:
-        """Send an answer with the others of this turn of the event loop. Reads are a fifth faster without a send in between."""
-        if not self._held:
-            asyncio.get_running_loop().call_soon(self.send_held)
-        self._held.append((connection, data))
-        if len(self._held) >= HELD_MAX:
-            self.send_held()
+    def serve_soon(self, connection: Connection) -> None:
+        """Begin the next request of a connection in the next turn of the event loop."""
+        if not self._due:
+            asyncio.get_running_loop().call_soon(self.serve)
+        self._due[connection] = None
 
-    def send_held(self) -> None:
-        """Send the answers of ``answer_soon``."""
-        held, self._held = self._held, []
-        for connection, data in held:
-            if connection.request is not None:  # otherwise the client is gone
-                connection.answer(data, is_last=False)
+    def serve(self) -> None:
+        """Begin the requests that are due, in groups: all are parsed, then all are checked, and so on.
+
+        The code of one step stays in the caches of the processor. That of a whole request does not fit there.
+        """
+        due, self._due = [each.serve() for each in self._due], {}
+        for start in range(0, len(due), GROUP):
+            for _ in zip_longest(*due[start : start + GROUP]):
+                pass
 
     async def close(self, seconds: float) -> None:
         """End all connections; the answers that were sent have ``seconds`` to leave."""
-        self.send_held()
+        self.serve()
         for each in self.connections:
             each.transport.close()
         with suppress(TimeoutError):
@@ -133,13 +141,20 @@ class Connection(asyncio.BufferedProtocol):
                 self.transport.pause_reading()
             return
         self._incoming.waiting += self.front.piece[:nbytes]
-        self._advance()
+        if self.front.last_read == id(self) and self.request is None:  # nobody else sends, so no group would form
+            for _ in self.serve():
+                pass
+            self._regulate()
+        else:
+            self.front.last_read = id(self)
+            self._advance()
 
     def eof_received(self) -> bool:
         """Answer the requests that have arrived, then close. Over TLS, asyncio always closes at once."""
-        self.front.send_held()
+        self.front.serve()
         self.has_eof = True
         self._advance()
+        self.front.serve()
         return self._linger is None and not self._is_blocked and bool(self.transport.can_write_eof())
 
     def on_block(self) -> None:
@@ -149,26 +164,35 @@ class Connection(asyncio.BufferedProtocol):
             self.transport.close()
 
     def _advance(self) -> None:
+        """Pass the waiting bytes on: to the next request, or to the handler that reads a body."""
+        if self.request is None:
+            self.front.serve_soon(self)
+        elif self._arrival is not None and not self._arrival.done():
+            self._arrival.set_result(None)
+        self._regulate()
+
+    def serve(self) -> Steps:
         """Begin the next request if it is its turn.
 
         Later requests begin in later turns of the event loop, so that a pipelining client does not delay others.
         """
-        if self.request is None and self._drained is None and self._linger is None and not self.transport.is_closing():
-            try:
-                request = self._next()
-            except InvalidHTTP as exc:
-                self.transport.write(bare_answer(exc.status))
-                self._end(is_last=True)
-            else:
-                if request is not None:
-                    self.request, self._since = request, 0.0
-                    self.front.begin(self, request)
-                elif self.has_eof:
-                    self.transport.close()
-        if self._arrival is not None and not self._arrival.done():
-            self._arrival.set_result(None)
-        if self._incoming.waiting or self._is_full:
-            self._regulate()
+        if self.request or self._drained is not None or self._linger is not None or self.transport.is_closing():
+            return
+        try:
+            request = self._next()
+            if self._is_full:
+                self._regulate()
+            if request is not None:
+                self.request, self._since = request, 0.0
+                yield
+                yield from self.front.begin(self, request)
+            elif self.has_eof:
+                self.transport.close()
+        except InvalidHTTP as exc:
+            self.answer(bare_answer(exc.status), is_last=True)
+        except Exception:  # noqa: BLE001 - a bug must not affect the other connections of the group
+            _log.exception("closed a connection because of a bug")
+            self.transport.abort()
 
     def _regulate(self) -> None:
         """Pause reading while too many bytes wait."""
@@ -258,7 +282,7 @@ class Connection(asyncio.BufferedProtocol):
         if is_last:
             self._close()
         elif self._incoming.waiting or self._is_full or self.has_eof:
-            self._loop.call_soon(self._advance)
+            self.front.serve_soon(self)
 
     def _close(self) -> None:
         """Close the connection after the answer has left. A client that is still sending gets time to read it."""

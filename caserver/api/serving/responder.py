@@ -3,7 +3,7 @@
 Step 1 of a leaf: receive the request.
 
 There are two ways to an answer. A refusal, or a read that need not wait for anything, is answered at once. Every other
-request gets a task that runs its handler. Unexpected exceptions are caught here and nowhere else.
+request gets a task that runs its handler. An unexpected exception of a handler is caught here and nowhere else.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from caserver.acl.permissions import Resource
 from caserver.api import status
 from caserver.api.call import Call, NodeView, Reply
 from caserver.api.freshness import metadata
-from caserver.api.http.front import Connection
+from caserver.api.http.front import Connection, Steps
 from caserver.api.http.incoming import Request
 from caserver.api.http.origin import Hosts, Restrictions
 from caserver.api.http.pace import Pace
@@ -74,7 +74,7 @@ class Responder:
                 async with asyncio.timeout(grace):
                     await self._closing.wait()
 
-    def begin(self, connection: Connection, request: Request) -> None:
+    def begin(self, connection: Connection, request: Request) -> Steps:
         """Answer a request at once if it need not wait for anything, otherwise in a task."""
         node, token = self._node, token_of(request.query, request.headers)
         valid_token = node.gate.is_valid(token)
@@ -84,16 +84,23 @@ class Responder:
         if plan is None and valid_token is False and not self._pace.starts_now():
             self._start(connection, request, None)
             return
+        yield
         try:
             plan = plan or self._plan(connection, request, token)
+            yield
             reply = plan.refusal or self._ready(connection, plan)
         except Exception:  # noqa: BLE001 see ``_handle``
             plan = plan or _NO_PLAN
             reply = _bug(request, plan)
         if reply is None:
             self._start(connection, request, plan)
-        else:
-            self._answer(connection, request, plan, reply, at_once=True)
+            return
+        yield
+        is_last = self._end(connection, request, reply)
+        yield
+        data = self._encode(request, plan, reply, is_last=is_last)
+        yield
+        connection.answer(data, is_last=is_last)
 
     def _plan(self, connection: Connection, request: Request, token: Secret | None) -> Plan:
         plan = plan_of(connection, request, token, self._hosts, self._restrictions)
@@ -184,23 +191,16 @@ class Responder:
 
     # -- answers
 
-    def _answer(
-        self, connection: Connection, request: Request, plan: Plan, reply: Reply, *, at_once: bool = False
-    ) -> None:
+    def _answer(self, connection: Connection, request: Request, plan: Plan, reply: Reply) -> None:
+        is_last = self._end(connection, request, reply)
+        if connection.request is request:  # otherwise the client of a write is gone
+            connection.answer(self._encode(request, plan, reply, is_last=is_last), is_last=is_last)
+
+    def _end(self, connection: Connection, request: Request, reply: Reply) -> bool:
+        """Note that a request has its reply; return whether the connection ends after it."""
         self._count_end()
         if reply.on_end is not None:
             reply.on_end(connection.request is request and not connection.has_eof)
-        if connection.request is not request:  # the client of a write is gone
-            return
-        is_last = self._is_last(connection)
-        data = self._encode(request, plan, reply, is_last=is_last)
-        if at_once and not is_last:
-            connection.front.answer_soon(connection, data)
-        else:
-            connection.answer(data, is_last=is_last)
-
-    def _is_last(self, connection: Connection) -> bool:
-        """Whether the connection ends after the answer."""
         return not connection.skip_body() or self._closing is not None
 
     def _count_end(self) -> None:
@@ -217,8 +217,7 @@ class Responder:
         self, connection: Connection, request: Request, plan: Plan, reply: Reply, pieces: Sequence[bytes]
     ) -> None:
         """Send a body in pieces. It is already compressed, so Accept-Encoding is ignored."""
-        self._count_end()
-        is_last = self._is_last(connection)
+        is_last = self._end(connection, request, reply)
         is_chunked = request.version == "1.1"
         parts = (b"%x\r\n%b\r\n" % (len(piece), piece) if is_chunked else piece for piece in pieces)
         try:

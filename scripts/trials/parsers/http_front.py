@@ -19,7 +19,7 @@ from aiohttp.base_protocol import BaseProtocol
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.http_parser import HttpRequestParser, HttpRequestParserPy
 
-from caserver.api.http.front import PIECE, Connection, Entrance, Front
+from caserver.api.http.front import PIECE, Connection, Entrance, Front, Steps
 from caserver.api.http.incoming import HEAD_MAX, Incoming, InvalidHTTP, Request
 from caserver.environment import SystemClock
 from caserver.errors import InvalidRequest
@@ -223,6 +223,9 @@ class _Transport(asyncio.Transport):
     def pause_reading(self) -> None:
         self.is_paused = True
 
+    def abort(self) -> None:
+        raise AssertionError("the front has caught an unexpected exception")
+
     def resume_reading(self) -> None:
         self.is_paused = False
 
@@ -245,7 +248,8 @@ class _Server:
         """Whether the handler answers this request without reading its body."""
         return self._skips and not {"transfer-encoding", "expect"} & head[3].keys()
 
-    def _begin(self, connection: Connection, request: Request) -> None:
+    def _begin(self, connection: Connection, request: Request) -> Steps:
+        yield
         self._seen.append(reading := _Reading(_head(request), None))
         connection.task = asyncio.create_task(self._answer(connection, request, reading))
         self._tasks.append(connection.task)
@@ -269,6 +273,7 @@ class _Server:
             stream = stream[len(piece) :]
             connection.get_buffer(-1)[: len(piece)] = piece
             connection.buffer_updated(len(piece))
+            self._front.serve()
             if connection.request is not None:
                 await self._settle()
         is_open = not transport.has_ended

@@ -107,7 +107,7 @@ def sent(world, path):
 
 
 @pytest.mark.parametrize("end", ["client", "server"])
-async def test_a_held_answer_is_sent_before_the_connection_ends(end):
+async def test_a_request_that_waits_for_its_group_is_answered_before_the_connection_ends(end):
     async with running() as world:
         _, connection, wire, send = sent(world, f"{ROOTS}?stale")
         send()
