@@ -113,7 +113,7 @@ class Engine:
         """``journal`` agrees with ``snapshot``; ``rejoin`` makes a server without a log a learner.
 
         ``origin`` is the last index that the log began with: higher than the first one if the log began with an import.
-        ``can_wait`` returns for the result of an entry whether its commit may reach the followers with the next message.
+        ``can_wait`` returns for the result of an entry whether its commit may reach the followers a heartbeat later.
         """
         bind_monotonic(clock.monotonic)
         self._node, self._machine, self._journal, self._clock, self.timing = node, machine, journal, clock, timing
@@ -354,7 +354,11 @@ class Engine:
 
     def send_entries(self) -> None:
         """Send entries or a heartbeat to every connected peer."""
-        self._committed_at, self._is_awaited = float("inf"), False
+        age = self._clock.monotonic() - self._committed_at
+        # Commits that can wait are gathered: a follower applies many of them at little more than the cost of one.
+        if self._is_awaited or not 0 <= age < self.timing.heartbeat / 4:
+            self._committed_at, self._is_awaited = float("inf"), False
+            self._replication.announced = self._core.commit_index()
         self._replication.send_to_all()
 
     def rearm_election(self) -> None:

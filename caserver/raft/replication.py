@@ -96,6 +96,7 @@ class Replication:
         self._batch = AppendEntries(0, 0, 0, 0, [])
         self._batch_key: tuple[int, ...] = ()
         self._behind: set[str] = set()  # peers whose last reply asks for more
+        self.announced = FIRST_INDEX  # commit index in messages; the engine raises it
         self.next_indexes: dict[str, int] = {}  # entry that each peer needs next, also of those without a vote
 
     # -- leader
@@ -136,13 +137,13 @@ class Replication:
     def _batch_from(self, index: int, peer: str) -> AppendEntries:
         """The entries from ``index`` on. All peers that need the same get the same object, which is encoded once."""
         core = self._core
-        key = (index, core.last()[1], core.term(), core.commit_index())
+        key = (index, core.last()[1], core.term(), self.announced)
         if key != self._batch_key:
             previous = core.entry(index - 1)
             if previous is None:
                 raise Corrupt(f"the log lacks entry {index - 1}, which {peer} needs")
             entries = core.entries(index, _BATCH_BYTES)
-            self._batch = AppendEntries(core.term(), core.commit_index(), previous[1], previous[2], entries)
+            self._batch = AppendEntries(core.term(), self.announced, previous[1], previous[2], entries)
             self._batch_key = key
         return self._batch
 

@@ -450,6 +450,18 @@ def test_followers_hear_with_the_next_heartbeat_of_a_commit_that_can_wait():
     assert states(lab) == ["x"] * 3
 
 
+def test_followers_hear_in_groups_of_a_stream_of_commits_that_can_wait():
+    lab = committed_quietly()
+    lab.waiting_results, seen = set(range(100)), []
+    for _ in range(32):
+        lab["A"].propose("y")
+        lab.run(TIMING.heartbeat / 16)
+        seen.append([len(each) for each in states(lab)])
+
+    assert len({follower for _, follower, _ in seen}) <= 16
+    assert max(leader - follower for leader, follower, _ in seen) <= 8
+
+
 def test_an_announced_commit_does_not_wait():
     lab = committed_quietly()
     assert lab["A"].engine.announce()
