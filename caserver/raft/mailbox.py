@@ -18,8 +18,9 @@ T = TypeVar("T")
 class Mailbox:
     """Calls for one loop from any thread, run there in order."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
+    def __init__(self, loop: asyncio.AbstractEventLoop, *, after: Callable[[], None] = lambda: None) -> None:
+        """``after`` runs behind the calls that came together."""
+        self._loop, self._after = loop, after
         self._calls: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
         self._woken = False
 
@@ -38,6 +39,7 @@ class Mailbox:
             for _ in range(len(self._calls)):
                 call, args = self._calls.popleft()
                 call(*args)
+            self._after()
         finally:
             if self._calls and not self._woken:  # one call has raised; the others still run
                 self._woken = True

@@ -131,6 +131,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
         self._before_change: Callable[[], None] = lambda: None
         self._stopped = False
         self._turn_soon: asyncio.Handle | None = None
+        self._is_due = False  # a message needs a turn
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_at = 0.0  # monotonic
         self._compaction: asyncio.Task[None] | None = None
@@ -251,9 +252,15 @@ class ReplicatedLog(Generic[Command, State, Result]):
 
     def receive(self, peer: str, message: Message) -> None:
         """Take one message."""
+        self.take(peer, message)
+        if self._is_due:
+            self._request_turn()
+
+    def take(self, peer: str, message: Message) -> None:
+        """Take one of several messages; ``turn_now`` must follow the last one."""
         try:
             if self._engine is not None and self._engine.receive(peer, message):
-                self._request_turn()
+                self._is_due = True
         except Exception as exc:  # noqa: BLE001 - after any exception the server must stop
             self.fail(exc)
 
@@ -275,7 +282,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
 
     def turn_now(self) -> None:
         """Run the requested turn now instead of at the end of this turn of the loop."""
-        if self._turn_soon is not None:
+        if self._is_due or self._turn_soon is not None:
             self._turn()
 
     def _request_turn(self) -> None:
@@ -283,6 +290,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
             self._turn_soon = self._loop.call_soon(self._turn)
 
     def _turn(self) -> None:
+        self._is_due = False
         if self._turn_soon is not None:
             self._turn_soon.cancel()
             self._turn_soon = None
@@ -294,7 +302,6 @@ class ReplicatedLog(Generic[Command, State, Result]):
         if draft is not None and self._compaction is None:
             self._compaction = self._loop.create_task(self._compact(engine, draft))
         self._publish(engine)
-        self._log_vote(engine)
 
     def _act(self, act: Callable[[Engine], None]) -> bool:
         """Let the engine act; False if it is stopped or fails."""
@@ -328,18 +335,23 @@ class ReplicatedLog(Generic[Command, State, Result]):
 
     def _publish(self, engine: Engine) -> None:
         """Show a changed state or leadership to everybody."""
-        state, key, now, before = (
-            self._machine.state,
-            engine.leadership_key(),
-            self._clock.monotonic(),
-            self.leadership,
-        )
-        state_changed = state is not self._published
-        if state_changed and not self._act(lambda _: self._before_change()):
+        state, key, now = self._machine.state, engine.leadership_key(), self._clock.monotonic()
+        changed = state is not self._published
+        if changed and not self._act(lambda _: self._before_change()):
             return
+        self._published = state
         if key != self._leadership_key or now >= self._refresh_due:
-            self.leadership, self._leadership_key, self._refresh_due = engine.leadership(), key, now + _REFRESH_EVERY
-        self._published, leadership = state, self.leadership
+            self._leadership_key, self._refresh_due = key, now + _REFRESH_EVERY
+            changed |= self._refresh(engine)
+            self._log_vote(engine)
+        if changed:
+            self._watchers.notify()
+            self._on_change()
+
+    def _refresh(self, engine: Engine) -> bool:
+        """Replace ``leadership``; return whether more than its times has changed."""
+        before = self.leadership
+        leadership = self.leadership = engine.leadership()
         if leadership != before:
             leader, leads = leadership.leader, leadership.is_leader
             if (leader, leads) != (before.leader, before.is_leader):
@@ -348,9 +360,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
                 _log.info("the list of servers changed", servers=", ".join(leadership.servers))
             engine.vitals.wins += leadership.is_leader and not before.is_leader
             engine.vitals.leader_changes += leadership.leader not in {None, before.leader}
-        if state_changed or leadership != before or (leadership.peers, leadership.keys) != (before.peers, before.keys):
-            self._watchers.notify()
-            self._on_change()
+        return leadership != before or (leadership.peers, leadership.keys) != (before.peers, before.keys)
 
     def _log_vote(self, engine: Engine) -> None:
         has_vote = engine.members.has_vote

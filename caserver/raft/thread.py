@@ -393,7 +393,7 @@ class RaftThread(Generic[Command, State, Result]):
             log.failed.result()
         if streams is not None:
             addresses.listens = await self._listen(streams, needed=bool(engine.members.others))
-        self._calls = Mailbox(asyncio.get_running_loop())
+        self._calls = Mailbox(asyncio.get_running_loop(), after=log.turn_now)
         self._log, self._streams = log, streams
         self._call_main(settle, ready, None)
         upkeep = asyncio.get_running_loop().create_task(self._keep_up(log, stored))
@@ -452,7 +452,7 @@ class RaftThread(Generic[Command, State, Result]):
             bind=settings.bind,
             identity=NodeIdentity(self._keyring, settings.node),
             membership=membership,
-            receive=log.receive,
+            receive=log.take,
             on_link=log.link,
             on_read=log.turn_now,
             on_defect=log.fail,

@@ -323,6 +323,8 @@ class Streams:
             return
         except Malformed as exc:
             self._notice("message_refused", link.peer, reason=_sentence(exc), peer_release=link.hello.release)
+        finally:
+            self._on_read()  # a fault may have interrupted the last batch
 
     # -- both
 

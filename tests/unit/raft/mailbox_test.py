@@ -48,6 +48,15 @@ async def test_calls_put_together_share_one_wake_up(monkeypatch: pytest.MonkeyPa
     assert len(wake_ups) == 1
 
 
+async def test_calls_put_together_share_the_step_after_them() -> None:
+    seen: list[str] = []
+    mailbox = Mailbox(asyncio.get_running_loop(), after=partial(seen.append, "after"))
+    mailbox.put(seen.append, "first")
+    mailbox.put(seen.append, "second")
+    await asyncio.sleep(0)
+    assert seen == ["first", "second", "after"]
+
+
 async def test_a_call_that_puts_another_is_not_the_last_one() -> None:
     done = asyncio.Event()
     mailbox = Mailbox(asyncio.get_running_loop())
