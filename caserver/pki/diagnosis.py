@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from ipaddress import ip_address
 
 from cryptography import x509
 from msgspec import Struct, field
@@ -16,8 +17,10 @@ from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
-from caserver.pki.csr import read_csr
+from caserver.pki.csr import name_csr
+from caserver.pki.dns_names import dns_names
 from caserver.pki.given_chain import key_usage_fault
+from caserver.pki.granted_names import by_kind
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
@@ -284,11 +287,20 @@ def _check_key(public_key: bytes, key: Secret) -> Check:
 
 
 def check_csr(
-    pem: str, *, trust_domain: str, datacenter: str, domains: tuple[str, ...] = (), key: Secret | None = None
+    pem: str,
+    *,
+    trust_domain: str,
+    datacenter: str,
+    domains: tuple[str, ...] = (),
+    granted: Mapping[str, Sequence[str]] | None = None,
+    key: Secret | None = None,
 ) -> list[Check]:
-    """Check a CSR as the CA does before it signs."""
+    """Check a CSR as the CA does before it signs. ``granted`` has further names and addresses, by service."""
     try:
-        named = read_csr(pem, trust_domain=trust_domain, datacenter=datacenter, domains=domains)
+        named = name_csr(pem, trust_domain=trust_domain, datacenter=datacenter)
+        service = named.service_id.service
+        names, addresses = by_kind((*dns_names(service, domains), *(granted or {}).get(service, ())))
+        named.require_within(names, tuple(ip_address(each).packed for each in addresses))
         public_key = named.proven_key()
     except InvalidCSR as exc:
         uri = ServiceID(trust_domain, datacenter, "SERVICE").uri
@@ -297,7 +309,6 @@ def check_csr(
             f'-nodes -keyout web.key -out web.csr -subj / -addext "subjectAltName=critical,URI:{uri}"'
         )
         return [Check("CSR", exc.detail, remedy)]
-    service = named.service_id.service
     checks = [Check("CSR", f"the CA can sign it for the service {service}"), *check_service_names([service])]
     return checks if key is None else [*checks, _check_key(public_key, key)]
 

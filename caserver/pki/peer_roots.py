@@ -6,7 +6,7 @@ A server shows them in two ways: it may name them when it asks for a client cert
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -52,16 +52,15 @@ def check_peer_roots(
         return []  # other checks report these
     if not request:
         return [Check(_NAME, "not checked: the service asks for no client certificate")]
-    leaf_ttl = served[0].not_valid_after_utc - served[0].not_valid_before_utc
     found, remedy = (
-        _by_names(bundle, active, request, leaf_ttl, now),
+        _by_names(bundle, active, request, now),
         "give -cert and -key with a leaf of the active root",
     )
     if own and accepts([_with_wrong_signature(own[0])]):
         remedy = "its handshake also accepts an invalid certificate; check that it verifies its clients"
         found["peer"] = _UNVERIFIED
     elif own:
-        found |= _by_handshakes(bundle, active, own, accepts, leaf_ttl, now)
+        found |= _by_handshakes(bundle, active, own, accepts, now)
     unknown = Check(
         _NAME, "not checked: the service does not show whether it has the active root", remedy, is_warning=True
     )
@@ -75,9 +74,7 @@ def _read(pem: str) -> Chain:
         return []
 
 
-def _by_names(
-    bundle: TrustBundle, active: Root, request: bytes, leaf_ttl: timedelta, now: datetime
-) -> dict[str, Check]:
+def _by_names(bundle: TrustBundle, active: Root, request: bytes, now: datetime) -> dict[str, Check]:
     """Judge the names of CAs. Every version of TLS sends them in DER, so a search needs no parser."""
     names = {root: load_certificate(root.pem).subject.public_bytes() for root in bundle.roots}
     below = [load_certificate(pem) for root in bundle.roots for pem in root.intermediates or ()]
@@ -91,18 +88,18 @@ def _by_names(
             found["active"] = Check(_NAME, f"the service names the active {active}")
     elif removed or any(each in request for each in names.values()):
         length = next((number for number, each in enumerate(chain, 1) if each.issuer.public_bytes() in request), 0)
-        found["active"] = _outdated(active, chain[_length_to(active, chain) : length], leaf_ttl, now)
+        found["active"] = _outdated(active, chain[_length_to(active, chain) : length], now)
     return found
 
 
 def _by_handshakes(
-    bundle: TrustBundle, active: Root, own: Chain, accepts: Callable[[Chain], bool], leaf_ttl: timedelta, now: datetime
+    bundle: TrustBundle, active: Root, own: Chain, accepts: Callable[[Chain], bool], now: datetime
 ) -> dict[str, Check]:
     """Judge by the shortest part of our chain that the server accepts."""
     if shortest := _length_to(active, own):
         length = next((each for each in range(shortest, len(own)) if accepts(own[:each])), len(own))
         if length > shortest:
-            return {"active": _outdated(active, own[shortest:length], leaf_ttl, now)}
+            return {"active": _outdated(active, own[shortest:length], now)}
         return {"active": Check(_NAME, f"the service trusts the active {active}")}
     known = [each for root in bundle.roots for each in root.chain(now)]
     is_ours = any(uri.startswith(f"spiffe://{bundle.trust_domain}/") for uri in uri_sans(own[0]))
@@ -116,12 +113,13 @@ def _length_to(root: Root, chain: Chain) -> int:
     return next((number for number, each in enumerate(chain, 1) if leads_to(each, load_certificate(root.pem))), 0)
 
 
-def _outdated(active: Root, needed: Chain, leaf_ttl: timedelta, now: datetime) -> Check:
-    """Report a server that needs these cross-signed certificates. New leaves carry one for a week, or while it outlives them."""
-    ends = [
-        min(each.not_valid_after_utc, max(each.not_valid_before_utc + OVERLAP_MIN, each.not_valid_after_utc - leaf_ttl))
-        for each in needed
-    ]
+def _outdated(active: Root, needed: Chain, now: datetime) -> Check:
+    """Report a server that needs these cross-signed certificates.
+
+    New leaves carry one for a week or two thirds of its life at least, however short the leaf of this server is.
+    """
+    spans = ((each.not_valid_before_utc, each.not_valid_after_utc) for each in needed)
+    ends = [min(end, start + max(OVERLAP_MIN, (end - start) * 2 / 3)) for start, end in spans]
     problem = f"the service has not loaded the active {active}, and rejects leaves without a cross-signed certificate"
     return Check(_NAME, problem, _RESTART, min(ends, default=now))
 

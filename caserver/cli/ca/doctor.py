@@ -54,8 +54,16 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
         datacenter = api.get("Error reading the datacenter", "/v1/connect/ca/status")["Datacenter"]
         csr, domain = _read(parsed, "csr"), bundle.trust_domain
         domains = tuple(filter(None, answer.headers.get("X-Caserver-Leaf-Domains", "").split(",")))
-        checks += diagnosis.check_csr(csr, trust_domain=domain, datacenter=datacenter, domains=domains, key=key)
+        granted = _granted_names(api) if "X-Caserver-Grants" in answer.headers else {}
+        checks += diagnosis.check_csr(
+            csr, trust_domain=domain, datacenter=datacenter, domains=domains, granted=granted, key=key
+        )
     return _report(parsed, checks, now)
+
+
+def _granted_names(api: API) -> dict[str, list[str]]:
+    grants = api.get("Error reading the grants", "/v1/connect/ca/services")["Services"]
+    return {each["Service"]: [*each["DNSNames"], *each["IPAddresses"]] for each in grants}
 
 
 def _check_flags(parsed: Parsed) -> None:

@@ -3,6 +3,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.pki.certificates import load_certificate
 from caserver.pki.diagnosis import Root, TrustBundle
@@ -18,6 +19,7 @@ LINKS = (
     mesh.crossed(SECOND, old=FIRST, old_key="ec-256", start=NOW - 2 * DAY, days=7),
 )
 NEW, OLD = mesh.leaf(ACTIVE, "ec-521") + "".join(LINKS), mesh.leaf(FIRST, "ec-256")
+SHORT = mesh.leaf(ACTIVE, "ec-521", replace(mesh.order(), not_after=mesh.order().not_before + 900)) + "".join(LINKS)
 
 
 def checks(*trusted, own="", former=(FIRST, SECOND), verifies=True, domain=mesh.TRUST_DOMAIN, cluster_id=""):
@@ -28,7 +30,7 @@ def checks(*trusted, own="", former=(FIRST, SECOND), verifies=True, domain=mesh.
         TrustBundle(domain, listed, cluster_id=cluster_id),
         NOW,
         request=b"\r" + b"".join(each.subject.public_bytes() for each in roots if not own),
-        served_pem=NEW,
+        served_pem=SHORT,
         own_pem=own,
         accepts=lambda chain: not verifies or bool(one_path(chain, roots, ())),
     )

@@ -1,8 +1,10 @@
 """The commands that grant names and lifetimes, with a real leader."""
 
 import re
+from ipaddress import ip_address
 
 import pytest
+from cryptography import x509
 
 from tests.contract.api.handlers.grants_test import MESH, host, nameless, update
 from tests.contract.cli import hosts_test
@@ -76,3 +78,12 @@ async def test_sign_takes_service_and_lifetime_beside_a_csr(world, run, tmp_path
     text = await run(f"connect ca sign -service=db -ttl=20m {tmp_path}/csr")
 
     assert re.search(r"(?s)Names +db.mesh.internal\nSubject +CN=db.mesh.internal\n.*Left +1[89]m", text), text
+
+
+async def test_doctor_judges_a_csr_by_the_grant_of_its_service(world, run, tmp_path):
+    uri = x509.UniformResourceIdentifier(f"spiffe://{world.log.state.trust_domain}/ns/default/dc/dc1/svc/db")
+    (tmp_path / "csr").write_text(nameless(uri, x509.DNSName("a.org"), x509.IPAddress(ip_address("::1"))))
+    for flag, text in (("-dns=a.org", "only its URI and a.org are allowed"), ("-ip=::1", "the CA can sign it")):
+        await run(f"connect ca service set db {flag}")
+
+        assert text in await run(f"connect ca doctor -csr={tmp_path}/csr", None)
