@@ -25,7 +25,7 @@ from caserver.client.host_keys import StoredKey, adopt
 from caserver.client.host_proofs import Joined, Proofs
 from caserver.client.join_string import NEW_ONE, JoinString, read_join
 from caserver.client.login import former_host_hint
-from caserver.client.model.roots import are_namesakes
+from caserver.client.model.answer import are_namesakes
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state

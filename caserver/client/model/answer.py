@@ -15,6 +15,7 @@ from caserver.client.client import Answer, ClientError
 from caserver.errors import InvalidConfig
 from caserver.pki import diagnosis
 from caserver.pki.certificates import load_certificate
+from caserver.pki.spiffe import is_chosen
 
 DEV = "dev"  # the origin of every server that runs with -dev
 
@@ -22,6 +23,11 @@ DEV = "dev"  # the origin of every server that runs with -dev
 def fingerprint(der: bytes) -> str:
     """Return the name under which a client remembers a root."""
     return hashlib.sha256(der).hexdigest()
+
+
+def are_namesakes(trust_domain: str, origin: str, other: str) -> bool:
+    """Return whether two origins only chose the same trust domain. A common root proves nothing: it may be a company's."""
+    return origin != other and {origin, other}.isdisjoint(("", DEV)) and is_chosen(trust_domain)
 
 
 class Root(diagnosis.Root, frozen=True):
@@ -85,7 +91,7 @@ class Shown(Struct, frozen=True, rename="pascal"):
 
     def is_of(self, domain: str, origin: str, trusted: frozenset[str], is_dropped: Callable[[Root], bool]) -> bool:
         """Return whether the answer is of a known CA, at any time of its life. ``trusted`` are fingerprints."""
-        if self.trust_domain != domain:
+        if self.trust_domain != domain or are_namesakes(domain, origin, self.origin):
             return False
         if not trusted or not trusted.isdisjoint(each.name for each in self.roots):
             return True

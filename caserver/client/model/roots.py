@@ -17,7 +17,6 @@ from caserver.client.client import ClientError
 from caserver.client.leaf import TrustBundle
 from caserver.client.model.answer import DEV, Root, Shown
 from caserver.client.model.clocks import Now
-from caserver.pki.spiffe import is_chosen
 
 REMOVED_MAX = 256  # barred roots that a client remembers, as many as a cluster names; the same for removed ones
 STEP = 45.0  # seconds in which every client learns of a change, also one whose server hangs
@@ -111,14 +110,7 @@ class KnownCA(Struct, frozen=True):
 
     def is_shown(self, shown: Shown) -> bool:
         """Return whether an answer is of this CA, at any time of its life."""
-        if are_namesakes(self.trust_domain, self.origin, shown.origin):
-            return False
         return shown.is_of(self.trust_domain, self.origin, self.trusted, lambda root: self.has_dropped(root.name))
-
-
-def are_namesakes(trust_domain: str, origin: str, other: str) -> bool:
-    """Return whether two origins only chose the same trust domain. A common root proves nothing: it may be a company's."""
-    return origin != other and {origin, other}.isdisjoint(("", DEV)) and is_chosen(trust_domain)
 
 
 def ca_of(shown: Shown, ours: KnownCA | None, wanted: str) -> KnownCA:

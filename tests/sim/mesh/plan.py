@@ -37,7 +37,8 @@ class Plan:
     @property
     def ca_config(self) -> dict[str, object]:
         automatic = {"auto_rotate": True, "rotation_period": f"{24 * self.rotation_days}h"}
-        return {"leaf_cert_ttl": f"{self.leaf_hours}h"} | (automatic if self.rotation_days else {})
+        chosen = {"trust_domain": "example.org"} if self.level >= 3 and self.seed % 2 == 0 else {}
+        return {"leaf_cert_ttl": f"{self.leaf_hours}h", **chosen} | (automatic if self.rotation_days else {})
 
 
 def drawn(seed: int, episodes: int = EPISODES) -> Plan:
