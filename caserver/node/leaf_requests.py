@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Coroutine, Sequence
+from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, Struct, UnsetType
 
 from caserver.acl.permissions import Caller
+from caserver.authority.leaves.batcher import Batcher
 from caserver.environment import Clock, Entropy, within
 from caserver.errors import CSRRequired, NotInitialized, RateLimited
 from caserver.node.overload import Overload
@@ -41,7 +43,7 @@ MESSAGES_MAX = 3  # under way; leaves that are wanted meanwhile share the next m
 # On the leader a message costs little. Small ones let it serve some leaves while its other core verifies the next.
 LOCAL_LEAVES, LOCAL_MESSAGES = 8, 16
 SHARED_MAX = 4096  # characters of a CSR in a shared message; a longer one gets its own, so that it affects nobody else
-_SLOW = 0.25  # seconds after which a message does not count any more, so that no leaf waits for the timeout of others
+_SLOW = 0.25  # seconds after which a further message begins anyway, so that no leaf waits for the timeout of others
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +58,14 @@ Done = Callable[[NewLeaf | BaseException], None]
 _Outcomes = Sequence[NewLeaf | BaseException]
 
 
-@dataclass(frozen=True, slots=True)
-class _Wanted:
+class _Wanted(Struct):
     caller: Caller
     service: str  # empty if there is a CSR
     csr: str
     terms: Terms | UnsetType
     done: Done
     counted: str  # name in ``Overload``
+    is_settled: bool = False
 
 
 def trust_domain(state: CAState, _leadership: Leadership) -> str | None:
@@ -92,11 +94,8 @@ class LeafRequests:
         self._entropy = entropy
         self._datacenter = datacenter
         self._hold_timeout = hold_timeout
-        self._waiting: list[_Wanted] = []
         self._overload = overload
-        self._next_is_due = False
-        self._under_way: set[object] = set()  # messages
-        self._tasks: set[asyncio.Task[_Outcomes]] = set()
+        self._messages = Batcher[_Wanted](delay=self._delay, take=self._take, work=self._send, fail=self._fail)
 
     def sign(self, caller: Caller, csr: str, terms: Terms | UnsetType = UNSET) -> asyncio.Future[NewLeaf]:
         """Request the leaf for the CSR (PEM) of ``caller``. During an overload, this call itself may raise RateLimited."""
@@ -120,67 +119,46 @@ class LeafRequests:
         self._overload.enter(who)
         wanted = _Wanted(caller, service, csr, terms, done, who)
         if len(csr) + (len(terms.service) if terms else 0) > SHARED_MAX:
-            self._start([wanted], self._certify_by_csr(wanted))
-            return
-        self._waiting.append(wanted)
-        self._schedule()
+            self._messages.start([wanted], self._send_alone(wanted))
+        else:
+            self._messages.add(wanted)
 
     def close(self) -> None:
         """Cancel all requests."""
-        for task in self._tasks:
-            task.cancel()
-        waiting, self._waiting, self._next_is_due = self._waiting, [], False
-        self._settle(waiting, [asyncio.CancelledError()] * len(waiting))
+        self._messages.cancel()
 
-    def _schedule(self) -> None:
+    def _delay(self) -> float:
+        """Return how long the next message waits for the end of another one."""
         forwarded = 1 if self._overload.lasts else MESSAGES_MAX  # in large messages, each leaf costs less
         most = LOCAL_MESSAGES if self._log.leadership.is_leader else forwarded
-        if self._next_is_due or not self._waiting or len(self._under_way) >= most:
-            return
-        self._next_is_due = True
-        wanted = list[_Wanted]()
-        message = self._start(wanted, self._certify(wanted))
-        self._under_way.add(message)
-        slow = asyncio.get_running_loop().call_later(_SLOW, self._make_room, message)
-        message.add_done_callback(lambda _: slow.cancel())
-        message.add_done_callback(self._make_room)
+        return 0.0 if len(self._messages.running) < most else _SLOW
 
-    def _make_room(self, message: object) -> None:
-        self._under_way.discard(message)
-        self._schedule()
+    def _take(self, waiting: deque[_Wanted]) -> list[_Wanted]:
+        most = LOCAL_LEAVES if self._log.leadership.is_leader else LEAVES_MAX
+        return [waiting.popleft() for _ in range(min(most, len(waiting)))]
 
-    def _start(self, wanted: Sequence[_Wanted], asking: Coroutine[Any, Any, _Outcomes]) -> asyncio.Task[_Outcomes]:
-        task = asyncio.get_running_loop().create_task(asking)
-        self._tasks.add(task)
-        task.add_done_callback(functools.partial(self._ended, wanted))
-        return task
-
-    def _ended(self, wanted: Sequence[_Wanted], task: asyncio.Task[_Outcomes]) -> None:
-        """Pass the outcome of a message to its leaves."""
-        self._tasks.discard(task)
-        error = asyncio.CancelledError() if task.cancelled() else task.exception()
-        if isinstance(error, CSRRequired):
+    async def _send(self, wanted: Sequence[_Wanted]) -> None:
+        try:
+            self._settle(wanted, await self._certify(wanted))
+        except CSRRequired:
             for each in wanted:
-                self._start([each], self._certify_by_csr(each))
-        else:
-            self._settle(wanted, task.result() if error is None else [error] * len(wanted))
+                self._messages.start([each], self._send_alone(each))
+
+    async def _send_alone(self, wanted: _Wanted) -> None:
+        self._settle([wanted], await self._certify_by_csr(wanted))
+
+    def _fail(self, wanted: Sequence[_Wanted], error: BaseException) -> None:
+        self._settle(wanted, [error] * len(wanted))
 
     def _settle(self, wanted: Sequence[_Wanted], outcomes: _Outcomes) -> None:
         for each, outcome in zip(wanted, outcomes, strict=True):
-            self._overload.leave(each.counted)
-            each.done(outcome)
+            if not each.is_settled:  # after a bug in ``done``, the whole message fails
+                each.is_settled = True
+                self._overload.leave(each.counted)
+                each.done(outcome)
 
-    def _take(self, wanted: list[_Wanted]) -> None:
-        """Add all waiting leaves to a message that begins now, as far as they fit."""
-        self._next_is_due = False
-        most = LOCAL_LEAVES if self._log.leadership.is_leader else LEAVES_MAX
-        wanted += self._waiting[:most]
-        self._waiting = self._waiting[most:]
-        self._schedule()
-
-    async def _certify(self, wanted: list[_Wanted]) -> _Outcomes:
-        """Ask the leader for all leaves that are wanted now; create the keys for those without a CSR."""
-        self._take(wanted)
+    async def _certify(self, wanted: Sequence[_Wanted]) -> _Outcomes:
+        """Ask the leader for the leaves of one message; create the keys for those without a CSR."""
         await self._trust_domain()
         root = self._log.state.active_root
         if root is not None and not root.signs_here:

@@ -12,15 +12,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
-from typing import Any
 
 import structlog
 from msgspec import UNSET, Struct, UnsetType, structs
 
 from caserver.authority.ca_keys import CAKeys, Issuer
+from caserver.authority.leaves.batcher import Batcher
 from caserver.authority.leaves.checks import AT_ONCE, JOB_MAX, Checks
 from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.authority.leaves.serials import SerialRecorder
@@ -126,12 +127,8 @@ class Issuance:
         self.runaways = self._limiter.runaways
         self._recorder = SerialRecorder(log, clock)
         self._checking = asyncio.Lock()  # only one long list of CSRs is checked at a time
-        self._waiting: deque[_Request] = deque()
-        self._next_is_due = False
-        self._batches = 0  # in progress
+        self._batches = Batcher[_Request](delay=self._delay, take=self._take, work=self._issue, fail=_fail)
         self._load = 0  # leaves in progress when the latest batch began
-        self._gathering: asyncio.TimerHandle | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
 
     async def sign(
         self, wanted: Sequence[_CSR | ServiceKey], *, authorize: Sequence[_Authorize], in_turn: bool = False
@@ -164,12 +161,7 @@ class Issuance:
 
     async def close(self) -> None:
         """Cancel all work and answer NotLeader."""
-        for task in self._tasks:
-            task.cancel()
-        _fail(self._waiting, NotLeader("this server stopped leading before the leaf was recorded"))
-        self._waiting.clear()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._next_is_due = False
+        await asyncio.gather(*self._batches.cancel(), return_exceptions=True)
         await self._recorder.close()
 
     def _check_csr(
@@ -263,74 +255,41 @@ class Issuance:
 
     def _put(self, ttl: int, wanted: Sequence[_Wanted], basis: int) -> _Request:
         request = _Request(ttl, wanted, basis, asyncio.get_running_loop().create_future())
-        self._waiting.append(request)
-        self._schedule()
+        self._batches.add(request)
         return request
 
-    def _schedule(self) -> None:
-        if self._next_is_due or not self._waiting or self._batches >= PIPELINE:
-            return
+    def _delay(self) -> float:
+        """Return how long the next batch waits for more leaves."""
+        if len(self._batches.running) >= PIPELINE:
+            return math.inf
+        if self._load < GATHER_FROM:
+            return 0.0
         expected = min(GATHER_UP_TO, max(self._load, self._limiter.in_progress))
-        if self._load >= GATHER_FROM and sum(len(each.wanted) for each in self._waiting) < expected:
-            self._gathering = self._gathering or asyncio.get_running_loop().call_later(GATHER_SECONDS, self._gathered)
-            return
-        self._next_is_due = True
-        self._batches += 1
-        requests = list[_Request]()
-        self._start(self._issue(requests), requests).add_done_callback(self._end_batch)
+        return GATHER_SECONDS if sum(len(each.wanted) for each in self._batches.waiting) < expected else 0.0
 
-    def _gathered(self) -> None:
-        self._gathering, self._load = None, 0
-        self._schedule()
-
-    def _take(self, requests: list[_Request]) -> None:
-        """Add all waiting requests to a batch that begins now, as far as they fit."""
-        if self._gathering is not None:
-            self._gathering.cancel()
-        self._next_is_due, self._gathering, self._load = False, None, self._limiter.in_progress
-        size, others = 0, list[_Request]()
-        while self._waiting and size + len(self._waiting[0].wanted) <= LEAVES_MAX:
-            request = self._waiting.popleft()
+    def _take(self, waiting: deque[_Request]) -> list[_Request]:
+        """Take the waiting requests of one lifetime, as far as they fit into a batch."""
+        self._load = self._limiter.in_progress
+        size, requests, others = 0, list[_Request](), list[_Request]()
+        while waiting and size + len(waiting[0].wanted) <= LEAVES_MAX:
+            request = waiting.popleft()
             if requests and request.ttl != requests[0].ttl:
                 others.append(request)
             elif not request.answer.done():  # otherwise the caller is gone
                 requests.append(request)
                 size += len(request.wanted)
-        self._waiting.extendleft(reversed(others))
-        self._schedule()
+        waiting.extendleft(reversed(others))
+        return requests
 
-    def _end_batch(self, _task: asyncio.Task[None]) -> None:
-        self._batches -= 1
-        self._schedule()
-
-    def _start(self, work: Coroutine[Any, Any, None], requests: Sequence[_Request]) -> asyncio.Task[None]:
-        """Run ``work`` as a task. If it fails or is cancelled, its requests get the error."""
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-
-        def ended(_task: asyncio.Task[None]) -> None:
-            self._tasks.discard(task)
-            if task.cancelled():
-                _fail(requests, NotLeader("this server stopped leading before the leaf was signed"))
-            elif (error := task.exception()) is not None:
-                if not isinstance(error, CaserverError):
-                    _log.error("issuing leaves failed", requests=len(requests), exc_info=error)
-                    error = CaserverError("internal error")
-                _fail(requests, error)
-
-        task.add_done_callback(ended)
-        return task
-
-    async def _issue(self, batch: list[_Request]) -> None:
+    async def _issue(self, batch: Sequence[_Request]) -> None:
         """Record a batch, sign it and answer its requests."""
-        self._take(batch)
         requests, recorded = await self._record(batch)
         if recorded is None:
             return
         orders = self._orders(requests, recorded)
         sign, start = self._sign_here if recorded.issuer.signs_here else self._sign_externally, 0
         for request in requests:
-            self._start(sign(request, start, orders, recorded), [request])
+            self._batches.start([request], sign(request, start, orders, recorded))
             start += len(request.wanted)
 
     async def _sign_here(
@@ -528,6 +487,11 @@ def _refusal(error: BaseException) -> CaserverError:
     return CaserverError("internal error")
 
 
-def _fail(requests: Iterable[_Request], error: CaserverError) -> None:
+def _fail(requests: Sequence[_Request], error: BaseException) -> None:
+    if isinstance(error, asyncio.CancelledError):
+        error = NotLeader("this server stopped leading before the leaf was signed")
+    elif not isinstance(error, CaserverError):
+        _log.error("issuing leaves failed", requests=len(requests), exc_info=error)
+        error = CaserverError("internal error")
     for request in requests:
         request.fail(error)

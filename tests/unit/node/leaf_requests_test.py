@@ -179,6 +179,29 @@ async def test_while_messages_are_under_way_the_next_one_is_gathered() -> None:
     assert len(rig.outcomes) == MESSAGES_MAX + 4
 
 
+async def test_a_leaf_does_not_wait_for_the_timeout_of_other_messages() -> None:
+    rig = Rig()
+    for number in range(MESSAGES_MAX + 1):
+        await rig.want(f"s{number}")
+        await rig.leader.asked.acquire()
+
+    assert (len(rig.leader.requests), rig.outcomes) == (MESSAGES_MAX + 1, {})
+
+
+async def test_after_a_bug_in_one_receiver_each_leaf_gets_one_outcome() -> None:
+    rig = Rig()
+    before = rig.requests.sign(CALLER, csr_for("before"))
+
+    def broken(_outcome: object) -> None:
+        raise ValueError("a bug")
+
+    rig.requests.add(CALLER, "broken", broken)
+    await rig.want("after")
+    await rig.answer()
+
+    assert (before.result().leaf.service, type(rig.outcomes["after"])) == ("before", ValueError)
+
+
 async def test_during_an_overload_one_message_is_under_way() -> None:
     rig = Rig()
     overload(rig.overload, rig.clock, "many")
@@ -204,6 +227,7 @@ async def test_the_leader_splits_its_own_leaves_into_small_messages() -> None:
     await rig.want(*(f"s{number}" for number in range(LOCAL_LEAVES * LOCAL_MESSAGES + 1)))
 
     assert list(map(len, rig.leader.services)) == [LOCAL_LEAVES] * LOCAL_MESSAGES
+    rig.requests.close()
 
 
 async def test_an_error_of_the_leader_reaches_all_leaves() -> None:
