@@ -27,7 +27,7 @@ from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.grants.services import ServiceGrants
 from caserver.authority.initialization import REMEDY, Initialization
 from caserver.authority.leaves import runaways
-from caserver.authority.leaves.checks import Checker, Checks
+from caserver.authority.leaves.checks import Checker
 from caserver.authority.leaves.denials import Denials
 from caserver.authority.leaves.issuance import Issuance
 from caserver.authority.restoration import Restoration
@@ -159,7 +159,7 @@ class Authority:
         self._issuance = Issuance(
             log,
             keys=self._keys,
-            checks=Checks(checker, clock),
+            checker=checker,
             clock=clock,
             entropy=entropy,
             datacenter=datacenter,

@@ -51,8 +51,10 @@ _leaf_check = lru_cache(2)(LeafCheck)  # of the checker
 class Checks:
     """The checks of the leader."""
 
-    def __init__(self, checker: Checker | None, clock: Clock) -> None:
+    def __init__(self, checker: Checker | None, clock: Clock, *, is_busy: Callable[[], bool] = lambda: True) -> None:
+        """``is_busy`` returns whether there is other work to do during a check. Otherwise the checker only adds delay."""
         self._checker = checker
+        self._is_busy = is_busy
         self._clock = clock
         self._leaf_check = lru_cache(2)(LeafCheck)
 
@@ -74,7 +76,7 @@ class Checks:
         done_here = 0
         for start in range(0, len(items), JOB_MAX):
             part, answered = items[start : start + JOB_MAX], None
-            if self._checker is not None and self._checker.takes(len(part)):
+            if self._checker is not None and self._is_busy() and self._checker.takes(len(part)):
                 answered = await self._checker.ask(_encode(job(part)))
             confirmed = [None] * len(part) if answered is None else _decode_answer(answered)
             for item, result in zip(part, confirmed, strict=True):

@@ -22,7 +22,7 @@ from msgspec import UNSET, Struct, UnsetType, structs
 
 from caserver.authority.ca_keys import CAKeys, Issuer
 from caserver.authority.leaves.batcher import Batcher
-from caserver.authority.leaves.checks import AT_ONCE, JOB_MAX, Checks
+from caserver.authority.leaves.checks import AT_ONCE, JOB_MAX, Checker, Checks
 from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.authority.leaves.serials import SerialRecorder
 from caserver.environment import Clock, Entropy, epoch_seconds, within
@@ -107,7 +107,7 @@ class Issuance:
         log: Log,
         *,
         keys: CAKeys,
-        checks: Checks,
+        checker: Checker | None,
         clock: Clock,
         entropy: Entropy,
         datacenter: str,
@@ -117,7 +117,7 @@ class Issuance:
         """``report_failure`` is called when an external provider fails, ``withheld`` for a recorded leaf that nobody gets."""
         self._log = log
         self._keys = keys
-        self._checks = checks
+        self._checks = Checks(checker, clock, is_busy=lambda: self._limiter.in_progress > 1)
         self._clock = clock
         self._entropy = entropy
         self._datacenter = datacenter

@@ -96,11 +96,19 @@ async def test_a_refused_csr_frees_its_place(checker):
 
 async def test_a_csr_above_the_limit_costs_no_check():
     checker = FakeChecker(lives)
-    async with leader(checker, csr_max_per_second=1) as node:
+    async with leader(checker, csr_max_concurrent=2) as node:
         results = await sign(node, *[csr_for("web")] * 10)
 
-    assert sum(isinstance(each, IssuedLeaf) for each in results) == 1
-    assert [len(json.loads(each)[0]) for each in checker.jobs] == [1, 0]  # CSRs in each job
+    assert sum(isinstance(each, IssuedLeaf) for each in results) == 2
+    assert [len(json.loads(each)[0]) for each in checker.jobs] == [2, 0]  # CSRs in each job
+
+
+async def test_the_only_leaf_in_progress_is_checked_without_the_checker():
+    checker = FakeChecker(lives)
+    async with leader(checker) as node:
+        (refused,), (issued,) = await sign(node, forged("web")), await sign(node, csr_for("web"))
+
+    assert (refused.kind, issued.service, checker.jobs) == ("InvalidCSR", "web", [])
 
 
 async def test_a_leaf_that_differs_from_its_order_is_found(checker):
