@@ -19,6 +19,7 @@ LEAST = 0.1  # lowest cost that a curve shows
 COLOURS = {  # on a light and on a dark page
     "caserver": ("#0969da", "#4493f8"),
     "package": ("#54aeff", "#1f6feb"),
+    "names": ("#8250df", "#ab7df8"),
     "Consul": ("#e07bb3", "#a8487f"),
     "OpenBao": ("#e39a5f", "#a85a22"),
     "CFSSL": ("#a3abb4", "#6b737c"),

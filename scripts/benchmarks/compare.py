@@ -6,6 +6,9 @@ from 500 clients in turn, each with its own token, service and CSR, and each req
 Rounds alternate the order of the targets. The table shows medians, and the ratio of caserver to each peer within a round
 (lowest to highest). "cpu us" is the processor time of all servers of a target for one request.
 
+The leaves of --names have a common name and a DNS name. Those of the 500 services also have a granted DNS name and IP
+address. Its ratio is the cost of a leaf with names, as a multiple of one without.
+
 A refused or broken request, a timeout or an invalid certificate ends the benchmark.
 """
 
@@ -44,15 +47,20 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--package", type=Path, metavar="PROGRAM", help="also measure this caserver of scripts/package"
     )
+    command.add_argument("--names", action="store_true", help="also measure a caserver whose leaves have names")
     command.add_argument("--json", type=Path, metavar="FILE", help="write the results")
     command.add_argument("--svg", type=Path, metavar="FILE", help="draw a chart")
 
 
-def start(stack: ExitStack, without: Sequence[str], package: Path | None = None) -> tuple[list[Target], dict[str, str]]:
+def start(stack: ExitStack, options: argparse.Namespace) -> tuple[list[Target], dict[str, str]]:
     """Start caserver and the installed peers; return them with their versions."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="caserver-bench-")))
     targets: list[Target] = [stack.enter_context(start_caserver(directory / PRODUCT))]
     versions = {PRODUCT: metadata.version(PRODUCT)}
+    package, without = options.package, options.without
+    if options.names:
+        targets.append(stack.enter_context(start_caserver(directory / "names", names=True)))
+        versions[targets[-1].name] = versions[PRODUCT]
     if package:
         targets.append(stack.enter_context(start_caserver(directory / "package", package.resolve(strict=True))))
         versions[targets[-1].name] = version_of(str(package))
@@ -101,7 +109,7 @@ def run(options: argparse.Namespace) -> None:
     cells = list(product(works, options.connections))
     found: dict[Cell, dict[str, list[Measurement]]] = {cell: defaultdict(list) for cell in cells}
     with ExitStack() as stack:
-        targets, versions = start(stack, options.without, options.package)
+        targets, versions = start(stack, options)
         say("warm-up")
         list(one_round(targets, product(works, [max(options.connections)]), 1))
         for number in range(options.rounds):

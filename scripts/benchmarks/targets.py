@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
+from ipaddress import ip_address
 from itertools import count, repeat
 from pathlib import Path
 from typing import Protocol
@@ -28,6 +29,7 @@ from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
+    CONFIGURATION,
     LOOPBACK,
     MANAGEMENT,
     Cluster,
@@ -54,6 +56,11 @@ ROOTS = "/v1/connect/ca/roots"
 NEW_SERVICES = 'service_prefix "new-" { policy = "write" }'
 SERVICES = [f"service-{number}" for number in range(500)]  # one for each client, which has its own token and CSR
 TRUST_DOMAIN = "11111111-2222-3333-4444-555555555555.consul"  # for peers that have none
+TEMPLATE = "{service}.mesh.internal"
+GRANTS = {
+    service: {"DNSNames": [f"{service}.example.org"], "IPAddresses": [str(ip_address("10.0.0.1") + number)]}
+    for number, service in enumerate(SERVICES)
+}
 
 _JSON = {"Content-Type": "application/json"}
 _numbers = count(1)
@@ -108,13 +115,24 @@ def check_certificates(found: Sequence[tuple[str, set[bytes]]], roots: set[str])
         raise Failed("two certificates have the same serial number")
 
 
+def check_names(service: str, pem: str) -> None:
+    """Check that a leaf has the name of the template, also as its subject, and the names of its grant."""
+    leaf, name = x509.load_pem_x509_certificate(pem.encode()), TEMPLATE.format(service=service)
+    found = {str(each.value) for each in leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value}
+    if leaf.subject.rfc4514_string() != f"CN={name}" or not found > {name}.union(*GRANTS.get(service, {}).values()):
+        raise Failed(f"a certificate lacks a name: {pem}")
+
+
 class Mesh:
     """Three servers with Consul's API and ACLs: caserver or Consul."""
 
-    def __init__(self, name: str, cluster: Cluster, *, signs: bool = False) -> None:
+    def __init__(self, name: str, cluster: Cluster, *, signs: bool = False, names: bool = False) -> None:
         self.name = name
         self.cluster = cluster
+        self._has_names = names
         leader = cluster.leader()
+        if names:
+            self._grant_names(leader)
         leader.put("/v1/acl/policy", {"Name": "bench", "Rules": NEW_SERVICES}, token=MANAGEMENT).json()
         self._tokens = {service: self._token(leader, service) for service in SERVICES}
         self.headers = {"X-Consul-Token": self._tokens[SERVICES[-1]]}
@@ -123,6 +141,13 @@ class Mesh:
         roots = leader.get(ROOTS).json()
         self._roots = {root["RootCert"] for root in roots["Roots"]}
         self._csrs = CSRs(roots["TrustDomain"]) if signs else None
+
+    @staticmethod
+    def _grant_names(leader: Node) -> None:
+        config = {"LeafDNSNames": [TEMPLATE], "LeafCommonName": TEMPLATE}
+        leader.request("PATCH", CONFIGURATION, {"Config": config}, token=MANAGEMENT).json()
+        for service, grant in GRANTS.items():
+            leader.put(f"/v1/connect/ca/service/{service}", grant, token=MANAGEMENT).json()
 
     @staticmethod
     def _token(leader: Node, service: str) -> str:
@@ -167,13 +192,21 @@ class Mesh:
 
     def _check_signed(self, answers: Sequence[str]) -> None:
         assert self._csrs is not None  # noqa: S101  for mypy
-        self._csrs.check([json.loads(answer)[0]["CertPEM"] for answer in answers], self._roots)
+        leaves = [json.loads(answer)[0] for answer in answers]
+        self._csrs.check([leaf["CertPEM"] for leaf in leaves], self._roots)
+        self._check_names(leaves)
 
     def _check_leaves(self, answers: Sequence[str]) -> None:
         leaves = [json.loads(answer) for answer in answers]
         keys = [load_pem_private_key(leaf["PrivateKeyPEM"].encode(), None).public_key() for leaf in leaves]
         found = [(leaf["CertPEM"], {public_key_der(key)}) for leaf, key in zip(leaves, keys, strict=True)]
         check_certificates(found, self._roots)
+        self._check_names(leaves)
+
+    def _check_names(self, leaves: Sequence[dict[str, str]]) -> None:
+        if self._has_names:
+            for leaf in leaves:
+                check_names(leaf["Service"], leaf["CertPEM"])
 
     def _check_roots(self, answers: Sequence[str]) -> None:
         for answer in answers:
@@ -199,7 +232,7 @@ class Signer:
 
 
 @contextmanager
-def start_caserver(directory: Path, program: Path | None = None) -> Iterator[Mesh]:
+def start_caserver(directory: Path, program: Path | None = None, *, names: bool = False) -> Iterator[Mesh]:
     """Start three durable servers with ACLs and audit trails, without a limit of CSRs. ``program``: of a package."""
     settings = {"performance": {"raft_multiplier": 3}, "log_level": "WARN", "acl": ACL_SETTINGS}
     settings["limits"] = {"http_max_conns_per_client": 0}
@@ -208,7 +241,7 @@ def start_caserver(directory: Path, program: Path | None = None) -> Iterator[Mes
             node.extra = ["-hcl", f'audit {{ file = "{directory}/{node.name}-audit.log" }}']
             node.program = program
         cluster.start_ready()
-        yield Mesh("package" if program else "caserver", cluster, signs=True)
+        yield Mesh("package" if program else "names" if names else "caserver", cluster, signs=True, names=names)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ import json
 import shutil
 import subprocess
 import sys
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -26,10 +27,10 @@ def test_new_leaves_and_signed_csrs_are_measured(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     options = ["--rounds=1", "--seconds=1", "--connections=4", "--work=new-leaf", "--work=sign", f"--json={report}"]
 
-    bench("compare", *options, "--without=consul", "--without=cfssl")
+    bench("compare", *options, "--names", "--without=consul", "--without=cfssl")
 
     measured = {(row["work"], row["target"]) for row in json.loads(report.read_text())["rows"] if row["rate"] > 0}
-    assert measured == {("new-leaf", "caserver"), ("sign", "caserver"), ("sign", "OpenBao")}
+    assert measured == {*product(("new-leaf", "sign"), ("caserver", "names")), ("sign", "OpenBao")}
 
 
 def test_a_rotation_reaches_every_waiting_client() -> None:
