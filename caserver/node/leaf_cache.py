@@ -60,7 +60,7 @@ _SKEW = 30.0  # seconds by which right clocks may differ
 _log = structlog.get_logger("caserver.leaf_cache")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # each read gets its own, and a frozen one is slow to create
 class CachedLeaf:
     """A leaf with its key, as a caller gets it."""
 

@@ -150,7 +150,8 @@ def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
         if is_sent:
             node.receipts.note(cached.leaf, holder, cached=True)
 
-    headers = _cache_headers(hit=cached.hit, age=cached.age) | {"X-Consul-Index": str(cached.index)}
+    headers = _cache_headers(hit=cached.hit, age=cached.age)
+    headers["X-Consul-Index"] = str(cached.index)
     headers |= renew_after(cached.renew_after + _RENEWAL)
     return Reply(_leaf_body(cached, pretty=call.is_pretty(node)), headers, on_end=note)
 
