@@ -6,6 +6,7 @@ test_packages=(
     chromium:chromium
     curl:curl
     default-jdk-headless:javac
+    etcd-client:etcdctl
     etcd-server:etcd
     fish:fish
     gcc:cc
@@ -15,7 +16,9 @@ test_packages=(
     iproute2:ip
     jq:jq
     libc6-dev:/usr/include/stdlib.h
+    'libnss-wrapper:/usr/lib/*/libnss_wrapper.so'
     mosquitto:mosquitto
+    mosquitto-clients:mosquitto_pub
     mount:mount
     nginx:nginx
     nodejs:node

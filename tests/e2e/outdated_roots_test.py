@@ -13,7 +13,7 @@ import pytest
 from caserver.cli import main
 from tests.testkit.processes.cluster import LOOPBACK, Cluster, run_cli
 from tests.testkit.programs import units
-from tests.testkit.programs.examples import Machine, run_nginx
+from tests.testkit.programs.examples import ANY_SERVICE, Machine, run_nginx
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users")
 
@@ -35,7 +35,7 @@ def test_outdated_roots_are_found_before_they_break_anything(tmp_path, capsys, p
 
     with ExitStack() as stack:
         (node,) = stack.enter_context(Cluster(tmp_path, ["n1"], dev=True)).start_ready()
-        texts = {'"systemctl"': '"true"'}
+        texts = {'"systemctl"': '"true"', **ANY_SERVICE}
         machine = stack.enter_context(Machine([node.url], texts))
         assert run_cli("workload", "-once", f"-config-file={machine.example('workload.hcl')}").returncode == 0
         if program == "nginx":

@@ -33,6 +33,12 @@ ENVOY = Path(sys.executable).with_name("envoy")
 POSTGRESQL = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path("/usr/lib/postgresql/bin"))
 # Users in the examples that this machine does not have
 STRANGERS = {"payments", "envoy"} | ({"postgres", "etcd", "mosquitto"} - {each.pw_name for each in pwd.getpwall()})
+# Texts that admit every service, for leaves without a common name: forged ones, and those of Consul or former releases
+ANY_SERVICE = {
+    "default               1;": "default 0;",
+    "use_identity_as_username true": "allow_anonymous true",
+    "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME": "#",
+}
 ENDS_WITHIN = 20.0  # seconds that a program may take to stop
 LOG_TAIL = 30  # lines shown of each program when something fails
 # No systemd runs here, so this sends the signal that Debian's unit sends. A restart is the work of ``units.py``.
@@ -44,6 +50,7 @@ read signal pid < "$unit.unit" && kill "-$signal" "$pid"
 """
 NGINX = """user root;
 worker_processes 1;
+error_log stderr;
 pid {directory}/nginx.pid;
 events {{}}
 http {{
@@ -51,27 +58,34 @@ http {{
     include {directory}/conf.d/*.conf;
 }}
 """
+_JOINING = 'join_file = "{0}/join"\nstate_dir = "{0}/state"\nsocket = "{0}/run/workload.sock"\n'
 _WINDOW = re.compile(rb"(X-Caserver-Reissue-Window: )[0-9]+")
 
 
 class Machine:
     """A directory that stands for a host, and the programs that run there. As a context manager it ends them."""
 
-    def __init__(self, servers: Sequence[str], texts: Mapping[str, str] | None = None) -> None:
+    def __init__(self, servers: Sequence[str], texts: Mapping[str, str] | None = None, address: str = LOOPBACK) -> None:
         """``servers`` are addresses of the CA. ``texts`` replace more texts of the examples."""
+        self.address = address
         self.directory = Path(tempfile.mkdtemp(prefix="caserver-machine-"))
         self.directory.chmod(0o755)  # some programs have users of their own
         self._ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
         self._texts = {
             "/run/caserver": f"{self.directory}/run",
             "/etc/nginx": f"{self.directory}",
+            "/etc/mosquitto": f"{self.directory}/examples/mosquitto",
+            "/etc/postgresql/15/main": f"{self.directory}/postgresql",
+            "/var/lib/etcd": f"{self.directory}/etcd",
+            "caserver help deploy/": f"cat {self.directory}/",
             "nginx -s": f"nginx -c {self.directory}/nginx.conf -s",
             "caserver workload": f"{sys.executable} -m caserver workload",
             "caserver connect": f"{sys.executable} -m caserver connect",
             **{f"ca{number}:8500": servers[number % len(servers)] for number in (1, 2, 3)},
             JOINS: f"servers = {json.dumps(list(servers))}",  # these servers have no ACLs
             **{str(old): str(new) for old, new in self._ports.items()},
-            "0.0.0.0": LOOPBACK,  # noqa: S104 - it is replaced
+            "0.0.0.0": address,  # noqa: S104 - it is replaced
+            "'*'": f"'{address}'",
             "listen 8443 ssl;\n\n": f"listen {LOOPBACK}:{self.port(8443)} ssl;\n\n",
             '"tcp", ":': f'"tcp", "{LOOPBACK}:',
             **{f'= "{user}"': '= "root"' for user in STRANGERS},
@@ -160,10 +174,20 @@ class Machine:
         if not stays:
             assert process.wait() == 0, command
 
+    def joining(self, *services: str) -> Path:
+        """Return the configuration of an agent that joins with the file ``join``, with the examples' blocks for services."""
+        file = self.example("workload.hcl")
+        blocks = re.findall(rf'(?ms)^workload "(?:{"|".join(services)})".*?^}}\n', file.read_text())
+        file.write_text(_JOINING.format(self.directory) + "".join(blocks))
+        return file
+
     def agent(self, configuration: Path, **variables: str) -> WorkloadAgent:
         """Return the workload agent of this machine, which is not started yet."""
         environ = {"PATH": f"{self.directory}/bin:{os.environ['PATH']}", **variables}
         return WorkloadAgent(self.directory, f"-config-file={configuration}", environ=environ)
+
+    def log(self, program: str) -> str:
+        return (self.directory / f"{program}.log").read_text(errors="replace")
 
     def logs(self) -> str:
         """The last lines of every program's log."""
@@ -183,19 +207,6 @@ def run_nginx(machine: Machine) -> None:
 
 def run_haproxy(machine: Machine) -> None:
     machine.run_unit("haproxy", "USR2", "haproxy", "-W", "-f", machine.example("haproxy/haproxy.cfg"))
-
-
-def run_postgresql(machine: Machine) -> None:
-    data = machine.directory / "postgresql"
-    data.mkdir()
-    shutil.chown(data, "postgres")
-    made = machine.run("initdb", POSTGRESQL / "initdb", "--no-sync", "-D", data, user="postgres").wait()
-    assert made == 0, machine.logs()
-    shutil.copy(machine.example("postgresql/pg_hba.conf"), data)
-    with (data / "postgresql.conf").open("a") as settings:
-        settings.write(machine.example("postgresql/caserver.conf").read_text())
-        settings.write(machine.adapt("port = 5432\nunix_socket_directories = ''\n"))
-    machine.run_unit("postgresql", "HUP", POSTGRESQL / "postgres", "-D", data, user="postgres")
 
 
 def run_go(machine: Machine) -> None:
@@ -238,6 +249,10 @@ def application() -> Iterator[int]:
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+
+        def handle(self) -> None:
+            with contextlib.suppress(ConnectionResetError):  # HAProxy ends idle connections so
+                super().handle()
 
         def do_GET(self) -> None:
             self.send_response_only(HTTPStatus.NO_CONTENT)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import shutil
 import threading
 import time
@@ -13,9 +14,8 @@ from pathlib import Path
 from typing import Self
 
 from tests.testkit.builders.web_certs import Pair, client_context
-from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.examples import ENDS_WITHIN, Machine
-from tests.testkit.traffic.callers import ETCD, MQTT, Dialogue, converse, wait_until_accepted
+from tests.testkit.traffic.callers import ETCD, MQTT, Dialogue, served_leaf, wait_until_accepted
 
 
 class Unit:
@@ -25,6 +25,8 @@ class Unit:
         self, machine: Machine, name: str, service: str, port: int, dialogue: Dialogue, command: Sequence[str | Path]
     ) -> None:
         self.files, self.port, self.dialogue = machine.files(service), machine.port(port), dialogue
+        self.client = self.files  # of a service that the program admits
+        self._address = machine.address
         self.restarts = list[tuple[float, float]]()  # monotonic beginning and end; infinity during a restart
         self._run = partial(machine.run, name, *command, user=name)
         self._pipe = machine.directory / f"{name}.restart"
@@ -45,9 +47,9 @@ class Unit:
         self._process.kill()  # the last member of an etcd would wait for a successor
 
     def wait_until_started(self) -> None:
-        """Wait until the program accepts its own leaf."""
-        own = Pair(self.files / "combined.pem", self.files / "combined.pem")
-        wait_until_accepted(lambda: converse(self.port, self.dialogue, client_context(None, own)))
+        """Wait until the program accepts its client."""
+        pair = Pair(self.client / "combined.pem", self.client / "combined.pem")
+        wait_until_accepted(lambda: served_leaf(self.port, self.dialogue, client_context(None, pair), self._address))
 
     def was_down(self, since: float) -> bool:
         return any(end > since for _, end in self.restarts)
@@ -76,18 +78,23 @@ def mosquitto(machine: Machine) -> Unit:
     return Unit(machine, "mosquitto", "mqtt", 8883, MQTT, ["mosquitto", "-c", machine.example("mosquitto/mesh.conf")])
 
 
-def etcd(machine: Machine, members: Sequence[Machine] = ()) -> Unit:
-    """Return a single etcd, or one of these members."""
-    peers = {each.directory.name: f"http://{LOOPBACK}:{each.port(2380)}" for each in members or [machine]}
-    name, data = machine.directory.name, machine.directory / "etcd"
-    data.mkdir(mode=0o700)
+def etcd(
+    machine: Machine, members: Sequence[Machine] = (), client: Path | None = None, *, peer_tls: bool = True
+) -> Unit:
+    """Return a single etcd, or one of these members. ``client`` has the files of the service that it admits."""
+    scheme, name = "https" if peer_tls else "http", machine.directory.name
+    peers = {each.directory.name: f"{scheme}://{each.address}:{each.port(2380)}" for each in members or [machine]}
+    (data := machine.directory / "etcd").mkdir(mode=0o700)
     shutil.chown(data, "etcd")
-    variables = [each for each in machine.example("etcd/etcd.env").read_text().splitlines() if each.startswith("ETCD_")]
-    flags = [
-        f"--name={name}",
-        f"--data-dir={data}",
-        f"--listen-peer-urls={peers[name]}",
-        f"--initial-advertise-peer-urls={peers[name]}",
-        f"--initial-cluster={','.join(map('='.join, peers.items()))}",
-    ]
-    return Unit(machine, "etcd", "etcd", 2379, ETCD, ["env", *variables, "etcd", *flags])
+    shipped = dict(re.findall(r"^(ETCD_\w+)=(.*)$", machine.example("etcd/etcd.env").read_text(), re.MULTILINE))
+    own = {
+        "ETCD_NAME": name,
+        "ETCD_ADVERTISE_CLIENT_URLS": shipped["ETCD_LISTEN_CLIENT_URLS"],
+        "ETCD_INITIAL_ADVERTISE_PEER_URLS": peers[name],
+        "ETCD_INITIAL_CLUSTER": ",".join(map("=".join, peers.items())),
+        "ETCD_LISTEN_PEER_URLS": shipped["ETCD_LISTEN_PEER_URLS"].replace("https", scheme),
+    }
+    assert own.keys() <= shipped.keys()
+    unit = Unit(machine, "etcd", "etcd", 2379, ETCD, ["env", *map("=".join, (shipped | own).items()), "etcd"])
+    unit.client = client or unit.files
+    return unit

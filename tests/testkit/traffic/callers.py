@@ -7,11 +7,14 @@ import ssl
 import struct
 import threading
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
+
+from cryptography import x509
 
 from tests.testkit.processes.cluster import LOOPBACK, wait_for
 
@@ -42,6 +45,11 @@ def shake(port: int, files: Path | None, dialogue: Dialogue = HTTP) -> str:
 
     Without ``files``, connect without a certificate.
     """
+    return converse(port, dialogue, context_of(files))
+
+
+def context_of(files: Path | None) -> ssl.SSLContext:
+    """Return the context of a client with the newest files of a service. It compares no host name."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     if files is None:
@@ -50,24 +58,32 @@ def shake(port: int, files: Path | None, dialogue: Dialogue = HTTP) -> str:
         current = (files / "current").resolve()
         context.load_verify_locations(current / "roots.pem")
         context.load_cert_chain(current / "cert.pem", current / "key.pem")
-    return converse(port, dialogue, context)
+    return context
 
 
 def converse(port: int, dialogue: Dialogue = HTTP, tls: ssl.SSLContext | None = None) -> str:
     """Connect, and return the common name of the issuer of the server's leaf; OSError if the server does not answer as it should."""
-    with socket.create_connection((LOOPBACK, port), timeout=ANSWERS_WITHIN) as plain:
+    with _answered((LOOPBACK, port), dialogue, tls) as connection:
+        issuer: Any = (connection.getpeercert() or {}).get("issuer", ()) if tls else ()
+    return str(dict(pair for name in issuer for pair in name).get("commonName", ""))
+
+
+def served_leaf(port: int, dialogue: Dialogue, tls: ssl.SSLContext, address: str = LOOPBACK) -> x509.Certificate:
+    """Like ``converse``, but return the server's leaf."""
+    with _answered((address, port), dialogue, tls) as connection:
+        return x509.load_der_x509_certificate(connection.getpeercert(binary_form=True))
+
+
+@contextmanager
+def _answered(server: tuple[str, int], dialogue: Dialogue, tls: ssl.SSLContext | None) -> Iterator[Any]:
+    with socket.create_connection(server, timeout=ANSWERS_WITHIN) as plain:
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         plain.sendall(dialogue.before)
         _expect(plain, dialogue.ready)
-        if tls is None:
-            plain.sendall(dialogue.ask)
-            _expect(plain, dialogue.answer)
-            return ""
-        with tls.wrap_socket(plain) as connection:
+        with tls.wrap_socket(plain) if tls else plain as connection:
             connection.sendall(dialogue.ask)
             _expect(connection, dialogue.answer)
-            issuer: Any = (connection.getpeercert() or {}).get("issuer", ())
-    return str(dict(pair for name in issuer for pair in name).get("commonName", ""))
+            yield connection
 
 
 def _expect(connection: socket.socket, answer: bytes) -> None:
@@ -75,10 +91,10 @@ def _expect(connection: socket.socket, answer: bytes) -> None:
         raise ConnectionError(f"the answer begins with {got!r}")
 
 
-def wait_until_accepted(exchange: Callable[[], str]) -> None:
+def wait_until_accepted(exchange: Callable[[], object]) -> None:
     """Wait until an exchange succeeds."""
 
-    def attempt() -> str | None:
+    def attempt() -> object:
         try:
             return exchange()
         except OSError:

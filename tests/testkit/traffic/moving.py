@@ -186,7 +186,7 @@ def connecting(services: Sequence[Service], *, datacenter: str, host_name: str, 
         handshake.shake(*(each.held for each in chance.sample(services, 2)))
         return ""
 
-    texts = {**ENVOY_FROM_FILES, "/dc/dc1/": f"/dc/{datacenter}/", "web.service.consul": host_name}
+    texts = {**ENVOY_FROM_FILES, "/dc/dc1/": f"/dc/{datacenter}/", "web.mesh.internal": host_name}
     with two_hosts(["unused"], WITH_GO, texts) as hosts:
         web, shop = hosts.web, hosts.shop
         services[0].run_on(web)

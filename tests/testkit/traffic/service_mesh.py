@@ -26,7 +26,7 @@ from caserver.client import Identity
 from caserver.pki.certificates import load_certificate
 from tests.testkit.processes.cluster import CONFIGURATION, LOOPBACK, SLOW_POLL, Node, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
-from tests.testkit.programs.examples import EXAMPLES, Machine, application, run_envoy, run_go, run_nginx
+from tests.testkit.programs.examples import ANY_SERVICE, EXAMPLES, Machine, application, run_envoy, run_go, run_nginx
 from tests.testkit.traffic.callers import Callers, converse, shake, wait_until_accepted
 
 PAUSE = 0.04  # seconds between two connections of a client
@@ -147,7 +147,7 @@ def service_mesh(
 
     ``prepared`` sets up the host of a service, and returns more settings for its agent.
     """
-    config = {"LeafDNSNames": ["{service}.service.consul"]}
+    config = {"LeafDNSNames": ["{service}.mesh.internal"]}
     reply = server.put(CONFIGURATION, {"Provider": "consul", "Config": config}, token=token)
     assert reply.status == HTTPStatus.OK, reply.text
     with ExitStack() as stack:
@@ -169,7 +169,7 @@ def two_hosts(
     addresses: Sequence[str], servers: Sequence[int], texts: Mapping[str, str] | None = None
 ) -> Iterator[Hosts]:
     """Prepare both hosts. ``texts`` replace more texts of the examples."""
-    changed = {**FULL, **(texts or {})}
+    changed = {**FULL, **ANY_SERVICE, **(texts or {})}  # so nginx refuses a forged leaf only for its chain
     with application() as port, Machine(addresses, {"8080": str(port), **changed}) as web:
         endpoints = _endpoints([web.port(each) for each in servers])
         with Machine(addresses, {**endpoints, **changed}) as shop:

@@ -25,7 +25,16 @@ from tests.testkit.processes.cluster import (
 )
 from tests.testkit.processes.other_releases import prefix
 from tests.testkit.programs import units
-from tests.testkit.programs.examples import ENVOY, EXAMPLES, Machine, application, run_envoy, run_go, run_nginx
+from tests.testkit.programs.examples import (
+    ANY_SERVICE,
+    ENVOY,
+    EXAMPLES,
+    Machine,
+    application,
+    run_envoy,
+    run_go,
+    run_nginx,
+)
 from tests.testkit.traffic.service_mesh import FULL
 from tests.testkit.trials.fortnight.moved_clock import MovedClock
 from tests.testkit.trials.fortnight.peers import Client, Server
@@ -36,7 +45,7 @@ CLIENTS = {"nginx": 9001, "Envoy": 9000, "Go": 8445, "Java": 8447}
 TURN = 10  # seconds between the offsets of two members of etcd
 _HERE = Path(__file__).parent
 _JAVA = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx128m")
-_HOST = 'join_file = "{0}/join"\nstate_dir = "{0}/state"\nsocket = "{0}/run/workload.sock"\n'
+_NAME = "{service}.mesh.internal"
 
 
 def missing() -> list[str]:
@@ -53,6 +62,7 @@ class Site:
         self._directory.chmod(0o755)
         self.clock = MovedClock(self._directory)
         self._variables = {**self.clock.steady, **release}
+        self._has_grants = not release  # former releases give a leaf no common name and no address
         self._start_cluster()
         self.servers, self.clients = self._start_web(), self._start_shop()
         self.units = self._start_units(members)
@@ -65,7 +75,7 @@ class Site:
 
     def _start_cluster(self) -> None:
         settings = {"acl": ACL_SETTINGS, "tls": {"auto": True}}
-        connect = {"ca_config": {"LeafDNSNames": ["{service}.service.consul"]}}
+        connect = {"ca_config": {"LeafDNSNames": [_NAME], **({"LeafCommonName": _NAME} if self._has_grants else {})}}
         addresses, ports = [f"127.0.0.{each}" for each in (1, 2, 3)], free_ports(1)
         self._stack.callback(give_back, ports)
         cluster = Cluster(self._directory / "servers", addresses=addresses, settings=settings, connect=connect)
@@ -84,13 +94,14 @@ class Site:
     def _host(self, texts: Mapping[str, str], *services: str) -> Machine:
         """Join a host, with the blocks that the examples have for its services."""
         at_socket = {"{ # nginx": '{\n  user = "root" # nginx'}
-        machine = self._stack.enter_context(Machine([""], {**FULL, **at_socket, **texts}))
-        machine.environ, file = self.clock.wall, machine.example("workload.hcl")
-        blocks = "".join(re.findall(rf'(?ms)^workload "(?:{"|".join(services)})".*?^}}\n', file.read_text()))
-        file.write_text(
-            _HOST.format(machine.directory) + (blocks if self.exec_roots else re.sub("exec_roots.*", "", blocks))
-        )
-        names = (f"-service={each}" for each in services)
+        admitted = {"HOSTNAME=web.": "HOSTNAME=shop."} if self._has_grants else ANY_SERVICE
+        machine = self._stack.enter_context(Machine([""], {**FULL, **at_socket, **admitted, **texts}))
+        machine.environ, file = self.clock.wall, machine.joining(*services)
+        if not self.exec_roots:
+            file.write_text(re.sub("exec_roots.*", "", file.read_text()))
+        names = [f"-service={each}" for each in services]
+        if self._has_grants and "etcd" in services:
+            names += [f"-ip=etcd={LOOPBACK}", "-shared"]
         self.caserver("acl", "join-token", "create", *names, f"-out={machine.directory}/join")
         self._stack.enter_context(machine.agent(file, **self._variables))
         return machine
@@ -132,7 +143,11 @@ class Site:
             hosts.append(
                 self._host({'"3m"': spread, '"0s"': f'"{number * TURN}s"'}, "etcd", *(() if hosts else ["mqtt"]))
             )
-        found = {f"etcd {number}": units.etcd(each, hosts) for number, each in enumerate(hosts, 1)}
+        shop = self.clients["Go"].files
+        found = {
+            f"etcd {number}": units.etcd(each, hosts, shop, peer_tls=self._has_grants)
+            for number, each in enumerate(hosts, 1)
+        }
         found["Mosquitto"] = units.mosquitto(hosts[0])
         wait_for(
             "the commands for the first files",
