@@ -188,7 +188,7 @@ class Incoming:
             raise InvalidRequest("the request body has invalid chunks")
         return True
 
-    def _accepts(self, line: bytes) -> bool:
+    def _accepts(self, line: bytearray) -> bool:
         """Take a line between chunks; return whether it is valid."""
         if self._expected is _Line.END:
             self._expected = _Line.SIZE
@@ -201,8 +201,8 @@ class Incoming:
         self._expected = _Line.END if self._unread else _Line.TRAILER
         return found is not None
 
-    def _take(self, size: int) -> bytes:
-        part = bytes(self.waiting[:size])
+    def _take(self, size: int) -> bytearray:
+        part = self.waiting[:size]
         del self.waiting[:size]
         return part
 
