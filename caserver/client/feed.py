@@ -37,6 +37,7 @@ from caserver.environment import Clock, Entropy, PrivateKey
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.spiffe import ServiceID
+from caserver.text.fields import Secret
 
 BATCH_MAX = 100  # CSRs in one request; the limit of the API
 THREADS = "caserver identities"  # name of the threads
@@ -94,6 +95,7 @@ class Feed:
         self.identities = self._memory.identities  # the newest snapshot
         self._untimely = False  # a clock rejects a leaf, and the log has said so
         self._asked_grants: Shown | None = None  # the last answer after which they were asked for
+        self._granted_to: Secret | None = None  # the token of that question, or of the first order
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
         self._changed = servers.runtime.condition()  # guards everything above
@@ -196,8 +198,7 @@ class Feed:
                 if may_be_foreign or (not is_signed and self._memory.clock.differs(self._now())):
                     self._servers.move_on()  # this server may belong to another CA, or have a wrong clock
             elif shown is not None:
-                self._keep_token()
-                self._follow_grants(shown)
+                self._keep_token(shown)
             self._await_work()
 
     def _shown(self) -> Shown | None:
@@ -230,26 +231,31 @@ class Feed:
             _log.warning("invalid certificates for %s: %s", _listed([*problems]), next(iter(problems.values())))
         self._untimely = bool(problems)
 
-    def _keep_token(self) -> None:
+    def _keep_token(self, shown: Shown) -> None:
         """Log in between renewals, too, so that a refusal shows long before a leaf expires."""
         try:
-            self._servers.log_in()
+            token = self._servers.log_in()
         except ClientError as exc:
             self._note({_TOKEN: str(exc)})
         else:
             self._note({_TOKEN: ""})
+            self._follow_grants(shown, token)
 
-    def _follow_grants(self, shown: Shown) -> None:
-        """Ask for the grants after a change; after a failure, with the next roots. No order is under way in this thread."""
-        if shown is self._asked_grants or self._problems.get(_TOKEN):
+    def _follow_grants(self, shown: Shown, token: Secret | None) -> None:
+        """Ask for the grants after a change, or with another token: a join makes this machine another host.
+
+        A failed question is repeated with the next roots. No order is under way in this thread.
+        """
+        if shown is self._asked_grants:
             return
         self._asked_grants = shown
         try:
-            if shown.grants and self._memory.lacks_grants:
+            if shown.grants and (self._memory.lacks_grants or token != self._granted_to):
                 self._advance(Granted(dict(self._revisions([*self._memory.services])), shown.grants))
         except ClientError as exc:
             self._note({_GRANTS: str(exc)})
         else:
+            self._granted_to = token
             self._note({_GRANTS: ""})
 
     def _revisions(self, services: Sequence[str]) -> Iterator[tuple[str, str]]:
@@ -268,6 +274,7 @@ class Feed:
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
         csrs = [make_csr(key, _spiffe_id(shown, service)) for service, key in private_keys.items()]
         try:
+            self._granted_to = self._granted_to or self._servers.log_in()
             answer = self._servers.call("PUT", "/v1/connect/ca/sign", body=msgspec.json.encode({"CSRs": csrs}))
             results = _read_signed(answer, len(csrs))
         except ClientError as exc:

@@ -148,8 +148,8 @@ def due_at(service: Service, lost: Lost | None, now: Now, time: float) -> float:
     if held is None or not held.is_valid(time, SKEW):
         return service.order_from
     at = min(service.order_by, held.issued.not_before + held.half_life - behind) if held.is_listed else -inf
-    if lost is not None and lost.move_at + lost.window < held.issued.not_after - behind:
-        at = max(at, lost.move_at + held.share * lost.window)
+    if lost is not None and (left := held.issued.not_after - behind - lost.move_at) > 0:
+        at = max(at, lost.move_at + held.share * min(lost.window, left / 2))
     return max(at, service.order_from)
 
 

@@ -28,6 +28,7 @@ from tests.testkit.builders.mesh import DATACENTER, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key
 
 LOOPBACK = "127.0.0.1"
+GRANTS = "/v1/connect/ca/grants"
 ROOTS = "/v1/connect/ca/roots"
 SIGN = "/v1/connect/ca/sign"
 
@@ -61,6 +62,7 @@ class FakeCA:
         self.ttl = timedelta(hours=72)
         self.window = 30  # seconds
         self.domains: tuple[str, ...] = ()  # of the DNS names of leaves
+        self.revisions: dict[str, str] = {}  # of the grants, by service
         self.refusals: dict[str, Refusal] = {}  # by path
         self.signs_for: dict[str, str] = {}  # service -> the one whose leaf it gets
         self.denied: dict[str, str] = {}  # service -> error
@@ -125,6 +127,14 @@ class FakeCA:
             ],
         }
 
+    def change_grant(self, service: str) -> None:
+        with self.changed:
+            self.revisions[service] = self.headers["X-Caserver-Grants"] = str(self.index)
+            self.wake()
+
+    def grant_of(self, service: str) -> dict[str, str]:
+        return {"Service": service, "Revision": self.revisions.get(service, "")}
+
     def sign(self, csrs: list[str]) -> list[dict[str, Any]]:
         named = [read_csr(csr, trust_domain=self.trust_domain, datacenter=DATACENTER) for csr in csrs]
         self.orders.append([each.service_id.service for each in named])
@@ -146,7 +156,7 @@ class FakeCA:
                 dns_names=dns_names(service, self.domains),
             )
             leaf = Issuer(active.pem, private_key(active.key_name)).sign(template)
-            results.append({"CertPEM": leaf + "".join(active.intermediates), "Service": service})
+            results.append({"CertPEM": leaf + "".join(active.intermediates), **self.grant_of(service)})
         return results
 
 
@@ -178,10 +188,12 @@ def serving(ca: FakeCA, tls: ssl.SSLContext | None = None) -> Iterator[str]:
                     self.close_connection |= stopping.is_set()
                     if not stopping.is_set():
                         self._send(200, json.dumps(ca.roots_document()).encode())
+                elif parts.path == GRANTS:
+                    self._send(200, json.dumps([*map(ca.grant_of, json.loads(body)["Services"])]).encode())
                 else:
                     self._send(200, json.dumps(ca.sign(json.loads(body)["CSRs"])).encode())
 
-        do_GET = do_PUT = _answer  # noqa: N815 - http.server looks for these names
+        do_GET = do_POST = do_PUT = _answer  # noqa: N815 - http.server looks for these names
 
         def _send(self, status: int, body: bytes, headers: dict[str, str] | None = None) -> None:
             self.send_response_only(status)

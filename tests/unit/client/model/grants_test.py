@@ -7,7 +7,7 @@ from caserver.client.leaf import read_leaf
 from caserver.client.model.step import Granted, Signed
 from caserver.client.model.trust import Trust
 from tests.testkit.builders.mesh import leaf, order
-from tests.unit.client.model.step_test import DAY, KEYS, MANY, OLD, Client
+from tests.unit.client.model.step_test import DAY, KEYS, MANY, NEW, OLD, Client
 
 
 def shown(client, **facts):
@@ -63,3 +63,12 @@ def test_names_of_an_unknown_grant_are_replaced():
 
     assert restarted(client).due_in == 0
     assert restarted(Client()).due_in > DAY
+
+
+def test_short_leaves_wait_for_the_restored_root_to_spread_and_still_move_in_time():
+    client = Client(MANY, roots=(NEW,))
+    client.sign(*(client.issue(each, seconds=600) for each in MANY))
+
+    due = shown(client, index=50, restored=50).memory.due.values()
+
+    assert client.memory.ca.lost.move_at <= min(due) < max(due) < 400
