@@ -109,7 +109,8 @@ class Census(Struct):
             key = each.service, self._holder(state, each, renamed, active, now)
             if not each.cache or (not each.holder and each.cache in heard):
                 accounted[each.index, each.service] += 1
-            if each.holder and each.at >= latest.get(key, each).at:
+            is_over = each.not_after <= now and each.root_id not in active  # an earlier leaf may live longer
+            if each.holder and not is_over and each.at >= latest.get(key, each).at:
                 latest[key] = each
             if each.holder and each.root_id in active:
                 arrived[key] = min(each.first_at, arrived.get(key, each.first_at))
@@ -119,7 +120,7 @@ class Census(Struct):
         for done, (key, each) in enumerate(latest.items(), 1):
             if each.root_id in active:
                 self.moved_at[each.service] = max(int(arrived[key]), self.moved_at.get(each.service, 0))
-            elif each.not_after > now:
+            else:
                 is_over = _is_deleted(state, each, deleted_tokens) or _lacks_service(state, *key)
                 found = self.deleted if is_over else self.behind
                 found.setdefault(each.service, {})[_named(state, key[1])] = each.batch
