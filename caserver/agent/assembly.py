@@ -36,6 +36,7 @@ from caserver.authority.access.tokens import ResetFile, Tokens
 from caserver.authority.authority import Authority
 from caserver.authority.cluster_servers import ClusterServers
 from caserver.authority.dispatch import Dispatcher
+from caserver.authority.grants.claims import Omissions
 from caserver.authority.leaves.checks import Checker
 from caserver.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.config.agent_config import AgentConfig
@@ -104,7 +105,7 @@ def assemble(
     ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
     ``https_fault`` why its files are not in force.
     """
-    config = settings()
+    config, omissions = settings(), Omissions()
 
     def report(refusal: Refusal, count: int) -> None:
         log_refusal(refusal, count)
@@ -112,8 +113,8 @@ def assemble(
 
     def problems() -> tuple[Problem, ...]:
         https = [("HTTPSFilesRejected", fault)] if (fault := https_fault()) else []
-        sizes = (*schedule.problems(), *size_problems(log.state.acl))
-        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *sizes, *https)
+        stored = (*schedule.problems(), *size_problems(log.state.acl), *omissions.problems(log.state))
+        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *stored, *https)
 
     def certificates() -> tuple[Expiry, ...]:
         if (validity := certificate()) is None:

@@ -62,7 +62,11 @@ def general_name(name: str) -> x509.GeneralName:
 
 
 def _is_decodable(label: str) -> bool:
+    if not label.startswith("xn--"):
+        return True
+    encoded = label.removeprefix("xn--").encode()
     try:
-        return not label.startswith("xn--") or label.removeprefix("xn--").encode().decode("punycode").isprintable()
+        text = encoded.decode("punycode")
     except UnicodeError:
         return False
+    return text.isprintable() and text.encode("punycode") == encoded

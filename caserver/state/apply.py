@@ -49,7 +49,7 @@ from caserver.state.commands import (
     SetServiceGrant,
     TrustCommand,
 )
-from caserver.state.grants_apply import renew_service, set_service_grant, without_expired_names
+from caserver.state.grants_apply import renew_service, set_service_grant, with_freed_templates, without_expired_names
 from caserver.state.ledger import expired, hour_is_over, record, with_serials, without, without_roots
 from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.model import (
@@ -77,7 +77,8 @@ Step = tuple[CAState, Result]
 
 def apply(state: CAState, command: Command) -> Step:
     """Return the state after ``command``, and the result."""
-    return _STEPS[type(command)](state, command)
+    after, result = _STEPS[type(command)](state, command)
+    return after if after.configuration is state.configuration else with_freed_templates(state, after), result
 
 
 def raise_level(state: CAState, command: RaiseLevel) -> Step:

@@ -6,7 +6,7 @@ Step 5 of a leaf: check the request.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from ipaddress import ip_address
 
@@ -21,12 +21,15 @@ from caserver.pki.dns_names import common_name, dns_names, template_of
 from caserver.pki.granted_names import by_kind, general_name
 from caserver.pki.name_constraints import permits_name
 from caserver.pki.spiffe import ServiceID
-from caserver.state.login import Claim
+from caserver.state.links import offered
+from caserver.state.login import Claim, Host
 from caserver.state.model import CAState, Effective, Grants, ServiceGrant
 from caserver.state.settings import short_duration
 
 TTL_MIN = 600  # seconds
 NO_GRANTS, NO_GRANT = Grants(), ServiceGrant()
+
+Owned = tuple[Claim, Host | None]  # None: all holders of the service get the name
 
 
 class LeafGrant(Struct, frozen=True):
@@ -55,7 +58,11 @@ class NameRules(Struct, frozen=True):
     @classmethod
     def in_force(cls, state: CAState) -> NameRules:
         """Return the present rules. Former roots count, because a service may trust only one of them."""
-        return cls.of(settings_of(state), [pem for root in state.roots for pem in (root.pem, *root.intermediates)])
+        pems = [root.pem for root in state.roots]
+        for root in state.roots:
+            if any(map(_constraints, root.intermediates)):  # rare, and ``offered`` takes time
+                pems += offered(state, root)
+        return cls.of(settings_of(state), pems)
 
     def fault(self, claim: Claim) -> str:
         """Return why no leaf may have a name; empty if one may."""
@@ -89,6 +96,19 @@ def grant_for(state: CAState, service: str, *, datacenter: str, host_id: str = "
 def revision_for(state: CAState, service: str, host_id: str = "") -> str:
     """Return a text that changes when the holders of one service need new leaves. The CA epoch does that for all services."""
     return _own_part(state, service, host_id).revision
+
+
+def all_claims(state: CAState) -> Iterator[Owned]:
+    """Yield every granted name, in any order."""
+    yield from ((claim, None) for grant in grants_of(state).services.values() for claim in grant.claims)
+    hosts = state.acl.hosts_in({key for group in state.acl.lookup.claimed.values() for key in group})
+    yield from ((claim, host) for host in hosts for claim in host.claims or ())
+
+
+def omitted_claims(state: CAState) -> list[Owned]:
+    """Return the granted names that leaves lack, because the rules have changed since."""
+    rules = NameRules.in_force(state) if state.grants else None
+    return [each for each in all_claims(state) if rules.fault(each[0])] if rules else []
 
 
 def grants_of(state: CAState) -> Grants:

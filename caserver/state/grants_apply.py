@@ -13,10 +13,12 @@ from immutables import Map
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from caserver.pki.dns_names import template_of
 from caserver.state.acl import with_hosts
 from caserver.state.commands import Applied, Reason, Refused, RenewService, Result, SetServiceGrant
-from caserver.state.grants import NO_GRANT, grants_of
+from caserver.state.grants import NO_GRANT, Owned, all_claims, grants_of
 from caserver.state.ledger import without
+from caserver.state.levels import GRANTS_LEVEL
 from caserver.state.login import Claim, Host
 from caserver.state.model import CAState, FreedName, Grants, Index, RequestRecord
 from caserver.state.request_ids import refuse_duplicate, with_request
@@ -24,14 +26,6 @@ from caserver.state.request_ids import refuse_duplicate, with_request
 RENEWALS_MAX = 1000  # services; the holders of one that is forgotten take new keys once more
 
 Step = tuple[CAState, Result]
-Owned = tuple[Claim, Host | None]  # None: all holders of the service get the name
-
-
-def all_claims(state: CAState) -> Iterator[Owned]:
-    """Yield every granted name, in any order."""
-    yield from ((claim, None) for grant in grants_of(state).services.values() for claim in grant.claims)
-    hosts = state.acl.hosts_in({key for group in state.acl.lookup.claimed.values() for key in group})
-    yield from ((claim, host) for host in hosts for claim in host.claims or ())
 
 
 def other_owners(state: CAState, claims: Collection[Claim], host_id: str) -> Iterator[Owned]:
@@ -79,6 +73,15 @@ def with_host_change(state: CAState, former: Host | None, host: Host | None) -> 
         return state
     has_joined = former is not None and former.expires_at is None
     return replace(state, grants=_changed(state, before - after if has_joined else (), state.next_index))
+
+
+def with_freed_templates(before: CAState, after: CAState) -> CAState:
+    """Return ``after``, which remembers the templates that LeafDNSNames has lost."""
+    if after.level < GRANTS_LEVEL or before.configuration is None or after.configuration is None:
+        return after
+    lost = {*before.configuration.stored.effective.leaf_domains} - {*after.configuration.stored.effective.leaf_domains}
+    ended = [Claim("", template_of(each)) for each in lost]
+    return replace(after, grants=_changed(after, ended, after.index)) if ended else after
 
 
 def without_expired_names(state: CAState, now: int) -> CAState:

@@ -304,7 +304,7 @@ class Grants(Value, frozen=True):
 
     services: Map[str, ServiceGrant] = Map()
     renewals: Map[str, int] = Map()  # service -> index at which its holders were last told to take new keys
-    freed: Map[tuple[str, str], FreedName] = Map()  # by name and service
+    freed: Map[tuple[str, str], FreedName] = Map()  # by name and service; a template has no service
     index: Index = Index(0)  # of the last change, also of the names of a host
 
 

@@ -1,4 +1,4 @@
-"""Names the roots, tokens, policies and hosts that a restore brings back, removes or keeps away."""
+"""Names the roots, tokens, policies, hosts and grants that a restore brings back, removes or keeps away."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ from typing import Literal
 
 from msgspec import Struct
 
+from caserver.state.grants import grants_of, omitted_claims
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.removals import REMOVALS_LEVEL, predates_removal
 from caserver.state.restore_apply import predates_intermediate
+from caserver.state.settings import short_duration
 
-Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token"]
+Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
 
 UNKNOWN_PAST = (
@@ -81,8 +83,12 @@ def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
     for host in acl.hosts.values():
         if host.expires_at is None or host.expires_at > now:
             kind: Kind = "host" if host.expires_at is None else "join token"
-            described = f"{host.name or host.description} ({', '.join(host.services)})".lstrip()
+            names = (*host.services, *(f"{each.service}={each.name}" for each in host.claims or ()))
+            described = f"{host.name or host.description} ({', '.join(names)})".lstrip()
             yield ("host", host.id), _Item(kind, host.id, described, kind)
+    for name, grant in grants_of(state).services.items():
+        parts = [each.name for each in grant.claims] + ([short_duration(grant.ttl)] if grant.ttl else [])
+        yield ("grant", name), _Item("grant", name, ", ".join(parts), grant)
 
 
 def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
@@ -115,6 +121,8 @@ def _warnings(
     for root in before.roots:
         if root.own and root.below and root.signs_here and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
+    if omitted_claims(after):
+        yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` then has them"
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"

@@ -51,7 +51,7 @@ from caserver.state.commands import (
     SetConfiguration,
     SetIntermediate,
 )
-from caserver.state.grants_apply import all_claims
+from caserver.state.grants import all_claims
 from caserver.state.model import CAState
 from tests.sim.bundles import Bundles
 from tests.sim.defects import DefectWatch

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -11,9 +11,10 @@ from msgspec.structs import replace
 from caserver.errors import Conflict, InvalidConfig, InvalidRequest
 from caserver.operations.grants import Names
 from caserver.pki.certificates import format_time
+from caserver.pki.dns_names import template_of
 from caserver.pki.granted_names import is_address, read_address, read_dns_name
-from caserver.state.grants import NameRules, grants_of
-from caserver.state.grants_apply import Owned, all_claims, other_owners
+from caserver.state.grants import NameRules, Owned, all_claims, grants_of, omitted_claims
+from caserver.state.grants_apply import other_owners
 from caserver.state.hosts import host_title
 from caserver.state.lifecycle import unexpired
 from caserver.state.login import Claim, Host
@@ -73,6 +74,28 @@ def omitted_names(state: CAState) -> list[str]:
     return _faults(NameRules.in_force(state), all_claims(state)) if state.grants else []
 
 
+class Omissions:
+    """Reports granted names that leaves lack. It reads all names once after each change."""
+
+    def __init__(self) -> None:
+        self._seen, self._count = (0, 0), 0
+
+    def problems(self, state: CAState) -> list[tuple[str, str]]:
+        """Return code and reason, without the names: everybody may read it."""
+        if (version := (state.roots_index, grants_of(state).index)) != self._seen:
+            self._seen, self._count = version, len(omitted_claims(state))
+        reason = f"LeafDNSNames or Name Constraints keep {self._count} of the granted names out of leaves"
+        return [("NamesOmitted", reason)] if self._count else []
+
+
+def template_warnings(state: CAState, new_domains: Collection[str], now: int) -> Iterator[str]:
+    """Warn if new templates give a service a name that earlier leaves of another one have."""
+    for name in sorted({name for name, service in grants_of(state).freed if service}):
+        label, _, domain = name.partition(".")
+        if domain in new_domains and (use := _earlier_use(state, grants_of(state).freed, Claim(label, name), now)):
+            yield f"{use}, and can pose as {label} until then"
+
+
 def _faults(rules: NameRules, claims: Iterable[Owned]) -> list[str]:
     found = sorted(f"{_owner(*each)}: {fault}" for each in claims if (fault := rules.fault(each[0])))
     return found[:_LISTED_MAX] + ([f"and {len(found) - _LISTED_MAX} more"] if found[_LISTED_MAX:] else [])
@@ -107,18 +130,23 @@ def _check(state: CAState, claims: Sequence[Claim], former: Sequence[Claim], hos
     alone = {each.name: each for each in new if not each.shared}
     rivals = [(each, None) for each in claims if alone.get(each.name, each) != each]
     for rival, host in (*other_owners(state, alone.values(), host_id), *rivals):
-        raise Conflict(f"{rival.name} belongs to {_owner(rival, host)}; remove it there, or {_SHARE}")
+        again = ", as when that machine joins again" if host and host_id else ""
+        raise Conflict(f"{rival.name} belongs to {_owner(rival, host)}; remove it there, or {_SHARE}{again}")
     ending = FreedName(state.next_index, max((root.leaf_not_after_max for root in state.roots), default=0))
     freed = grants_of(state).freed.update({(each.name, each.service): ending for each in former})
-    for (name, service), each in freed.items() if alone else ():
-        if (
-            name in alone
-            and service != alone[name].service
-            and (until := _in_use_until(state, service, each, now)) > now
-        ):
-            raise Conflict(
-                f"leaves of the service {service} may have {name} until {format_time(until)}; wait, or {_SHARE}"
-            )
+    for claim in alone.values():
+        if use := _earlier_use(state, freed, claim, now):
+            raise Conflict(f"{use}; wait, or {_SHARE}")
+
+
+def _earlier_use(state: CAState, freed: Mapping[tuple[str, str], FreedName], claim: Claim, now: int) -> str:
+    """Say which other service may still have a name, from a former grant or template; empty if none does."""
+    label, _, domain = claim.name.partition(".")
+    names = claim.name, template_of(domain)
+    for service, each in ((service or label, each) for (name, service), each in freed.items() if name in names):
+        if service != claim.service and (until := _in_use_until(state, service, each, now)) > now:
+            return f"leaves of the service {service} may have {claim.name} until {format_time(until)}"
+    return ""
 
 
 def _in_use_until(state: CAState, service: str, freed: FreedName, now: int) -> int:

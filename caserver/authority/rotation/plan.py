@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.authority.grants.claims import require_claims_allowed
+from caserver.authority.grants.claims import require_claims_allowed, template_warnings
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
@@ -29,11 +29,11 @@ from caserver.pki.given_chain import strict_warnings
 from caserver.pki.java_paths import common_name_fault, java_warning
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
-from caserver.state.chains import above_signer, given_chain, usable_from, usable_until
+from caserver.state.chains import given_chain, usable_from, usable_until
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.state.grants import NameRules
 from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, linked_roots, rotation_at
-from caserver.state.links import NewChains
+from caserver.state.links import NewChains, offered
 from caserver.state.model import CARoot, CAState, Index
 from caserver.state.reissue import reissue_time
 from caserver.state.settings import changes
@@ -98,6 +98,7 @@ def plan_change(
             *(_java_warnings(inspection, rotation) if is_new else ()),
             *(_lifetime_warnings(state, wanted, stored, now) if rotation is None or rotation.cross_signed else ()),
             *name_warnings(state, stored.effective, wanted.effective, now),
+            *template_warnings(state, {*wanted.effective.leaf_domains} - {*stored.effective.leaf_domains}, now),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
@@ -254,7 +255,7 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
     listed = (
         pem
         for root in state.roots
-        for pem in (root.pem, *(above_signer(root) if root.id != inspection.root_id else ()))
+        for pem in (root.pem, *(offered(state, root) if root.id != inspection.root_id else ()))
     )
     pems = dict.fromkeys(filter(None, (inspection.root_pem, *inspection.chain, *listed)))
     for pem in pems:

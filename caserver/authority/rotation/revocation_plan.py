@@ -188,7 +188,7 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
             "a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id",
             (
                 "a program that sends its own CSR must make a new key; the servers cannot refuse a copied key whose leaf "
-                "came from Vault or an earlier release"
+                "came from Vault or an earlier release, or has left a full ledger"
             ),
         ]
     if stolen.kind == "host":

@@ -183,7 +183,7 @@ async def test_the_shortest_of_wish_grant_and_setting_is_the_lifetime(world):
         *(({"DNSNames": [each]}, "with -ip") for each in ("192.0.2.1", "::1", "db:5432", "https://db")),
         ({"DNSNames": ["*.example.org"]}, "wildcard"),
         ({"DNSNames": ["\N{KELVIN SIGN}afka.org"]}, "xn--"),
-        ({"DNSNames": ["xn--" + "9" * 20]}, "Punycode"),
+        *(({"DNSNames": [each]}, "Punycode") for each in ("xn--" + "9" * 20, "xn---tda.org")),
         ({"DNSNames": [f"n{each}" for each in range(8)], "IPAddresses": ["::1"]}, "at most 8"),
         *(
             ({"IPAddresses": [each]}, f'"{each}" is not valid')
@@ -352,6 +352,9 @@ async def test_a_name_that_a_restored_template_covers_leaves_the_grant_and_is_re
     assert await names(world) == {"db.mesh.internal", DB}
     assert "web.mesh.internal belongs to" in read(await get(world, f"{CA}/services"))["Omitted"][0]
     read(await update(world, LeafDNSNames="{service}.mesh.internal,{service}.other"))
+    assert "NamesOmitted" in (await get(world, "/v1/status/ready")).text
+    read(await grant(world, DNSNames=[DB]))
+    assert "NamesOmitted" not in (await get(world, "/v1/status/ready")).text
 
 
 async def test_grants_do_not_pass_to_another_ca(world):

@@ -1,0 +1,153 @@
+"""Grants beside other changes: rotations, templates, restores, and leaves that are under way."""
+
+from ipaddress import ip_network
+
+import pytest
+import pytest_asyncio
+from cryptography import x509
+from msgspec.structs import replace
+
+from caserver.acl.permissions import Caller
+from caserver.authority.grants.claims import service_claims
+from caserver.errors import Conflict
+from caserver.node.leaf_requests import SHARED_MAX
+from caserver.operations.ca import SignLeaves
+from caserver.operations.grants import Names
+from caserver.state.model import Ledger
+from caserver.text.fields import Secret
+from tests.contract.acl_world import get, guarded, put
+from tests.contract.api.handlers.grants_test import (
+    AUTH,
+    CA,
+    DB,
+    HOUR,
+    MESH,
+    backup,
+    content,
+    grant,
+    host,
+    nameless,
+    names,
+    refusal,
+    restore,
+    signed,
+    update,
+)
+from tests.contract.revoking import read
+from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.builders.company import Company
+from tests.testkit.rigs.nodes import csr_for, operator_root
+
+
+@pytest_asyncio.fixture
+async def world():
+    async with guarded(dev=False) as found:
+        yield found
+
+
+async def test_a_short_leaf_does_not_hide_the_long_one_of_its_holder(world):
+    _, token = await host(world, "db")
+    await signed(world, token=token)
+    await signed(world, token=token, TTL="10m")
+    read(await put(world, f"{CA}/rotate"))
+    await world.clock.advance(700)
+
+    assert read(await get(world, f"{CA}/status"))["Rotation"]["HoldersBehind"] == 1
+
+
+async def test_the_plan_of_a_restore_has_the_names_that_return_or_vanish(world):
+    await grant(world, "intruder", DNSNames=[DB], TTL="10m")
+    snapshot = await backup(world)
+    await world.fetch("DELETE", f"{CA}/service/intruder", AUTH)
+    await host(world, "etcd", DNSNames=["n1"])
+
+    changes = read(await world.fetch("PUT", "/v1/snapshot/plan", AUTH, snapshot))["Changes"]
+
+    assert [(each["Kind"], each["Description"], each["Effect"]) for each in changes] == [
+        ("grant", f"{DB}, 10m", "returns"),
+        ("host", "(etcd, etcd=n1)", "vanishes"),
+    ]
+
+
+async def test_a_restore_does_not_undo_a_renewal(world):
+    snapshot = await backup(world)
+    await put(world, f"{CA}/renew?service=db")
+    revision = (await signed(world))["Revision"]
+
+    await restore(world, snapshot)
+
+    assert (await signed(world))["Revision"] == revision
+
+
+async def test_a_new_template_warns_of_leaves_that_have_its_names(world):
+    await grant(world, "pg", DNSNames=["web.mesh.internal", "pg.mesh.internal"])
+    await signed(world, "pg")
+    await grant(world, "pg", DNSNames=[])
+
+    (warning,) = read(await update(world, **MESH))["Warnings"]
+
+    assert warning.startswith("leaves of the service pg may have web.mesh.internal until")
+
+
+async def test_the_names_of_a_removed_template_wait_for_their_last_leaves(world):
+    read(await update(world, **MESH))
+    await signed(world, "api", TTL="10m")
+    read(await update(world, **dict.fromkeys(MESH)))
+
+    assert "service api may have api.mesh.internal" in await refusal(
+        world, grant(world, DNSNames=["api.mesh.internal"])
+    )
+    read(await grant(world, DNSNames=["unused.mesh.internal"]))
+    read(await grant(world, "api", DNSNames=["api.mesh.internal"]))
+
+
+async def test_a_freed_name_waits_although_the_ledger_has_dropped_its_leaf(world):
+    await grant(world, DNSNames=[DB])
+    await signed(world)
+    await grant(world, DNSNames=[])
+
+    with pytest.raises(Conflict, match="may have"):
+        service_claims(replace(world.log.state, ledger=Ledger()), "web", (), Names((DB,)), 0)
+
+
+async def test_constraints_end_with_their_root(world):
+    read(
+        await update(
+            world, **operator_root("ec-384", trust_domain=world.log.state.trust_domain, permitted="example.org")
+        )
+    )
+    limited = world.log.state.active_root.id
+    read(await put(world, f"{CA}/rotate"))
+    read(await put(world, f"{CA}/withdraw?root={limited}"))
+
+    read(await grant(world, DNSNames=["db.example.com"]))
+    read(await update(world, **MESH))
+    assert await names(world) == {"db.example.com", "db.mesh.internal"}
+
+
+async def test_the_constraints_of_a_company_s_intermediate_limit_names_and_addresses(world):
+    company, csr = Company.root(world.clock.now()), read(await put(world, f"{CA}/csr"))["CSR"]
+    limits = x509.NameConstraints([x509.DNSName("example.org"), x509.IPAddress(ip_network("10.0.0.0/8"))], None)
+    chain = company.sign(csr, extensions=[(limits, True)]) + company.pem
+    read(await world.fetch("PUT", f"{CA}/install-chain", AUTH, chain.encode()))
+
+    for members in ({"DNSNames": ["example.com"]}, {"IPAddresses": ["192.0.2.1"]}, {"IPAddresses": ["::1"]}):
+        assert "Name Constraints" in await refusal(world, grant(world, **members))
+    read(await grant(world, DNSNames=[DB], IPAddresses=["10.0.0.1"]))
+    assert await names(world) == {DB, "10.0.0.1"}
+
+
+async def test_a_csr_that_a_server_may_have_made_gets_no_name_of_the_host(world):
+    """The cache sends such a one for a provider that signs only CSRs."""
+    _, token = await host(world, "db", DNSNames=["n1"])
+    request = SignLeaves((csr_for("db", trust_domain=world.log.state.trust_domain),))
+
+    (leaf,) = (await world.node.leader.execute(Caller(Secret(token)), request)).results
+
+    assert from_pem(leaf.chain_pem)[0].names == set()
+
+
+async def test_a_long_csr_keeps_its_terms(world):
+    _, token = await host(world, "db", DNSNames=["n1"])
+
+    assert content(await signed(world, token=token, CSR="\n" * SHARED_MAX + nameless(), TTL="1h")) == ({"n1"}, "", HOUR)
