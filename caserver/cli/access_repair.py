@@ -82,6 +82,7 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
         *(("acl auth-method read", {"name": each["Name"]}) for each in methods),
         ("acl binding-rule list", {}),
         ("connect ca get-config", {}),
+        ("connect ca service list", {}),
         ("connect ca status", {}),
         ("connect ca roots", {}),
         ("connect ca doctor", {}),
@@ -109,7 +110,7 @@ COMMANDS = (
     Command(
         words="operator review",
         description="Show everything that an intruder may have changed: servers, tokens, policies, hosts, auth methods, binding "
-        "rules, the CA configuration, denials, roots and health. The exit code is 1 if a part cannot be read.",
+        "rules, the CA configuration, grants, denials, roots and health. The exit code is 1 if a part cannot be read.",
         example="caserver operator review",
         flags=api_flags(),
         run=_review,

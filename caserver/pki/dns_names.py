@@ -36,9 +36,14 @@ def template_of(domain: str) -> str:
     return f"{_SERVICE}{domain}"
 
 
+def is_label(service: str) -> bool:
+    """Return whether templates give names to a service."""
+    return _SERVICE_LABEL.fullmatch(service) is not None
+
+
 def dns_names(service: str, domains: tuple[str, ...]) -> tuple[str, ...]:
     """Return the DNS names of a service; none if its name is not a DNS label in lower case."""
-    if not domains or _SERVICE_LABEL.fullmatch(service) is None:
+    if not domains or not is_label(service):
         return ()
     return tuple([f"{service}.{domain}" for domain in domains])
 

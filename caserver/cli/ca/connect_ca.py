@@ -15,6 +15,7 @@ from caserver.cli.output import as_json, escaped, format_flag, left, say, server
 from caserver.client import Answer
 from caserver.client.files import replacing
 from caserver.errors import InvalidConfig
+from caserver.pki.dns_names import is_label
 from caserver.text import pem
 from caserver.text.text_files import Unreadable, read_text
 
@@ -127,7 +128,7 @@ def _leaf_table(document: Any, answer: Answer) -> str:
     rows = [
         ["Service", str(document.get("Service", ""))],
         ["URI", str(document.get("ServiceURI", ""))],
-        *_name_rows(document.get("CertPEM", "")),
+        *_name_rows(document.get("CertPEM", ""), str(document.get("Service", ""))),
         ["Serial", str(document.get("SerialNumber", ""))],
         ["Not Before", str(document.get("ValidAfter", ""))],
         ["Not After", not_after],
@@ -137,7 +138,7 @@ def _leaf_table(document: Any, answer: Answer) -> str:
     return table(rows)
 
 
-def _name_rows(chain: str) -> list[list[str]]:
+def _name_rows(chain: str, service: str) -> list[list[str]]:
     """Return rows for the DNS names, addresses and subject that a leaf has."""
     from cryptography import x509  # noqa: PLC0415 - loads slowly
 
@@ -147,6 +148,8 @@ def _name_rows(chain: str) -> list[list[str]]:
     except (ValueError, x509.ExtensionNotFound):
         return []
     others = ", ".join(str(each.value) for each in names if not isinstance(each, x509.UniformResourceIdentifier))
+    if not (others or is_label(service)):
+        others = "none; LeafDNSNames needs a service name of lower-case letters, digits and hyphens"
     return [row for row in (["Names", others], ["Subject", leaf.subject.rfc4514_string()]) if row[1]]
 
 

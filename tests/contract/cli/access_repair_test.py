@@ -78,6 +78,7 @@ def test_a_review_reads_each_policy_and_auth_method_and_goes_on_after_a_refusal(
         "acl/hosts",
         "auth-method/pods",
         "binding-rules",
+        "ca/services",
         "ca/status",
         "ca/roots",
     ):

@@ -87,3 +87,9 @@ async def test_doctor_judges_a_csr_by_the_grant_of_its_service(world, run, tmp_p
         await run(f"connect ca service set db {flag}")
 
         assert text in await run(f"connect ca doctor -csr={tmp_path}/csr", None)
+
+
+async def test_leaf_says_why_a_service_has_no_dns_name(world, run):
+    await update(world, **MESH)
+
+    assert "none; LeafDNSNames needs a service name of" in await run("connect ca leaf pay_api")
