@@ -20,7 +20,6 @@ from msgspec import Struct
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
-from caserver.pki.dns_names import dns_names
 from caserver.pki.spiffe import NAMESPACE, ServiceID, parse_service_uri
 from caserver.text import pem
 
@@ -94,17 +93,7 @@ class NamedCSR(Struct, frozen=True):
                 raise InvalidCSR(f"CSR SAN contains other names than the SPIFFE ID; only {allowed} allowed")
 
 
-def read_csr(text: str, *, trust_domain: str, datacenter: str, domains: tuple[str, ...] = ()) -> NamedCSR:
-    """Parse a CSR and its SPIFFE ID; InvalidCSR unless it names one service of this CA.
-
-    It may also ask for the DNS names that the leaf gets below ``domains``.
-    """
-    named = name_csr(text, trust_domain=trust_domain, datacenter=datacenter)
-    named.require_within(dns_names(named.service_id.service, domains))
-    return named
-
-
-def name_csr(text: str, *, trust_domain: str, datacenter: str, service: str = "") -> NamedCSR:
+def read_csr(text: str, *, trust_domain: str, datacenter: str, service: str = "") -> NamedCSR:
     """Parse a CSR; InvalidCSR unless it is for one service of this CA. With ``service``, it needs no SPIFFE ID."""
     request = _parse(text)
     extensions = _extension_request(request)

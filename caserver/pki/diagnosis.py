@@ -17,7 +17,7 @@ from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
-from caserver.pki.csr import name_csr
+from caserver.pki.csr import read_csr
 from caserver.pki.dns_names import dns_names
 from caserver.pki.given_chain import key_usage_fault
 from caserver.pki.granted_names import by_kind
@@ -297,7 +297,7 @@ def check_csr(
 ) -> list[Check]:
     """Check a CSR as the CA does before it signs. ``granted`` has further names and addresses, by service."""
     try:
-        named = name_csr(pem, trust_domain=trust_domain, datacenter=datacenter)
+        named = read_csr(pem, trust_domain=trust_domain, datacenter=datacenter)
         service = named.service_id.service
         names, addresses = by_kind((*dns_names(service, domains), *(granted or {}).get(service, ())))
         named.require_within(names, tuple(ip_address(each).packed for each in addresses))

@@ -38,7 +38,7 @@ from caserver.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKe
 from caserver.operations.request import Failure
 from caserver.pki.certificates import format_time
 from caserver.pki.chain import check_external_leaf
-from caserver.pki.csr import NamedCSR, name_csr
+from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.key_marks import marked_serials
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueLeaves, Reason, Refused
@@ -78,7 +78,7 @@ class _Request(Struct, eq=False):
 
     ttl: int  # of each of them
     wanted: Sequence[_Wanted]
-    basis: int  # ``roots_index`` of the state that has decided their grants
+    basis: CAState  # that has decided their grants
     answer: asyncio.Future[Sequence[_Outcome]]  # one outcome for each leaf
 
     def settle(self, outcomes: Sequence[_Outcome]) -> None:
@@ -152,7 +152,7 @@ class Issuance:
                     if len(checked) % JOB_MAX == 0:
                         await self._clock.sleep(0)
                 await self._prove(checked)
-            results = await self._results(checked, state.roots_index)
+            results = await self._results(checked, state)
             if self._log.state.ca_epoch == state.ca_epoch:
                 return results
             return tuple(map(self._checked_again, checked, results, authorize))
@@ -171,7 +171,7 @@ class Issuance:
         try:
             authorize("")
             service, ttl = (terms.service, terms.ttl) if terms else ("", 0)
-            named = name_csr(csr, trust_domain=state.trust_domain or "", datacenter=self._datacenter, service=service)
+            named = read_csr(csr, trust_domain=state.trust_domain or "", datacenter=self._datacenter, service=service)
             caller, host_id = authorize(named.service_id.service)
             host_id = host_id if terms else ""
             grant = grant_for(state, named.service_id.service, datacenter=self._datacenter, host_id=host_id, ttl=ttl)
@@ -227,7 +227,7 @@ class Issuance:
                 self._limiter.release(each.caller)
 
     async def _results(
-        self, checked: Sequence[_Wanted | CaserverError], basis: int
+        self, checked: Sequence[_Wanted | CaserverError], basis: CAState
     ) -> tuple[IssuedLeaf | Failure, ...]:
         """Issue the leaves that passed the check, and return all results."""
         by_ttl = dict[int, list[_Wanted]]()
@@ -253,7 +253,7 @@ class Issuance:
             raise unavailable
         return tuple(each if isinstance(each, IssuedLeaf) else Failure.of(each) for each in outcomes)
 
-    def _put(self, ttl: int, wanted: Sequence[_Wanted], basis: int) -> _Request:
+    def _put(self, ttl: int, wanted: Sequence[_Wanted], basis: CAState) -> _Request:
         request = _Request(ttl, wanted, basis, asyncio.get_running_loop().create_future())
         self._batches.add(request)
         return request
@@ -329,7 +329,7 @@ class Issuance:
         for last_attempt in (False, True):
             state = self._log.state
             issuer = self._keys.issuer(state)
-            requests = [self._granted_by(state, each) for each in _signable(requests, issuer)]
+            requests = _signable(requests, issuer)
             if not requests:
                 return requests, None
             command = self._command([each for request in requests for each in request.wanted], requests[0].ttl, issuer)
@@ -342,18 +342,21 @@ class Issuance:
                 if last_attempt or result.reason not in _STALE:
                     raise Unavailable(f"the leaf was not recorded: {result.reason}; try again")
             elif result.batch is not None:
+                self._update_names(requests, state)
                 chain_pem = "".join(self._keys.chain(self._log.state, issuer, command.at))
                 return requests, _Recorded(issuer, result.batch, result.number, chain_pem, deadline)
         raise AssertionError("unreachable: the last attempt returns or raises")
 
-    def _granted_by(self, state: CAState, request: _Request) -> _Request:
-        """Return the request with the names of ``state``, which fit its issuer.
+    def _update_names(self, requests: Sequence[_Request], of_issuer: CAState) -> None:
+        """Decide the names of recorded leaves again after a change. They must fit the issuer, and have no new owner.
 
         Lifetime and revision stay. If they have changed meanwhile, the holder learns that from the revision.
         """
-        if state.roots_index != request.basis:
-            request.wanted = [structs.replace(each, grant=self._renamed(state, each)) for each in request.wanted]
-        return request
+        latest = self._log.state
+        for request in requests:
+            if request.basis.roots_index != of_issuer.roots_index or request.basis.grants is not latest.grants:
+                state = structs.replace(of_issuer, grants=latest.grants, acl=latest.acl)
+                request.wanted = [structs.replace(each, grant=self._renamed(state, each)) for each in request.wanted]
 
     def _renamed(self, state: CAState, wanted: _Wanted) -> LeafGrant:
         new = grant_for(state, wanted.grant.service, datacenter=self._datacenter, host_id=wanted.host_id)

@@ -31,6 +31,7 @@ def check(*pems: str) -> list[NamedCSR | InvalidCSR]:
 def checked(pem: str) -> NamedCSR | InvalidCSR:
     try:
         named = read_csr(pem, trust_domain=TRUST_DOMAIN, datacenter=DATACENTER)
+        named.require_within(())
         named.proven_key()
     except InvalidCSR as refused:
         return refused

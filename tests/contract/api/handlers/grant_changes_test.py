@@ -1,5 +1,6 @@
 """Grants beside other changes: rotations, templates, restores, and leaves that are under way."""
 
+import asyncio
 from ipaddress import ip_network
 
 import pytest
@@ -11,8 +12,9 @@ from caserver.acl.permissions import Caller
 from caserver.authority.grants.claims import service_claims
 from caserver.errors import Conflict
 from caserver.node.leaf_requests import SHARED_MAX
-from caserver.operations.ca import SignLeaves
+from caserver.operations.ca import SignLeaves, Terms
 from caserver.operations.grants import Names
+from caserver.state.commands import IssueLeaves
 from caserver.state.model import Ledger
 from caserver.text.fields import Secret
 from tests.contract.acl_world import get, guarded, put
@@ -36,6 +38,7 @@ from tests.contract.api.handlers.grants_test import (
 from tests.contract.revoking import read
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.builders.company import Company
+from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import csr_for, operator_root
 
 
@@ -151,3 +154,21 @@ async def test_a_long_csr_keeps_its_terms(world):
     _, token = await host(world, "db", DNSNames=["n1"])
 
     assert content(await signed(world, token=token, CSR="\n" * SHARED_MAX + nameless(), TTL="1h")) == ({"n1"}, "", HOUR)
+
+
+@pytest.mark.parametrize("rotates", [False, True])
+async def test_a_leaf_that_is_under_way_loses_a_name_that_goes_to_another_service(world, rotates):
+    await grant(world, DNSNames=[DB])
+    _, token = await host(world, "db", DNSNames=["n1"])
+    world.log.hold(IssueLeaves)
+    request = SignLeaves((nameless(),), Terms("db"))
+    signing = asyncio.ensure_future(world.node.leader.execute(Caller(Secret(token)), request))
+    await settle()
+    assert world.log.held
+    read(await grant(world, DNSNames=[]))
+    read(await grant(world, "web", DNSNames=[DB]))
+    if rotates:
+        read(await put(world, f"{CA}/rotate"))
+    world.log.release()
+
+    assert from_pem((await signing).results[0].chain_pem)[0].names == {"n1"}
