@@ -42,7 +42,7 @@ REMEDIES = {
     "CallerAtLimit": "stop its loop, or delete its host or token; if it needs so many leaves, raise CSRMaxPerSecond",
     "AuditFailed": "make room, or correct the permissions",
     "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",
-    "NamesOmitted": "run `caserver connect ca service list`; remove these names, or change the CA configuration",
+    "NamesOmitted": "remove these names, or change the CA configuration; see: caserver connect ca service list",
     "TokensNearLimit": "delete unused hosts and tokens",
     "BackupNearLimit": "delete unused hosts and tokens",
     "HTTPSFilesRejected": "correct the files; the server notices it",

@@ -55,7 +55,7 @@ class Raft(Protocol):
         """Return its status and measurements; Unavailable if it has ended."""
 
     def announce(self, index: int) -> None:
-        """Tell the followers soon of the state with this index. Otherwise they hear of new leaves with the next message."""
+        """Tell the followers soon of the state with this index. Otherwise they hear of new leaves about a heartbeat later."""
 
     async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
         """Hand leadership to ``to``, by default to the most advanced server. Return whether another server leads now."""

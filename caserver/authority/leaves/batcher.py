@@ -1,5 +1,7 @@
 """Gathers work into batches.
 
+Step 5 of a leaf: check the request.
+
 A leaf passes two batchers. Each server gathers leaves into messages to the leader (``node/leaf_requests.py``). The leader
 gathers the messages of all servers into commits (``issuance.py``).
 """
