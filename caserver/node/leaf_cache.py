@@ -41,7 +41,7 @@ from caserver.pki.spiffe import check_service_name
 from caserver.raft.ports import Leadership
 from caserver.state.chains import issues_until
 from caserver.state.denial import denial
-from caserver.state.grants import grants_of, revision_for
+from caserver.state.grants import revision_for
 from caserver.state.lifecycle import epoch, renew_at
 from caserver.state.links import LAST_MINUTES
 from caserver.state.log import Log, passed
@@ -548,8 +548,8 @@ class LeafCache:
 
 
 def _epoch_and_grants(state: CAState, _leadership: Leadership) -> tuple[int, int]:
-    """Select the CA epoch and the last change of any grant."""
-    return state.ca_epoch, grants_of(state).index
+    """Select the CA epoch and the last change of any grant, or of the roots that limit it."""
+    return state.ca_epoch, max(state.grants.index, state.roots_index) if state.grants else 0
 
 
 def _denied(state: CAState, _leadership: Leadership) -> Map[str, int]:

@@ -15,17 +15,21 @@ from caserver.state.holders import Receipt
 def evicted(receipts: Iterable[Receipt], kept: int) -> tuple[list[Receipt], int]:
     """Return the receipts to evict so that ``kept`` are left, and the highest index of one that a census needs, or 0.
 
-    A census needs the latest receipt of each holder and service, earlier ones that outlive it, and those of the leaves in caches.
+    A census needs the latest and the longest-lived receipt of each holder and service, and those of the leaves in caches.
     """
     needed, outdated = defaultdict[str, list[Receipt]](list), defaultdict[str, list[Receipt]](list)
-    ends = defaultdict[tuple[str, str], int](int)
-    for each in sorted(receipts, key=attrgetter("at"), reverse=True):
+    ordered = sorted(receipts, key=attrgetter("at"), reverse=True)
+    seen, longest = set[tuple[str, str]](), dict[tuple[str, str], Receipt]()
+    for each in ordered:
+        if each.not_after > longest.setdefault((each.holder, each.service), each).not_after:
+            longest[each.holder, each.service] = each
+    for each in ordered:
         key = each.holder, each.service
-        if each.not_after <= ends[key] if each.holder else not each.cache:
+        if key in seen and each is not longest[key] if each.holder else not each.cache:
             outdated[each.holder].append(each)
         else:
             needed[each.holder or f"cache {each.service}"].append(each)
-        ends[key] = max(ends[key], each.not_after)
+        seen.add(key)
     lost = _above_share(needed.values(), kept)
     places = max(0, kept - sum(map(len, needed.values())))
     return lost + _above_share(outdated.values(), places), max((each.index for each in lost), default=0)

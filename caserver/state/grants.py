@@ -98,6 +98,11 @@ def revision_for(state: CAState, service: str, host_id: str = "") -> str:
     return _own_part(state, service, host_id).revision
 
 
+def grants_version(state: CAState) -> str:
+    """Return a text that changes when any revision may have. A root that leaves can take its constraints along."""
+    return f"{grants_of(state).index}.{len(NameRules.in_force(state).constrained)}"
+
+
 def all_claims(state: CAState) -> Iterator[Owned]:
     """Yield every granted name, in any order."""
     yield from ((claim, None) for grant in grants_of(state).services.values() for claim in grant.claims)

@@ -101,8 +101,12 @@ def with_restored_grants(state: CAState, restored: CAState) -> CAState:
         return replace(restored, grants=restored.grants and replace(theirs, index=restored.index))
     present = {(claim, host.id if host else "") for claim, host in all_claims(state)}
     taken, freed_by = {claim.name for claim, _ in present}, Counter(name for name, _ in ours.freed)
+    domains = state.configuration.stored.effective.leaf_domains if state.configuration else ()
 
     def is_free(claim: Claim) -> bool:
+        label, _, domain = claim.name.partition(".")
+        if label != claim.service and (domain in domains or template_of(domain) in freed_by):
+            return False
         return claim.name not in taken and freed_by[claim.name] == ((claim.name, claim.service) in ours.freed)
 
     def kept(claims: Iterable[Claim], host_id: str) -> tuple[Claim, ...]:

@@ -56,6 +56,7 @@ from caserver.operations.request import Failure
 from caserver.pki.certificates import load_certificate
 from caserver.pki.spiffe import check_service_name
 from caserver.state.given_roots import stored_given
+from caserver.state.grants import grants_version
 from caserver.state.levels import GRANTS_LEVEL, require_level
 from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
@@ -162,7 +163,7 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Reissue-Window": str(math.ceil(node.receipts.window(state))),
         "X-Caserver-Leaf-Domains": ",".join(domains),
         **({"X-Caserver-Leaf-Subject": subject} if subject else {}),
-        **({"X-Caserver-Grants": str(state.grants.index)} if state.grants else {}),
+        **({"X-Caserver-Grants": grants_version(state)} if state.grants and state.roots else {}),
         "X-Caserver-Level": str(state.level),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
         **({"X-Caserver-Https-Ca": ",".join(node.https_ca.fingerprints)} if node.settings().tls else {}),

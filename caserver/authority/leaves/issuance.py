@@ -350,7 +350,7 @@ class Issuance:
     def _update_names(self, requests: Sequence[_Request], of_issuer: CAState) -> None:
         """Decide the names of recorded leaves again after a change. They must fit the issuer, and have no new owner.
 
-        Lifetime and revision stay. If they have changed meanwhile, the holder learns that from the revision.
+        The lifetime is recorded already. So a changed grant gets a revision that makes its holder ask again.
         """
         latest = self._log.state
         for request in requests:
@@ -360,7 +360,8 @@ class Issuance:
 
     def _renamed(self, state: CAState, wanted: _Wanted) -> LeafGrant:
         new = grant_for(state, wanted.grant.service, datacenter=self._datacenter, host_id=wanted.host_id)
-        return structs.replace(new, ttl=wanted.grant.ttl, revision=wanted.grant.revision)
+        revision = new.revision if new.revision == wanted.grant.revision else "outdated"
+        return structs.replace(new, ttl=wanted.grant.ttl, revision=revision)
 
     def _command(self, wanted: Sequence[_Wanted], ttl: int, issuer: Issuer) -> IssueLeaves:
         now = epoch_seconds(self._clock)

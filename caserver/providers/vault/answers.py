@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any
 
-_ERRORS_MAX = 300  # characters; the page of a proxy can be long
+_ERRORS_MAX = 400  # characters, enough for the longest DNS name; the page of a proxy can be long
 # Vault reports these with status 500.
 _NOT_FOUND = ("no default issuer", "unable to find pki issuer")
 

@@ -24,7 +24,9 @@ from tests.contract.api.handlers.grants_test import (
     DB,
     HOUR,
     MESH,
+    announced,
     backup,
+    cached,
     content,
     grant,
     host,
@@ -171,4 +173,40 @@ async def test_a_leaf_that_is_under_way_loses_a_name_that_goes_to_another_servic
         read(await put(world, f"{CA}/rotate"))
     world.log.release()
 
-    assert from_pem((await signing).results[0].chain_pem)[0].names == {"n1"}
+    (leaf,) = (await signing).results
+    assert from_pem(leaf.chain_pem)[0].names == {"n1"}
+    read(await grant(world, DNSNames=[DB], Shared=True))
+    assert leaf.revision != (await signed(world, token=token))["Revision"]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_restore_returns_no_name_that_a_template_has_given_to_another_service(world, is_removed):
+    await grant(world, DNSNames=["web.mesh.internal", "db.mesh.internal"])
+    snapshot = await backup(world)
+    await grant(world, DNSNames=[])
+    read(await update(world, **MESH))
+    await signed(world, "web")
+    if is_removed:
+        read(await update(world, **dict.fromkeys(MESH)))
+
+    await restore(world, snapshot)
+
+    assert await names(world) == {"db.mesh.internal"}
+
+
+async def test_holders_get_an_omitted_name_when_its_obstacle_goes(world):
+    free = await backup(world)
+    read(await update(world, **operator_root("ec-384", trust_domain=world.log.state.trust_domain, permitted="other")))
+    root, limited = world.log.state.active_root.id, await backup(world)
+    await restore(world, free)
+    read(await grant(world, DNSNames=[DB]))
+    await restore(world, limited)
+    read(await put(world, f"{CA}/rotate"))
+    before = await announced(world)
+    assert content(await cached(world))[0] == set()
+
+    read(await put(world, f"{CA}/withdraw?root={root}"))
+    await world.clock.advance(30)
+
+    assert content(await cached(world))[0] == {DB}
+    assert await announced(world) != before

@@ -29,7 +29,7 @@ async def test_only_a_granted_name_widens_the_role(vault, mode):
     assert await signs(dns_names=("web.mesh",), common_name="web.mesh")
     assert vault.server.ask("GET", path) == narrow
     assert not narrow["allow_any_name"]
-    assert await signs(dns_names=("db.example.org",))
+    assert await signs(dns_names=(".".join(["a" * 63] * 4)[:253],))
     vault.server.ask("POST", path, narrow)  # as a restore of Vault does
     assert await signs(ip_addresses=(bytes([192, 0, 2, 1]),))
     assert not await signs(dns_names=("*.example.org",))
