@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
@@ -110,6 +111,7 @@ def _show_leaf(parsed: Parsed, answer: Answer) -> None:
     """Write the certificate and key to files if the flags name any, and print the leaf."""
     document = answer.json()
     certificate, key = _ended(document.get("CertPEM", "")), _ended(document.get("PrivateKeyPEM", ""))
+    _protect_key(parsed.text("cert-out"))
     try:
         for flag, text, mode in (("cert-out", certificate, 0o644), ("key-out", key, 0o600)):
             if name := parsed.text(flag):
@@ -121,6 +123,14 @@ def _show_leaf(parsed: Parsed, answer: Answer) -> None:
         say(certificate + key)
     else:
         show(parsed, document, lambda _: _leaf_table(document, answer))
+
+
+def _protect_key(name: str) -> None:
+    """Refuse to write a certificate over a key file. A script may append its key to the certificate, so such a file may go."""
+    with suppress(OSError):  # writing reports it
+        text = read_text(Path(name)) if Path(name).is_file() else ""
+        if "PRIVATE KEY-----" in text and not pem.has_certificate(text):
+            raise CommandFailed(f"-cert-out: {name} holds a private key, which would be lost; name another file")
 
 
 def _leaf_table(document: Any, answer: Answer) -> str:
