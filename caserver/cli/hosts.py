@@ -16,9 +16,13 @@ _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host l
 _LISTING = "Failed to retrieve the list of hosts"
 
 
+def _leaf_names(host: Document) -> list[str]:
+    return [*host.get("DNSNames", ()), *host.get("IPAddresses", ())]
+
+
 def _host_rows(host: Document) -> list[tuple[str, object]]:
     rows: list[tuple[str, object]] = [("Description", host["Description"]), ("Services", ", ".join(host["Services"]))]
-    if names := [*host.get("DNSNames", ()), *host.get("IPAddresses", ())]:
+    if names := _leaf_names(host):
         rows.append(("Leaf Names", ", ".join(names)))
     if not host["Joined"]:
         rows.append(("Join Until", go_time(host.get("ExpirationTime", ""))))
@@ -129,7 +133,12 @@ def _update_host(acl: ACL) -> None:
     if not document:
         raise UsageError("give -service, -dns, -ip, -new-name or -description")
     host_id = _host_id(acl)
-    acl.show(acl.call(f'Error updating host "{host_id}"', "PUT", "host", host_id, document=document), _host_text)
+    before = acl.call(_LISTING, "GET", "hosts") if document.keys() & {"DNSNames", "IPAddresses"} else []
+    host = acl.call(f'Error updating host "{host_id}"', "PUT", "host", host_id, document=document)
+    acl.show(host, _host_text)
+    former = [name for each in before if each["ID"] == host["ID"] and each["Joined"] for name in _leaf_names(each)]
+    if lost := [each for each in former if each not in _leaf_names(host)]:
+        complain(f"Warning: the host has lost {', '.join(lost)}; clients that connect there refuse its next leaves")
 
 
 def _delete_host(acl: ACL) -> None:

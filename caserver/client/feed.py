@@ -19,6 +19,7 @@ from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities, Leaf, read_leaf
 from caserver.client.model.answer import Shown, read_shown
 from caserver.client.model.clocks import Now
+from caserver.client.model.leaves import names_of
 from caserver.client.model.step import (
     Event,
     Failed,
@@ -300,6 +301,7 @@ class Feed:
             self._failed(problems, is_outage=any(each.status >= HTTPStatus.INTERNAL_SERVER_ERROR for each in results))
             self._note(dict.fromkeys(accepted, ""))
             if accepted:
+                _log_lost_names(self.identities.leaves, accepted)
                 revisions = {service: each.revision for service, each in zip(private_keys, results, strict=True)}
                 self._advance(Signed(tuple(accepted.values()), asked.signing, revisions))
             return bool(accepted)
@@ -348,6 +350,12 @@ class Feed:
 def _listed(services: Sequence[str]) -> str:
     more = len(services) - _LISTED_MAX
     return ", ".join(services[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _log_lost_names(former: Mapping[str, Leaf], new: Mapping[str, Leaf]) -> None:
+    for service, leaf in new.items():
+        if service in former and (lost := ", ".join(sorted(names_of(former[service]) - names_of(leaf)))):
+            _log.warning("the new leaf of %s lacks %s; if clients need that, see `caserver help names`", service, lost)
 
 
 def _spiffe_id(shown: Shown, service: str) -> str:

@@ -38,7 +38,9 @@ def read_address(text: str) -> str:
     try:
         address = ip_address(text.strip().removeprefix("[").removesuffix("]"))
     except ValueError:
-        raise InvalidRequest(f"{fault}; give one address without port or prefix, such as 192.0.2.1") from None
+        raise InvalidRequest(
+            f"{fault}; give one address without port or prefix, or a name with -dns (DNSNames)"
+        ) from None
     address = getattr(address, "ipv4_mapped", None) or address
     if address.is_unspecified or address.is_multicast or "%" in text:
         raise InvalidRequest(f"{fault}; give the address that clients connect to, without a zone")

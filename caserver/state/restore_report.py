@@ -8,11 +8,13 @@ from typing import Literal
 from msgspec import Struct
 
 from caserver.state.grants import grants_of, omitted_claims
+from caserver.state.hosts import host_title
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.removals import REMOVALS_LEVEL, predates_removal
 from caserver.state.restore_apply import predates_intermediate
 from caserver.state.settings import short_duration
+from caserver.text.quoting import first_few
 
 Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
@@ -101,6 +103,18 @@ def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
         )
 
 
+def _grant_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
+    if not after.grants:
+        return
+    saved = grants_of(snapshot).services
+    services = (f"service {name}" for name, grant in after.grants.services.items() if grant != saved.get(name))
+    hosts = (each for each in after.acl.hosts.values() if each.claims != (snapshot.acl.host(each.id) or each).claims)
+    if kept := sorted([*services, *(f"host {host_title(each)}" for each in hosts)]):
+        yield f"the cluster keeps its present grants, so these differ from the snapshot: {first_few(kept)}"
+    if omitted_claims(after):
+        yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
+
+
 def _warnings(
     before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
 ) -> Iterator[str]:
@@ -121,8 +135,7 @@ def _warnings(
     for root in before.roots:
         if root.own and root.below and root.signs_here and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
-    if omitted_claims(after):
-        yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` then has them"
+    yield from _grant_warnings(snapshot, after)
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"

@@ -29,3 +29,8 @@ def last_argument(value: object) -> str:
 def without_password(address: str) -> str:
     """Return the address of a server without the ``user:password@`` that it may have."""
     return address if address.startswith("unix://") else address.rpartition("@")[2]
+
+
+def first_few(names: list[str], most: int = 10) -> str:
+    """Return the first names of a list, and the number of the others."""
+    return ", ".join(names[:most]) + (f" and {len(names) - most} more" if names[most:] else "")

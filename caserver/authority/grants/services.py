@@ -20,12 +20,11 @@ from caserver.state.log import Log, submit
 from caserver.state.model import CAState, ServiceGrant
 from caserver.state.reissue import renew_window
 from caserver.state.settings import short_duration
-from caserver.text.quoting import last_argument
+from caserver.text.quoting import first_few, last_argument
 
 SERVICES_MAX = 5000  # with a grant
 _ROUNDS = 3  # decisions on one request while others change the same grant
 _NOTICE = 25  # seconds until an agent reads the roots again, which announce the change
-_LISTED_MAX = 5  # hosts in a warning
 _LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS = 45, 10  # percent of its life that a leaf has left at its renewal, at least
 
 _Request = ChangeGrant | RenewLeaves
@@ -95,11 +94,7 @@ def _warnings(state: CAState, request: _Request, former: ServiceGrant, grant: Se
     elif lost := [each.name for each in former.claims if each not in grant.claims]:
         yield f"clients that connect to {', '.join(lost)} refuse the new leaves; former ones are valid until {format_time(ends)}"
     if hosts := _older_agents(state, service):
-        more = f" and {len(hosts) - _LISTED_MAX} more" if hosts[_LISTED_MAX:] else ""
-        yield (
-            "agents before release 0.3.0 follow only at their next renewal; upgrade them on "
-            f"{', '.join(hosts[:_LISTED_MAX])}{more}"
-        )
+        yield (f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}")
 
 
 def _older_agents(state: CAState, service: str) -> list[str]:

@@ -15,8 +15,8 @@ from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import unexpired
 from caserver.state.model import CARoot, CAState, Effective
 from caserver.state.settings import SettingChange, short_duration
+from caserver.text.quoting import first_few
 
-_LISTED_MAX = 10  # services in a warning
 _PROVE = "Prove by TLS handshakes in memory that old and new proxies accept each other."
 _PROVE_NEW = "Prove by TLS handshakes in memory that proxies with the new root accept new leaves."
 
@@ -69,9 +69,8 @@ def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int
         return
     services = {service for batch in unexpired(state.ledger, now) for service in batch.services}
     if lacking := sorted(each for each in services if not common_name(each, domain)):
-        more = f" and {len(lacking) - _LISTED_MAX} more" if lacking[_LISTED_MAX:] else ""
         yield (
-            f"these services get no common name: {', '.join(lacking[:_LISTED_MAX])}{more}; it needs a name of lower-case "
+            f"these services get no common name: {first_few(lacking)}; it needs a name of lower-case "
             f"letters, digits and hyphens, with at most {COMMON_NAME_MAX - len(domain) - 1} characters"
         )
 

@@ -7,6 +7,7 @@ from math import ceil
 from caserver.authority.rotation.former_roots import ending_with, vouching
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
+from caserver.pki.granted_names import is_address
 from caserver.state.acl import WRITE, ACLMode, Grant
 from caserver.state.contacts import successors
 from caserver.state.holders import Census
@@ -192,8 +193,9 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
             ),
         ]
     if stolen.kind == "host":
+        found = _group_warnings(same_group(state.acl, stolen.id)) + _lost_names(state.acl.host(stolen.id))
         # A machine can lie about its past, so the operator decides.
-        return _group_warnings(same_group(state.acl, stolen.id)) + [
+        return found + [
             f"this machine has joined before, and its former key still works; run also: caserver connect ca revoke -host={old}"
             for old, new in sorted(successors(state.acl).items())
             if new == stolen.id
@@ -215,6 +217,13 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
             )
         return found
     return []
+
+
+def _lost_names(host: Host | None) -> list[str]:
+    if host is None or not host.claims:
+        return []
+    flags = (f"-{'ip' if is_address(each.name) else 'dns'}={each.service}={each.name}" for each in host.claims)
+    return [f"the names of the host end, too; give the join token of its replacement: {' '.join(sorted(flags))}"]
 
 
 def _group_warnings(group: list[Host]) -> list[str]:

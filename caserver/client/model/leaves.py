@@ -93,8 +93,13 @@ def stamps_of(services: Iterable[Service]) -> dict[str, Stamp]:
 
 def stored_stamp(leaf: Leaf, stamps: Mapping[str, Stamp]) -> Stamp:
     """Return the stamp of a leaf from an earlier time. Names of an unknown grant get one that fits no answer."""
+    return stamps.get(fingerprint(leaf.chain[0]), Stamp("?" if names_of(leaf) else ""))
+
+
+def names_of(leaf: Leaf) -> set[str]:
+    """Return the DNS names and IP addresses of a leaf."""
     names = extension(x509.load_der_x509_certificate(leaf.chain[0]), x509.SubjectAlternativeName) or ()
-    return stamps.get(fingerprint(leaf.chain[0]), Stamp("?" if len(names) > 1 else ""))
+    return {str(each.value) for each in names} - {leaf.spiffe_id}
 
 
 def received(service: Service, leaf: Leaf, stamp: Stamp, now: Now) -> Service:

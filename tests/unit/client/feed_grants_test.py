@@ -67,3 +67,14 @@ def test_another_token_may_have_another_grant(ca, tmp_path):
         ca.wake()
 
         assert replaced(feed, before).trust.stamps == {}
+
+
+def test_the_log_names_what_a_new_leaf_has_lost(ca, caplog):
+    ca.domains = ("a", "b")
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+        ca.domains = ("a", "c")
+        ca.wake()
+        replaced(feed, before)
+
+    assert "the new leaf of web lacks web.b;" in caplog.text

@@ -210,3 +210,16 @@ async def test_holders_get_an_omitted_name_when_its_obstacle_goes(world):
 
     assert content(await cached(world))[0] == {DB}
     assert await announced(world) != before
+
+
+async def test_a_restore_says_which_grants_it_does_not_undo(world):
+    for service in ("db", "web"):
+        await grant(world, service, TTL="1h")
+    path, _ = await host(world, "etcd", HostName="n1")
+    snapshot = await backup(world)
+    await grant(world, DNSNames=[DB])
+    await put(world, path, {"DNSNames": ["n1"]})
+
+    (warning,) = read(await world.fetch("PUT", "/v1/snapshot/plan", AUTH, snapshot))["Warnings"]
+
+    assert warning.endswith("differ from the snapshot: host n1, service db")

@@ -8,6 +8,7 @@ from cryptography import x509
 
 from tests.contract.api.handlers.grants_test import MESH, host, nameless, update
 from tests.contract.cli import hosts_test
+from tests.testkit.keys import key_pem
 
 world, run = hosts_test.world, hosts_test.run
 
@@ -20,7 +21,7 @@ async def test_fields_without_a_flag_stay(run):
     assert "outage of the CA of 6m45s" in await run("connect ca service set db -dns=b.org,a.org -ttl=15m")
     await run("connect ca service set db -ip=::1")
     assert await listed(run) == "db 15m a.org, b.org, ::1"
-    await run("connect ca service set db -dns=none -ttl=0")
+    await run("connect ca service set db -dns=None -ttl=0")
     assert await listed(run) == "db LeafCertTTL ::1"
     await run("connect ca service delete db")
     assert await listed(run) == "No service has a grant."
@@ -93,3 +94,20 @@ async def test_leaf_says_why_a_service_has_no_dns_name(world, run):
     await update(world, **MESH)
 
     assert "none; LeafDNSNames needs a service name of" in await run("connect ca leaf pay_api")
+
+
+async def test_the_operator_learns_which_names_a_host_loses(world, run):
+    await host(world, "db", HostName="n1", DNSNames=["n1.org"], IPAddresses=["192.0.2.1"])
+
+    assert "Warning" not in await run("acl host update -name=n1 -ip=192.0.2.1 -ip=192.0.2.2")
+    assert "Warning: the host has lost db=192.0.2.1;" in await run("acl host update -name=n1 -ip=192.0.2.2")
+    assert "-dns=db=n1.org -ip=db=192.0.2.2" in await run("connect ca revoke -dry-run -host=n1")
+
+
+@pytest.mark.parametrize("words", ["leaf db", "sign -service=db {}/csr"])
+async def test_a_certificate_never_replaces_a_private_key(run, tmp_path, words):
+    (tmp_path / "csr").write_text(nameless())
+    (key := tmp_path / "db.key").write_text(key_pem("ec-256"))
+
+    assert "holds a private key" in await run(f"connect ca {words.format(tmp_path)} -cert-out={key}", 1)
+    assert key.read_text() == key_pem("ec-256")
