@@ -21,7 +21,7 @@ from caserver.cli.completion import candidates
         ("connect ", ["ca"]),
         ("connect ca cleanup ", ["forget", "list"]),
         ("snapshot ", ["inspect", "restore", "save"]),
-        ("connect ca se", ["set-config"]),
+        ("connect ca se", ["service", "set-config"]),
         ("operator ", ["autopilot", "keyring", "migrate", "raft", "recover", "review", "upgrade"]),
         ("snapshot r", ["restore"]),
         ("snapshot save -st", ["-stale"]),
