@@ -109,7 +109,7 @@ def _refuse_key(state: CAState, command: SetHost) -> Refused | None:
     host, owner = command.host, state.acl.hosts.get(command.host.credential)
     if owner is not None and owner.id == host.id:
         return None if command.former == host.credential else Refused(Reason.STALE_INDEX, "the host has joined")
-    conflict = key_conflict(state, host.credential, host.services)
+    conflict = key_conflict(state, host.credential, host)
     return Refused(Reason.STALE_INDEX, conflict) if conflict else None
 
 

@@ -166,11 +166,16 @@ def note_deleted_token(state: CAState, token: Token) -> CAState:
     return with_initial(state, token.secret_hash) if token.description == INITIAL_DESCRIPTION else state
 
 
-def key_conflict(state: CAState, credential: bytes, services: tuple[str, ...]) -> str:
-    """Return why a key must not join for these services; empty if it may."""
+def key_conflict(state: CAState, credential: bytes, host: Host) -> str:
+    """Return why a key must not join as this host; empty if it may."""
     if (known := state.acl.hosts.get(credential)) is None:
         return "the key belongs to a deleted host" if credential in (removals_of(state).host_keys or ()) else ""
-    return "" if {*known.services} == {*services} else f"the key belongs to host {known.id}, which has other services"
+    is_same = _identities(known) == _identities(host)
+    return "" if is_same else f"the key belongs to host {known.id}, which has other services or names"
+
+
+def _identities(host: Host) -> set[str | tuple[str, str]]:
+    return {*host.services, *((each.service, each.name) for each in host.claims or ())}
 
 
 def _host_keys(state: CAState, snapshot: CAState) -> dict[bytes, None]:
