@@ -41,7 +41,7 @@ from caserver.pki.spiffe import check_service_name
 from caserver.raft.ports import Leadership
 from caserver.state.chains import issues_until
 from caserver.state.denial import denial
-from caserver.state.grants import revision_for
+from caserver.state.grants import OUTDATED, revision_for
 from caserver.state.lifecycle import epoch, renew_at
 from caserver.state.links import LAST_MINUTES
 from caserver.state.log import Log, passed
@@ -341,6 +341,8 @@ class LeafCache:
     def _is_current(self, held: _Held) -> bool:
         """Whether the leaf belongs to the current CA epoch and grant, as far as this server knows."""
         state, leaf = self._log.state, held.leaf
+        if leaf.index > state.index:  # the leader knew more; a later change reaches ``_follow_epoch``
+            return leaf.epoch >= state.ca_epoch and leaf.revision != OUTDATED
         return leaf.epoch >= state.ca_epoch and (leaf.revision or "") == revision_for(state, leaf.service)
 
     # -- entries

@@ -27,6 +27,7 @@ from caserver.state.model import CAState, Effective, Grants, ServiceGrant
 from caserver.state.settings import short_duration
 
 TTL_MIN = 600  # seconds
+OUTDATED = "outdated"  # revision of a leaf whose grant changed while it was issued; no grant has it
 NO_GRANTS, NO_GRANT = Grants(), ServiceGrant()
 
 Owned = tuple[Claim, Host | None]  # None: all holders of the service get the name

@@ -286,7 +286,9 @@ class Leaf(Document, frozen=True, kw_only=True, omit_defaults=True):
     valid_before: datetime
     create_index: Count
     modify_index: Count
-    revision: Annotated[str, Meta(description="Of its grant; absent unless its service or host has one.")] = ""
+    revision: Annotated[
+        str, Meta(description="Of its grant, only for comparison; absent unless its service or host has one.")
+    ] = ""
 
     @classmethod
     def of(cls, leaf: IssuedLeaf, key_pem: str = "", *, index: int = 0) -> Leaf:

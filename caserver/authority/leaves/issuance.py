@@ -43,7 +43,7 @@ from caserver.pki.key_marks import marked_serials
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueLeaves, Reason, Refused
 from caserver.state.denial import denial
-from caserver.state.grants import LeafGrant, grant_for, settings_of
+from caserver.state.grants import OUTDATED, LeafGrant, grant_for, settings_of
 from caserver.state.ledger import BACKDATED
 from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
@@ -360,7 +360,7 @@ class Issuance:
 
     def _renamed(self, state: CAState, wanted: _Wanted) -> LeafGrant:
         new = grant_for(state, wanted.grant.service, datacenter=self._datacenter, host_id=wanted.host_id)
-        revision = new.revision if new.revision == wanted.grant.revision else "outdated"
+        revision = new.revision if new.revision == wanted.grant.revision else OUTDATED
         return structs.replace(new, ttl=wanted.grant.ttl, revision=revision)
 
     def _command(self, wanted: Sequence[_Wanted], ttl: int, issuer: Issuer) -> IssueLeaves:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller, Permission
@@ -87,6 +88,7 @@ class Signer:
         self.callers: list[Caller] = []
         self.signed = 0
         self.ahead = 0  # how far the leader is ahead of this node
+        self.revision = ""  # of the grant at the leader
         self.epoch: int | None = None  # in which it signs, if not in that of this node
         self.backdated = 0  # seconds
 
@@ -119,6 +121,7 @@ class Signer:
             root_id=root.id,
             epoch=self.epoch or self._log.state.ca_epoch,
             index=self._log.state.index + self.ahead,
+            revision=self.revision or UNSET,
         )
 
     @property

@@ -12,6 +12,7 @@ from caserver.acl.permissions import SERVICE_WRITE, Caller
 from caserver.environment import within
 from caserver.errors import InvalidRequest, NotInitialized, PermissionDenied, RateLimited, Unavailable
 from caserver.operations.request import Answer, Failure, Request
+from caserver.state.grants import OUTDATED
 from caserver.state.model import CAState, Index
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock, settle
@@ -204,11 +205,21 @@ async def test_a_new_epoch_under_the_same_root_renews_leaves() -> None:
 
 async def test_a_lagging_server_does_not_renew_a_new_leaf() -> None:
     async with running() as rig:
-        rig.signer.epoch, rig.signer.ahead = 2, 5
+        rig.signer.epoch, rig.signer.revision, rig.signer.ahead = 2, "newer", 5
         await rig.get()
         await rig.clock.advance(60.0)
 
         assert rig.signer.count == 1
+
+
+async def test_a_lagging_server_renews_a_leaf_whose_grant_changed_while_it_was_issued() -> None:
+    async with running() as rig:
+        rig.signer.revision, rig.signer.ahead = OUTDATED, 5
+        await rig.get()
+        rig.signer.revision = "newer"
+        await rig.clock.advance(90.0)
+
+        assert rig.signer.count == 2
 
 
 @pytest.mark.parametrize("news", ["none", "rotation", "revocation"])
