@@ -250,12 +250,6 @@ class ReplicatedLog(Generic[Command, State, Result]):
 
     # -- network; these never raise
 
-    def receive(self, peer: str, message: Message) -> None:
-        """Take one message."""
-        self.take(peer, message)
-        if self._is_due:
-            self._request_turn()
-
     def take(self, peer: str, message: Message) -> None:
         """Take one of several messages; ``turn_now`` must follow the last one."""
         try:

@@ -410,7 +410,8 @@ class Life:
 
     def _receive(self, peer: str, message: Message) -> None:
         before = self.witness.hears(self, peer)
-        self.log.receive(peer, message)
+        self.log.take(peer, message)
+        self.setting.loop.call_soon(self.log.turn_now)  # after the messages that arrive together
         if self.alive:
             self.witness.heard(self, peer, message, before)
 

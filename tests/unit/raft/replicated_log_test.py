@@ -201,7 +201,7 @@ async def test_a_state_of_another_cluster_stops_the_log():
 
 async def test_a_defect_in_a_message_handler_never_reaches_the_network():
     log, _ = _started(_leader_of_three())
-    log.receive("B", Message())  # no peer can send this
+    log.take("B", Message())  # no peer can send this
     assert isinstance(log.failed.exception(), KeyError)
 
 
