@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote_to_bytes
 from msgspec import Struct
 
 from caserver.errors import InvalidCSR, InvalidRequest
+from caserver.pki.dns_names import is_dns_name
 
 NAMESPACE = "default"
 MAX_URI_BYTES = 2048  # SPIFFE-ID 2.3: the longest ID that implementations may create
@@ -27,8 +28,6 @@ _SERVICE_PATH = re.compile(r"/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
 _UNRESERVED = re.compile(r"[A-Za-z0-9._~-]*")
 _BAD_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]{1,255}")
-_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
-_HOST = re.compile(rf"(?=.{{1,253}}$)(?:{_LABEL}\.)*{_LABEL}")
 _PATH_SAFE = "$&+,:;=@~"  # not encoded by Go's url.URL, like letters, digits and "-._"
 
 
@@ -55,10 +54,10 @@ def choice_problem(trust_domain: str) -> str | None:
 
     SPIFFE-ID 2.1 allows more. But Go rejects a URI with an empty label, and Java finds only an RFC 2396 host name in one.
     """
-    if _HOST.fullmatch(trust_domain) is None:
-        return "is not a DNS name of lower-case letters, digits and hyphens"
-    if trust_domain.rpartition(".")[2][0].isdigit():
+    if trust_domain.rpartition(".")[2][:1].isdigit():
         return "has a last label that begins with a digit, like an IP address"
+    if not is_dns_name(trust_domain):
+        return "is not a DNS name of lower-case letters, digits and hyphens"
     return None if is_chosen(trust_domain) else "has the form that only ClusterID gives"
 
 
