@@ -341,9 +341,10 @@ def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp
         n1, n2, _ = cluster
         cluster.start_ready()
         lead(cluster, n2)
+        running = {}
         for name, program, address in (("old", former, "192.0.2.1"), ("new", CURRENT, "2001:db8::1")):
             write(n1, f"/v1/connect/ca/service/{name}", {"DNSNames": [f"{name}.org"], "TTL": "15m"})
-            agents.enter_context(joined_agent(cluster, tmp_path / name, program, IPAddresses=[address]))
+            running[name] = agents.enter_context(joined_agent(cluster, tmp_path / name, program, IPAddresses=[address]))
             assert held(name).names == {f"CN={name}.mesh", f"{name}.mesh", f"{name}.org", address}
             assert 800 < held(name).ends - held(name).begins < 910
         invited = write(n1, "/v1/acl/join-token", {"Services": ["web"], "DNSNames": ["n3"]}).json()["JoinToken"]
@@ -351,7 +352,13 @@ def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp
         token = n1.request("POST", "/v1/acl/join", joining).json()["SecretID"]
         assert from_pem(n1.get(f"{LEAF}web", token=token).json()["CertPEM"])[0].names == {"CN=web.mesh", "web.mesh"}
 
-        old, new = held("old"), held("new")
+        first, new = held("old"), held("new")
+        for agent in running.values():
+            agent.stop()
+            agent.start()
+        # It computes the names itself, so it replaces such a leaf once at each start.
+        old = wait_for("another leaf of the older agent", lambda: leaf if (leaf := held("old")) != first else None)
+        assert held("new") == new
         assert "upgrade them" in write(n1, "/v1/connect/ca/renew?service=old").text
         assert "upgrade them" not in write(n1, "/v1/connect/ca/renew?service=new").text
         cluster.kill(n2)

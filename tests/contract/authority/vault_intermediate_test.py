@@ -1,12 +1,16 @@
 """An intermediate of a company at RootPKIPath."""
 
 from datetime import UTC, datetime
+from ipaddress import ip_network
 
 import pytest
+from cryptography import x509
 
-from caserver.errors import InvalidConfig
+from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.operations.ca import DistrustRoot, Effect, InstallChain, MakeCSR, RenewIntermediate, RotateRoot
+from caserver.operations.grants import ChangeGrant, Names
 from tests.contract.authority.vault_rotation_test import leading
+from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.builders.company import Company
 from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault_programs import both_programs
@@ -90,3 +94,23 @@ async def test_a_root_in_vault_cross_signs_a_company_root(vault):
         await leader.change(InstallChain(company.sign(csr) + company.pem))
 
         assert (leader.active.provider, leader.active.pem, await refusals(leader)) == ("consul", company.pem, [])
+
+
+@both_programs
+async def test_granted_names_stay_within_the_constraints_of_the_company(vault):
+    server, path, company = vault.server, unique("company"), Company.root(datetime.now(UTC))
+    limits = x509.NameConstraints([x509.DNSName("example.org"), x509.IPAddress(ip_network("10.0.0.0/8"))], None)
+    server.mount(path)
+    sign_into(server, path, company, company.pem, pathlen=1, extensions=[(limits, True)])
+    config = {"Address": server.address, "Token": server.token, "RootPKIPath": path, "IntermediatePKIPath": unique("i")}
+    config |= dict.fromkeys(("LeafDNSNames", "LeafCommonName"), "{service}.mesh.example.org")
+    async with leading(vault) as leader:
+        await leader.put(config)
+        for outside in (Names(("www.example.com",)), Names(None, ("192.0.2.1",))):
+            with pytest.raises(InvalidRequest, match="Name Constraints"):
+                await leader.change(ChangeGrant("web", outside, None))
+        await leader.change(ChangeGrant("web", Names(("www.example.org",), ("10.0.0.1",)), 600))
+
+        names = from_pem((await leader.sign()).chain_pem)[0].names
+        assert names == {"CN=web.mesh.example.org", "web.mesh.example.org", "www.example.org", "10.0.0.1"}
+        assert await refusals(leader) == []
