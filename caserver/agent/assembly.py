@@ -164,7 +164,6 @@ def assemble(
     )
     key_sets = KeySets(log, clock=clock)
     logins = Logins(log, gate=gate, hasher=hasher, writes=writes, key_sets=key_sets)
-    hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes)
     receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy)
     authority = Authority(
         audited_log,
@@ -182,6 +181,7 @@ def assemble(
         withheld=receipts.note_withheld,
         checker=checker,
     )
+    hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard)
     cluster_servers = ClusterServers(
         log,
         raft=raft,

@@ -208,12 +208,13 @@ class Authority:
         self._start_error = ""  # why the CA did not start; empty if it did
         self._retry_now = asyncio.Event()  # set when the configuration changed: do not wait for the backoff
         self._logged_writes: dict[str, None] = {}  # request IDs, oldest first
+        grants = ServiceGrants(log, reissued=reissued, clock=clock, guard=self.clock_guard)
         connect: Handlers = {
             SignLeaves: self._sign,
             SignForClients: self._sign_for_clients,
             ChangeConfiguration: self._change,
             ChangeDenial: Denials(log, clock=clock).change,
-            **dict.fromkeys((ChangeGrant, RenewLeaves), ServiceGrants(log, reissued=reissued, clock=clock).change),
+            **dict.fromkeys((ChangeGrant, RenewLeaves), grants.change),
             MakeCSR: self._make_csr,
             InstallChain: self._change,
             RotateRoot: self._change,

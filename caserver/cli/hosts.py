@@ -9,7 +9,7 @@ from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_comman
 from caserver.cli.flags import CommandFailed, Flag, Takes, UsageError
 from caserver.cli.login import labelled
 from caserver.cli.names import given_names, name_flags
-from caserver.cli.output import complain, say, table
+from caserver.cli.output import complain, escaped, say, table
 from caserver.text.fields import go_duration
 
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
@@ -95,9 +95,15 @@ def _create_join_token(acl: ACL) -> None:
         if servers:
             host["Join"] = replace(parse_join(host["Join"]), servers=servers, fixed=True).reveal()
             _warn_of_names(servers, {each.lower().rstrip(".") for each in host.get("ServerNames", ())})
+        _warn_of_owners(host)
         return host
 
     acl.create(request, _host_text, "Join", "JoinToken")
+
+
+def _warn_of_owners(host: Document) -> None:
+    for each in escaped(host.get("Warnings", [])):
+        complain(f"Warning: {each}")
 
 
 def _warn_of_names(servers: Iterable[str], certified: set[str]) -> None:
@@ -136,6 +142,7 @@ def _update_host(acl: ACL) -> None:
     before = acl.call(_LISTING, "GET", "hosts") if document.keys() & {"DNSNames", "IPAddresses"} else []
     host = acl.call(f'Error updating host "{host_id}"', "PUT", "host", host_id, document=document)
     acl.show(host, _host_text)
+    _warn_of_owners(host)
     former = [name for each in before if each["ID"] == host["ID"] and each["Joined"] for name in _leaf_names(each)]
     if lost := [each for each in former if each not in _leaf_names(host)]:
         complain(f"Warning: the host has lost {', '.join(lost)}; clients that connect there refuse its next leaves")

@@ -16,6 +16,11 @@ class Names(Struct, frozen=True, forbid_unknown_fields=True):
     ip_addresses: tuple[str, ...] | None = None
     shared: bool = False  # the new ones may have other owners
 
+    @property
+    def is_given(self) -> bool:
+        """Whether any name is written, so that the request does not only remove some."""
+        return bool(self.dns_names or self.ip_addresses)
+
 
 class GrantChanged(Answer, frozen=True):
     """The grant of a service at ``index``, or as it would be."""

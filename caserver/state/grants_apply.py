@@ -52,7 +52,7 @@ def set_service_grant(state: CAState, command: SetServiceGrant) -> Step:
     if refusal is not None or former != command.former:
         return state, refusal or Refused(Reason.STALE_INDEX, "the grant has changed")
     services = grants.services.set(command.service, grant)
-    changed = _changed(state, {*former.claims} - {*grant.claims}, state.next_index)
+    changed = with_ended(state, {*former.claims} - {*grant.claims}, state.next_index)
     kept = services.delete(command.service) if grant == NO_GRANT else services
     return _applied(state, replace(changed, services=kept), command)
 
@@ -72,7 +72,7 @@ def with_host_change(state: CAState, former: Host | None, host: Host | None) -> 
     if before == after:
         return state
     has_joined = former is not None and former.expires_at is None
-    return replace(state, grants=_changed(state, before - after if has_joined else (), state.next_index))
+    return replace(state, grants=with_ended(state, before - after if has_joined else (), state.next_index))
 
 
 def with_freed_templates(before: CAState, after: CAState) -> CAState:
@@ -81,7 +81,7 @@ def with_freed_templates(before: CAState, after: CAState) -> CAState:
         return after
     lost = {*before.configuration.stored.effective.leaf_domains} - {*after.configuration.stored.effective.leaf_domains}
     ended = [Claim("", template_of(each)) for each in lost]
-    return replace(after, grants=_changed(after, ended, after.index)) if ended else after
+    return replace(after, grants=with_ended(after, ended, after.index)) if ended else after
 
 
 def without_expired_names(state: CAState, now: int) -> CAState:
@@ -119,12 +119,12 @@ def with_restored_grants(state: CAState, restored: CAState) -> CAState:
         restored.acl, [replace(each, claims=kept(each.claims or (), each.id) or UNSET) for each in hosts], hosts
     )
     lost = [claim for claim, host in all_claims(state) if host and acl.host(host.id) is None]
-    freed = theirs.freed.update(_changed(state, lost, restored.index).freed)
+    freed = theirs.freed.update(with_ended(state, lost, restored.index).freed)
     grants = Grants(services, _latest(theirs.renewals.update(ours.renewals)), freed, restored.index)
     return replace(restored, acl=acl, grants=grants)
 
 
-def _changed(state: CAState, ended: Iterable[Claim], index: Index) -> Grants:
+def with_ended(state: CAState, ended: Iterable[Claim], index: Index) -> Grants:
     """Return the grants after a change in which some claims end."""
     grants = grants_of(state)
     freed = FreedName(index, max((root.leaf_not_after_max for root in state.roots), default=0))

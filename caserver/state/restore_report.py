@@ -103,7 +103,7 @@ def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
         )
 
 
-def _grant_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
+def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
     if not after.grants:
         return
     saved = grants_of(snapshot).services
@@ -111,6 +111,10 @@ def _grant_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
     hosts = (each for each in after.acl.hosts.values() if each.claims != (snapshot.acl.host(each.id) or each).claims)
     if kept := sorted([*services, *(f"host {host_title(each)}" for each in hosts)]):
         yield f"the cluster keeps its present grants, so these differ from the snapshot: {first_few(kept)}"
+    if before.cluster_id == after.cluster_id and (
+        back := sorted({*after.grants.services} - {*grants_of(before).services})
+    ):
+        yield f"the grants of these services return: {first_few(back)}; delete those again that you had deleted on purpose"
     if omitted_claims(after):
         yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
 
@@ -135,7 +139,7 @@ def _warnings(
     for root in before.roots:
         if root.own and root.below and root.signs_here and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
-    yield from _grant_warnings(snapshot, after)
+    yield from _grant_warnings(before, snapshot, after)
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"

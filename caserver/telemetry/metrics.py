@@ -97,7 +97,7 @@ REFUSED_MESSAGES = _counter("caserver.raft.refused", "invalid messages of peers"
 LINK_EVENTS = _counter("caserver.raft.links", "refused and failed connections between servers", "event")
 
 WORKLOAD_EXPIRY = _gauge("caserver.workload.expiry_seconds", "seconds until the leaf expires; 0 without one", "service")
-WORKLOAD_LIFETIME = _gauge("caserver.workload.lifetime_seconds", "seconds that the leaf lives; 0 without one", "service")
+WORKLOAD_LIFETIME = _gauge("caserver.workload.lifetime_seconds", "seconds that the leaf lives; 0 without it", "service")
 WORKLOAD_PROBLEM = _gauge("caserver.workload.problem", "1 if the identity is unusable or cannot be renewed", "service")
 WORKLOAD_COMMANDS = _gauge("caserver.workload.commands", "commands that have not succeeded since the files changed")
 

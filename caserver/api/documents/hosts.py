@@ -70,6 +70,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     machines: Annotated[tuple[Machine, ...], Meta(description="The latest first; several mean a copied key.")] = ()
     create_index: Count
     modify_index: Count
+    warnings: Annotated[tuple[str, ...], Meta(description="After a write with Shared: the other owners.")] = ()
 
     @classmethod
     def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:

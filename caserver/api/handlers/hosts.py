@@ -9,11 +9,13 @@ from msgspec.structs import replace
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import decode, instant
+from caserver.api.documents.grants import WithNames
 from caserver.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
 from caserver.api.documents.login import seconds
 from caserver.api.freshness import reached
 from caserver.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
 from caserver.api.handlers.connect_ca import https_servers
+from caserver.authority.grants.claims import sharing_warnings
 from caserver.client.join_string import JoinString
 from caserver.environment import epoch_seconds
 from caserver.operations.login import CreateJoinToken, RemoveHost, UpdateHost
@@ -38,13 +40,19 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     if name is not UNSET or uses is not UNSET:
         require_level(node.log.state, node.log.leadership, NAMES_LEVEL, "Uses" if name is UNSET else "HostName")
     request = CreateJoinToken(host_id, secret, given.services, given.description, lifetime, name, uses)
-    if given.dns_names or given.ip_addresses:
+    if given.names.is_given:
         require_level(node.log.state, node.log.leadership, GRANTS_LEVEL, "a DNS name or IP address of a host")
         request = replace(request, names=given.names)
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.host.modify_index)
     document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
-    return json_reply(node, call, replace(document, server_names=_server_names(node)))
+    warnings = _sharing(node, answer.host, given)
+    return json_reply(node, call, replace(document, server_names=_server_names(node), warnings=warnings))
+
+
+def _sharing(node: NodeView, host: Host, given: WithNames) -> tuple[str, ...]:
+    claims = host.claims if host.claims and given.shared else ()
+    return tuple(sharing_warnings(node.log.state, claims, host.id, epoch_seconds(node.clock)))
 
 
 def _join(node: NodeView, host: Host, secret: Secret) -> str:
@@ -110,7 +118,7 @@ async def put_host(node: NodeView, call: Call) -> Reply:
     request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description, given.names)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.host.modify_index)
-    return json_reply(node, call, HostAnswer.of(answer.host))
+    return json_reply(node, call, replace(HostAnswer.of(answer.host), warnings=_sharing(node, answer.host, given)))
 
 
 async def delete_host(node: NodeView, call: Call) -> Reply:

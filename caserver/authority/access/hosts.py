@@ -1,7 +1,7 @@
 """Hosts that get tokens for their services: a join token once, then proofs with the key of the host.
 
 The leader judges a proof once, before the log entry, which holds the finished token. A proof counts once, because the next one
-must be later. A key may be on several machines, so a join never changes the services of a key.
+must be later. A key may be on several machines, so a join never changes the services or names of a key.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from caserver.acl.permissions import Caller
 from caserver.authority.access.acl_writes import ACLWrites
 from caserver.authority.access.limits import SIZE_NEAR, surplus
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
+from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.grants.claims import with_claims
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
 from caserver.operations.acl import TokenWritten
 from caserver.operations.ca import Removed
+from caserver.operations.grants import Names
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
 from caserver.operations.request import Answer
 from caserver.operations.table import Handlers
@@ -47,11 +49,12 @@ _NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file
 class Hosts:
     """Creates join tokens, and tokens for hosts, on the leader."""
 
-    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites) -> None:
+    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites, guard: ClockGuard) -> None:
         self._log = log
         self._gate = gate
         self._hasher = hasher
         self._writes = writes
+        self._guard = guard
         self._told: set[bytes] = set()  # join tokens whose sender was told that it needs a new key
         self.handlers: Handlers = {
             CreateJoinToken: partial(writes.manage, self._create_join_token),
@@ -83,7 +86,7 @@ class Hosts:
             name=request.name,
             uses=UNSET if uses == 1 else uses,
         )
-        host = with_claims(state, host, request.names, now) if request.names else host
+        host = self._with_names(state, host, request.names) if request.names else host
         return SetHost(caller.request_id, now, host, b"", 0)
 
     def _update(self, state: CAState, caller: Caller, request: UpdateHost) -> ACLCommand:
@@ -97,8 +100,13 @@ class Hosts:
         if request.description is not None:
             check_description(request.description)
             host = replace(host, description=request.description)
-        host = with_claims(state, host, request.names, self._writes.now)
+        host = self._with_names(state, host, request.names)
         return SetHost(caller.request_id, self._writes.now, host, known.credential, known.modify_index)
+
+    def _with_names(self, state: CAState, host: Host, names: Names) -> Host:
+        if names.is_given:
+            self._guard.require()  # the clock decides whether a former owner still has a name
+        return with_claims(state, host, names, self._writes.now)
 
     async def _join(self, caller: Caller, request: Join) -> Answer:
         answer = await self._writes.manage(self._token_of_proof, caller, request)
@@ -145,7 +153,7 @@ class Hosts:
         if known is not None and waiting is not None and known.joined_with == waiting.id:
             waiting = None  # an agent sends its join token with each login
         if waiting is not None and waiting.expires_at is not None and waiting.expires_at > now:
-            if not (conflict := key_conflict(state, credential, waiting.services)):
+            if not (conflict := key_conflict(state, credential, waiting)):
                 return waiting
             refused_login(self._gate, caller, needs="a host", reason=f"{conflict}; {_NEW_KEY}")
             # Only once: agents of former releases send their join token with each login, and must keep their services.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from msgspec import UNSET
@@ -14,12 +14,12 @@ from caserver.pki.certificates import format_time
 from caserver.pki.dns_names import template_of
 from caserver.pki.granted_names import is_address, read_address, read_dns_name
 from caserver.state.grants import NameRules, Owned, all_claims, grants_of, omitted_claims
-from caserver.state.grants_apply import other_owners
+from caserver.state.grants_apply import other_owners, with_ended
 from caserver.state.hosts import host_title
 from caserver.state.lifecycle import unexpired
 from caserver.state.login import Claim, Host
 from caserver.state.model import CAState, FreedName
-from caserver.text.quoting import printable
+from caserver.text.quoting import first_few, printable
 
 NAMES_MAX = 8  # of one owner; every handshake carries them
 _LISTED_MAX = 10  # names in a message
@@ -96,6 +96,17 @@ def template_warnings(state: CAState, new_domains: Collection[str], now: int) ->
             yield f"{use}, and can pose as {label} until then"
 
 
+def sharing_warnings(state: CAState, claims: Sequence[Claim], host_id: str, now: int) -> list[str]:
+    """Name the present and former owners of the shared names. One consent covers a whole command, also a mistyped name."""
+    shared = [each for each in claims if each.shared]
+    owners: defaultdict[str, set[str]] = defaultdict(set)
+    for rival, host in other_owners(state, shared, host_id):
+        owners[rival.name].add(_owner(rival, host))
+    present = {f"{name} is shared with {first_few(sorted(each))}" for name, each in owners.items()}
+    former = {_earlier_use(state, grants_of(state).freed, each, now) for each in shared}
+    return sorted((present | former) - {""})
+
+
 def _faults(rules: NameRules, claims: Iterable[Owned]) -> list[str]:
     found = sorted(f"{_owner(*each)}: {fault}" for each in claims if (fault := rules.fault(each[0])))
     return found[:_LISTED_MAX] + ([f"and {len(found) - _LISTED_MAX} more"] if found[_LISTED_MAX:] else [])
@@ -132,8 +143,7 @@ def _check(state: CAState, claims: Sequence[Claim], former: Sequence[Claim], hos
     for rival, host in (*other_owners(state, alone.values(), host_id), *rivals):
         again = ", as when that machine joins again" if host and host_id else ""
         raise Conflict(f"{rival.name} belongs to {_owner(rival, host)}; remove it there, or {_SHARE}{again}")
-    ending = FreedName(state.next_index, max((root.leaf_not_after_max for root in state.roots), default=0))
-    freed = grants_of(state).freed.update({(each.name, each.service): ending for each in former})
+    freed = with_ended(state, former, state.next_index).freed
     for claim in alone.values():
         if use := _earlier_use(state, freed, claim, now):
             raise Conflict(f"{use}; wait, or {_SHARE}")

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 from math import ceil
 
 from caserver.acl.permissions import Caller
-from caserver.authority.grants.claims import service_claims
+from caserver.authority.clock_guard import ClockGuard
+from caserver.authority.grants.claims import service_claims, sharing_warnings
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, InvalidRequest
 from caserver.operations.grants import ChangeGrant, GrantChanged, RenewLeaves
@@ -33,10 +34,11 @@ _Request = ChangeGrant | RenewLeaves
 class ServiceGrants:
     """Sets names and lifetimes for services, and has their keys replaced."""
 
-    def __init__(self, log: Log, *, reissued: Callable[[CAState], int], clock: Clock) -> None:
+    def __init__(self, log: Log, *, reissued: Callable[[CAState], int], clock: Clock, guard: ClockGuard) -> None:
         self._log = log
         self._reissued = reissued
         self._clock = clock
+        self._guard = guard
 
     async def change(self, caller: Caller, request: _Request) -> GrantChanged:
         """Plan or make a change; a retry has no second effect."""
@@ -49,6 +51,8 @@ class ServiceGrants:
                 return GrantChanged(state.index, grant, ("An earlier attempt of this request made the change.",), ())
             command: RenewService | SetServiceGrant = RenewService(caller.request_id, now, request.service)
             if isinstance(request, ChangeGrant):
+                if request.names.is_given:
+                    self._guard.require()  # the clock decides whether a former owner still has a name
                 grant = _wanted(state, request, former, now)
                 command = SetServiceGrant(caller.request_id, now, request.service, former, grant)
                 if grant == former:
@@ -61,7 +65,7 @@ class ServiceGrants:
 
     def _effects(self, state: CAState, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
         within, longest = ceil(renew_window(state, self._reissued(state))) + _NOTICE, settings_of(state).leaf_ttl
-        yield f"Running agents and the caches of the servers take new keys and leaves within {within} s."
+        yield f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s."
         if grant.ttl != former.ttl:
             yield _outage_text(grant.ttl or longest)
 
@@ -93,8 +97,9 @@ def _warnings(state: CAState, request: _Request, former: ServiceGrant, grant: Se
         )
     elif lost := [each.name for each in former.claims if each not in grant.claims]:
         yield f"clients that connect to {', '.join(lost)} refuse the new leaves; former ones are valid until {format_time(ends)}"
+    yield from sharing_warnings(state, [each for each in grant.claims if each not in former.claims], "", now)
     if hosts := _older_agents(state, service):
-        yield (f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}")
+        yield f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}"
 
 
 def _older_agents(state: CAState, service: str) -> list[str]:

@@ -23,6 +23,7 @@ from caserver.client.model.trust import Stamp
 from caserver.pki.certificates import extension
 
 _RENEW_FROM, _RENEW_SPREAD = 0.45, 0.1  # shares of a leaf's life
+_UNKNOWN_NAMING = "?"  # no answer has it
 _PAUSE_MIN = 5.0  # seconds between two renewals of a leaf that expires soon because its root does
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition; doubled each time
 _OUTAGE_RETRY = 7.0  # seconds until the last repetition while the servers cannot sign at all
@@ -92,8 +93,8 @@ def stamps_of(services: Iterable[Service]) -> dict[str, Stamp]:
 
 
 def stored_stamp(leaf: Leaf, stamps: Mapping[str, Stamp]) -> Stamp:
-    """Return the stamp of a leaf from an earlier time. Names of an unknown grant get one that fits no answer."""
-    return stamps.get(fingerprint(leaf.chain[0]), Stamp("?" if names_of(leaf) else ""))
+    """Return the stamp of a leaf from an earlier time."""
+    return stamps.get(fingerprint(leaf.chain[0]), Stamp(_UNKNOWN_NAMING if names_of(leaf) else ""))
 
 
 def names_of(leaf: Leaf) -> set[str]:

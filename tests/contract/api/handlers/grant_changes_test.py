@@ -30,6 +30,7 @@ from tests.contract.api.handlers.grants_test import (
     content,
     grant,
     host,
+    invite,
     nameless,
     names,
     refusal,
@@ -37,6 +38,7 @@ from tests.contract.api.handlers.grants_test import (
     signed,
     update,
 )
+from tests.contract.api.handlers.hosts_test import join, made, proof
 from tests.contract.revoking import read
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.builders.company import Company
@@ -66,9 +68,10 @@ async def test_the_plan_of_a_restore_has_the_names_that_return_or_vanish(world):
     await world.fetch("DELETE", f"{CA}/service/intruder", AUTH)
     await host(world, "etcd", DNSNames=["n1"])
 
-    changes = read(await world.fetch("PUT", "/v1/snapshot/plan", AUTH, snapshot))["Changes"]
+    plan = read(await world.fetch("PUT", "/v1/snapshot/plan", AUTH, snapshot))
 
-    assert [(each["Kind"], each["Description"], each["Effect"]) for each in changes] == [
+    assert any(each.startswith("the grants of these services return: intruder;") for each in plan["Warnings"])
+    assert [(each["Kind"], each["Description"], each["Effect"]) for each in plan["Changes"]] == [
         ("grant", f"{DB}, 10m", "returns"),
         ("host", "(etcd, etcd=n1)", "vanishes"),
     ]
@@ -223,3 +226,55 @@ async def test_a_restore_says_which_grants_it_does_not_undo(world):
     (warning,) = read(await world.fetch("PUT", "/v1/snapshot/plan", AUTH, snapshot))["Warnings"]
 
     assert warning.endswith("differ from the snapshot: host n1, service db")
+
+
+@pytest.mark.parametrize("addresses", [[], ["10.0.0.12"]])
+async def test_a_copied_key_neither_gains_nor_loses_a_name(world, addresses):
+    """Agents of release 0.2.0 keep their key when they get another join token."""
+    first, second = [(await made(world, "etcd", IPAddresses=each))["JoinToken"] for each in (["10.0.0.11"], addresses)]
+    await join(world, proof(world), first)
+
+    told, as_before = [await join(world, proof(world, later=each), second) for each in (1, 2)]
+
+    assert (told.status, "other services or names" in told.text) == (403, True)
+    assert await names(world, "etcd", read(as_before)["SecretID"]) == {"10.0.0.11"}
+
+
+async def test_a_key_joins_again_with_its_own_names(world):
+    for later in (0, 1):
+        token = (await made(world, "etcd", IPAddresses=["10.0.0.11"], Shared=bool(later)))["JoinToken"]
+        joined = read(await join(world, proof(world, later=later), token))
+
+    assert await names(world, "etcd", joined["SecretID"]) == {"10.0.0.11"}
+
+
+async def test_a_wrong_clock_frees_no_name(world):
+    path, _ = await host(world, "intruder")
+    await grant(world, DNSNames=[DB], IPAddresses=["192.0.2.1"])
+    await signed(world)
+    await grant(world, DNSNames=[])
+    world.clock.set_wall(96 * HOUR)
+
+    answers = [
+        await grant(world, "intruder", DNSNames=[DB]),
+        await invite(world, "intruder", DNSNames=[DB]),
+        await put(world, path, {"DNSNames": [DB]}),
+    ]
+
+    assert [(each.status // 100, "the wall clock" in each.text) for each in answers] == [(5, True)] * 3
+    read(await grant(world, IPAddresses=[]))  # taking a name back needs no clock
+
+
+async def test_an_intermediate_that_excludes_a_granted_name_is_refused(world):
+    company = Company.root(world.clock.now())
+
+    async def install(domain):
+        csr, limits = read(await put(world, f"{CA}/csr"))["CSR"], x509.NameConstraints([x509.DNSName(domain)], None)
+        chain = company.sign(csr, extensions=[(limits, True)]) + company.pem
+        return await world.fetch("PUT", f"{CA}/install-chain", AUTH, chain.encode())
+
+    read(await install("example.org"))
+    read(await grant(world, DNSNames=[DB]))
+
+    assert f"exclude {DB}" in (await install("example.com")).text
+    assert await names(world) == {DB}

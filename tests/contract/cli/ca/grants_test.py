@@ -111,3 +111,28 @@ async def test_a_certificate_never_replaces_a_private_key(run, tmp_path, words):
 
     assert "holds a private key" in await run(f"connect ca {words.format(tmp_path)} -cert-out={key}", 1)
     assert key.read_text() == key_pem("ec-256")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "connect ca service set web -dry-run",
+        "connect ca service set web",
+        "acl host update -name=n2",
+        "acl join-token create -service=web",
+    ],
+)
+async def test_sharing_names_every_other_owner(world, run, words):
+    await host(world, "etcd", HostName="n1", DNSNames=["a.org"])
+    await host(world, "web", HostName="n2")
+    await run("connect ca service set db -dns=b.org,c.org")
+    await run("connect ca leaf db")
+    await run("connect ca service set db -dns=b.org")
+
+    warned = re.findall(r"Warning: (.*\.org.*)", await run(f"{words} -dns=a.org,b.org,c.org,d.org -shared"))
+
+    assert [re.sub(r" \(.*| until .*", "", each) for each in warned] == [
+        "a.org is shared with etcd on the host n1",
+        "b.org is shared with the service db",
+        "leaves of the service db may have c.org",
+    ]
