@@ -7,7 +7,7 @@ from caserver.client.leaf import read_leaf
 from caserver.client.model.step import Granted, Signed
 from caserver.client.model.trust import Trust
 from tests.testkit.builders.mesh import leaf, order
-from tests.unit.client.model.step_test import DAY, KEYS, MANY, NEW, OLD, Client
+from tests.unit.client.model.step_test import DAY, HOUR, KEYS, MANY, NEW, OLD, Client
 
 
 def shown(client, **facts):
@@ -36,6 +36,18 @@ def test_only_leaves_with_another_revision_move_within_the_window():
     assert min(due["web"], due["forbidden"]) > DAY
     assert min(map(due.get, MANY)) < 60
     assert 540 < max(map(due.get, MANY)) <= 600
+
+
+def test_a_leaf_that_waits_for_the_clock_of_its_host_is_the_one_that_counts():
+    def due_in(revision):
+        client = with_revision("a")
+        client.elapsed, client.host = HOUR, -HOUR
+        client.take(Signed((client.issue(),), client.memory.shown.signing, {"web": "b"}))
+        assert client.memory.services["web"].waiting
+        return client.take(Granted({"web": revision}, "7")).due_in
+
+    assert due_in("a") <= 600
+    assert due_in("b") > DAY
 
 
 def test_a_change_during_the_question_causes_another_one():
