@@ -87,6 +87,19 @@ async def test_a_restore_does_not_undo_a_renewal(world):
     assert (await signed(world))["Revision"] == revision
 
 
+async def test_grants_do_not_pass_to_another_ca_with_the_same_trust_domain():
+    namesake = {"cluster_id": None, "config": {"trust_domain": "example.org"}}
+    async with guarded(seed=2, **namesake) as other:
+        read(await grant(other, "web", DNSNames=[DB]))
+        snapshot = await backup(other)
+    async with guarded(**namesake) as world:
+        read(await grant(world, DNSNames=[DB]))
+
+        await restore(world, snapshot)
+
+        assert (await names(world), await names(world, "web")) == (set(), {DB})
+
+
 async def test_a_new_template_warns_of_leaves_that_have_its_names(world):
     await grant(world, "pg", DNSNames=["web.mesh.internal", "pg.mesh.internal"])
     await signed(world, "pg")
