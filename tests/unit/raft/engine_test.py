@@ -450,6 +450,20 @@ def test_followers_hear_with_the_next_heartbeat_of_a_commit_that_can_wait():
     assert states(lab) == ["x"] * 3
 
 
+def test_followers_hear_of_a_commit_that_one_heartbeat_has_held_back():
+    lab = committed_quietly()
+    lab.run(TIMING.heartbeat)
+    lab.waiting_results = {2}
+    lab["A"].propose("y")
+    lab.clock.jump(TIMING.heartbeat * 0.9)  # the followers answer slowly
+    lab.settle()
+    assert states(lab) == ["xy", "x", "x"]
+
+    lab.run(2 * TIMING.heartbeat)
+
+    assert states(lab) == ["xy"] * 3
+
+
 def test_followers_hear_in_groups_of_a_stream_of_commits_that_can_wait():
     lab = committed_quietly()
     lab.waiting_results, seen = set(range(100)), []
