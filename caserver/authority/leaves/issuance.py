@@ -43,7 +43,7 @@ from caserver.pki.key_marks import marked_serials
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueLeaves, Reason, Refused
 from caserver.state.denial import denial
-from caserver.state.grants import OUTDATED, LeafGrant, grant_for, settings_of
+from caserver.state.grants import OUTDATED, LeafGrant, grant_for, revision_for, settings_of
 from caserver.state.ledger import BACKDATED
 from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
@@ -354,14 +354,15 @@ class Issuance:
         """
         latest = self._log.state
         for request in requests:
-            if request.basis.roots_index != of_issuer.roots_index or request.basis.grants is not latest.grants:
-                state = structs.replace(of_issuer, grants=latest.grants, acl=latest.acl)
-                request.wanted = [structs.replace(each, grant=self._renamed(state, each)) for each in request.wanted]
+            if request.basis.roots_index != latest.roots_index or request.basis.grants is not latest.grants:
+                request.wanted = [self._renamed(each, of_issuer, latest) for each in request.wanted]
 
-    def _renamed(self, state: CAState, wanted: _Wanted) -> LeafGrant:
-        new = grant_for(state, wanted.grant.service, datacenter=self._datacenter, host_id=wanted.host_id)
-        revision = new.revision if new.revision == wanted.grant.revision else OUTDATED
-        return structs.replace(new, ttl=wanted.grant.ttl, revision=revision)
+    def _renamed(self, wanted: _Wanted, of_issuer: CAState, latest: CAState) -> _Wanted:
+        old, state = wanted.grant, structs.replace(of_issuer, grants=latest.grants, acl=latest.acl)
+        new = grant_for(state, old.service, datacenter=self._datacenter, host_id=wanted.host_id)
+        is_current = old.revision == new.revision == revision_for(latest, old.service, wanted.host_id)
+        grant = structs.replace(new, ttl=old.ttl, revision=new.revision if is_current else OUTDATED)
+        return structs.replace(wanted, grant=grant)
 
     def _command(self, wanted: Sequence[_Wanted], ttl: int, issuer: Issuer) -> IssueLeaves:
         now = epoch_seconds(self._clock)

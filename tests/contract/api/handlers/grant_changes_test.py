@@ -15,9 +15,10 @@ from caserver.node.leaf_requests import SHARED_MAX
 from caserver.operations.ca import SignLeaves, Terms
 from caserver.operations.grants import Names
 from caserver.state.commands import IssueLeaves
+from caserver.state.grants import OUTDATED
 from caserver.state.model import Ledger
 from caserver.text.fields import Secret
-from tests.contract.acl_world import get, guarded, put
+from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.grants_test import (
     AUTH,
     CA,
@@ -210,7 +211,8 @@ async def test_a_restore_returns_no_name_that_a_template_has_given_to_another_se
     assert await names(world) == {"db.mesh.internal"}
 
 
-async def test_holders_get_an_omitted_name_when_its_obstacle_goes(world):
+async def omitted_by_a_former_root(world):
+    """Grant a name that leaves lack until the returned root is gone."""
     free = await backup(world)
     read(await update(world, **operator_root("ec-384", trust_domain=world.log.state.trust_domain, permitted="other")))
     root, limited = world.log.state.active_root.id, await backup(world)
@@ -218,6 +220,26 @@ async def test_holders_get_an_omitted_name_when_its_obstacle_goes(world):
     read(await grant(world, DNSNames=[DB]))
     await restore(world, limited)
     read(await put(world, f"{CA}/rotate"))
+    return root
+
+
+async def test_a_leaf_that_is_under_way_when_the_obstacle_goes_is_outdated(world):
+    root = await omitted_by_a_former_root(world)
+    world.log.hold(IssueLeaves)
+    signing = asyncio.ensure_future(
+        world.node.leader.execute(Caller(Secret(MASTER)), SignLeaves((nameless(),), Terms("db")))
+    )
+    await settle()
+    assert world.log.held
+
+    read(await put(world, f"{CA}/withdraw?root={root}"))
+    world.log.release()
+
+    assert (await signing).results[0].revision == OUTDATED
+
+
+async def test_holders_get_an_omitted_name_when_its_obstacle_goes(world):
+    root = await omitted_by_a_former_root(world)
     before = await announced(world)
     assert content(await cached(world))[0] == set()
 
@@ -291,3 +313,9 @@ async def test_an_intermediate_that_excludes_a_granted_name_is_refused(world):
 
     assert f"exclude {DB}" in (await install("example.com")).text
     assert await names(world) == {DB}
+
+
+async def test_a_name_for_all_services_of_a_host_is_reported_as_shared(world):
+    (warning,) = read(await invite(world, "db", "intruder", HostName="h", DNSNames=["n1"], Shared=True))["Warnings"]
+
+    assert warning == "n1 is shared with db on this host, intruder on this host"
