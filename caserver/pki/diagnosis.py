@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from ipaddress import ip_address
 
@@ -20,7 +21,7 @@ from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_aut
 from caserver.pki.csr import read_csr
 from caserver.pki.dns_names import dns_names
 from caserver.pki.given_chain import key_usage_fault
-from caserver.pki.granted_names import by_kind
+from caserver.pki.granted_names import by_kind, host_names
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
@@ -35,6 +36,7 @@ _NAMES_SHOWN = 5
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
+_BY_HAND = "If it has a workload agent, see the log of that; otherwise:"  # this command gives no names of a host
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 # Errors of OpenSSL for an answer without TLS; the name depends on its version.
 _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
@@ -167,8 +169,10 @@ def _strict_check(name: str, root: Root, fault: str, now: datetime) -> Check:
     return Check(name, problem, "rotate to another root" if root.active else _FETCH_ROOTS, now)
 
 
-def check_certificate(pem: str, bundle: TrustBundle, now: datetime, *, key: Secret | None = None) -> list[Check]:
-    """Check a leaf with its chain, as a service presents it, and its private key."""
+def check_certificate(
+    pem: str, bundle: TrustBundle, now: datetime, *, key: Secret | None = None, server_name: str = ""
+) -> list[Check]:
+    """Check a leaf with its chain, as a service presents it, its private key, and the name that its clients use."""
     try:
         given = [load_certificate(block) for block in certificates(pem)]
     except (ValueError, InvalidConfig):
@@ -180,9 +184,9 @@ def check_certificate(pem: str, bundle: TrustBundle, now: datetime, *, key: Secr
     checks = [_check_name(leaf, bundle, now)]
     if not checks[0].remedy:
         service = parse_service_uri(uri_sans(leaf)[0]).service
-        renewal = f"get a new leaf, and let the service load it: {_GET_LEAF} {last_argument(service)}"
+        renewal = f"get a new leaf, and let the service load it. {_BY_HAND} {_GET_LEAF} {last_argument(service)}"
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
-        checks += check_service_names([service])
+        checks += [*check_service_names([service]), *_check_server_name(leaf, server_name)]
     return checks if key is None else [*checks, _check_key(public_key_der(leaf), key)]
 
 
@@ -214,7 +218,19 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
             f"here it is {bundle.trust_domain}"
         )
         return Check("leaf", problem, "get a leaf of this CA; to ask the other one, use -http-addr", now)
-    return Check("leaf", f"service {service.service} in datacenter {service.datacenter}")
+    names = f", with the names {', '.join(found)}" if (found := host_names(leaf)) else ""
+    return Check("leaf", f"service {service.service} in datacenter {service.datacenter}{names}")
+
+
+def _check_server_name(leaf: x509.Certificate, server_name: str) -> list[Check]:
+    """Warn if the leaf has names, but not this one. Clients of a leaf without names go by its SPIFFE ID."""
+    name, names = server_name.lower().removesuffix("."), host_names(leaf)
+    with suppress(ValueError):
+        name = str(ip_address(name))
+    if not (name and names) or name in names:
+        return []
+    remedy = "give the name that clients use in -server-name, or grant this one; see: caserver help names"
+    return [Check("server name", f"clients that verify {name} reject the leaf", remedy, is_warning=True)]
 
 
 def _check_time(leaf: x509.Certificate, now: datetime, renewal: str) -> Check:
@@ -328,7 +344,10 @@ def check_connection(error: OSError, address: str) -> Check:
         remedy = "turn TLS on there, or use the port of its proxy"
     else:
         problem = f"{address} ended the TLS handshake without a certificate ({reason})"
-        remedy = "a proxy may need the name that clients use: -server-name; otherwise read the log of the service"
+        remedy = (
+            "a proxy may need the name that clients use: -server-name. PostgreSQL and others begin without TLS: "
+            "check their files with -cert. Otherwise read the log of the service"
+        )
     return Check("connection", problem, remedy)
 
 

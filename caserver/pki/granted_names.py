@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from cryptography import x509
 
 from caserver.errors import InvalidRequest
+from caserver.pki.certificates import extension
 from caserver.pki.dns_names import is_dns_name
 from caserver.text.quoting import printable
 
@@ -22,7 +23,7 @@ def read_dns_name(text: str) -> str:
     elif not text.isascii():
         remedy = "write an international name in its form with xn--"
     elif is_address(name):
-        remedy = "give no port or scheme, and give an IP address with -ip (IPAddresses)"
+        remedy = "give no port or scheme, and end with no number; give an IP address with -ip (IPAddresses)"
     elif not is_dns_name(name):
         remedy = "use letters, digits and inner hyphens, at most 63 between two dots and 253 in all"
     elif not all(map(_is_decodable, name.split("."))):
@@ -61,6 +62,12 @@ def by_kind(names: Iterable[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
 def general_name(name: str) -> x509.GeneralName:
     """Return a granted name as a certificate has it."""
     return x509.IPAddress(ip_address(name)) if is_address(name) else x509.DNSName(name)
+
+
+def host_names(leaf: x509.Certificate) -> list[str]:
+    """Return the DNS names and IP addresses of a leaf."""
+    names = extension(leaf, x509.SubjectAlternativeName) or ()
+    return [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)]
 
 
 def _is_decodable(label: str) -> bool:

@@ -92,6 +92,18 @@ def test_a_service_that_requires_client_certificates(
     assert doctor.problems(*ours) == {}
 
 
+def test_a_service_is_checked_for_the_name_that_clients_use(cluster, root, capsys):
+    leader = cluster.leader()
+    leader.put("/v1/connect/ca/service/named", {"IPAddresses": ["127.0.0.1"]}).json()
+    leaf = leader.get("/v1/agent/connect/ca/leaf/named").json()
+
+    with serving(reading, presenting(leaf, root)) as url:
+        command = ["connect", "ca", "doctor", f"-http-addr={leader.url}", f"-tls={url.removeprefix('https://')}"]
+        assert (main(command, {}), "server name" in capsys.readouterr().out) == (0, False)
+        assert main([*command, "-server-name=db.example.org"], {}) == 0
+        assert "WARN  server name  clients that verify db.example.org" in capsys.readouterr().out
+
+
 def test_a_rejection_for_a_fault_of_our_certificate_does_not_blame_the_service(doctor, leaf, root, tmp_path):
     with Cluster(tmp_path / "other", ["n1"], dev=True).start_ready() as other:
         foreign = other.nodes[0].get("/v1/agent/connect/ca/leaf/web").json()

@@ -182,7 +182,7 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     chain, request, error = _connect(parsed, own, key)
     if error is not None and not chain:
         return [diagnosis.check_connection(error, address)]
-    checks = diagnosis.check_certificate(chain, bundle, now)
+    checks = diagnosis.check_certificate(chain, bundle, now, server_name=_server_name(parsed))
     acceptance = []
     if key and (request or error):
         acceptance = [diagnosis.check_acceptance(error, address, now, diagnosis.check_certificate(own, bundle, now))]
@@ -203,6 +203,10 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
 
 
+def _server_name(parsed: Parsed) -> str:
+    return parsed.text("server-name") or parsed.text("tls").rpartition(":")[0].strip("[]")
+
+
 def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, OSError | None]:
     """Return the certificates (PEM) that a TLS server presents, its request for ours, and why it ended the connection."""
     from caserver.config.servers import PORT_MAX  # noqa: PLC0415 - as above
@@ -219,8 +223,7 @@ def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, 
         raise UsageError(f'cannot connect to "{address}": use -tls=host:port')
     try:
         plain = socket.create_connection((host, int(port)), _TIMEOUT)
-        name = parsed.text("server-name") or host
-        connection = context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
+        connection = context.wrap_socket(plain, server_hostname=_server_name(parsed), do_handshake_on_connect=False)
     except OSError as exc:
         return "", b"", exc
     except ValueError as exc:
@@ -278,7 +281,9 @@ COMMANDS = (
                 placeholder="host:port",
             ),
             Flag(
-                "server-name", "Name that clients of -tls ask for (SNI). The default is the host.", placeholder="name"
+                "server-name",
+                "Name that clients of -tls ask for (SNI) and verify. The default is the host.",
+                placeholder="name",
             ),
             Flag("cert", "Check the leaf and the chain in this file.", placeholder="file"),
             Flag("csr", "Check this certificate signing request as the CA does.", placeholder="file"),

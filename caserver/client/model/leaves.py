@@ -21,6 +21,7 @@ from caserver.client.model.clocks import SKEW, Now
 from caserver.client.model.roots import Lost
 from caserver.client.model.trust import Stamp
 from caserver.pki.certificates import extension
+from caserver.pki.granted_names import host_names
 
 _RENEW_FROM, _RENEW_SPREAD = 0.45, 0.1  # shares of a leaf's life
 _UNKNOWN_NAMING = "?"  # no answer has it
@@ -99,8 +100,7 @@ def stored_stamp(leaf: Leaf, stamps: Mapping[str, Stamp]) -> Stamp:
 
 def names_of(leaf: Leaf) -> set[str]:
     """Return the DNS names and IP addresses of a leaf."""
-    names = extension(x509.load_der_x509_certificate(leaf.chain[0]), x509.SubjectAlternativeName) or ()
-    return {str(each.value) for each in names} - {leaf.spiffe_id}
+    return {*host_names(x509.load_der_x509_certificate(leaf.chain[0]))}
 
 
 def received(service: Service, leaf: Leaf, stamp: Stamp, now: Now) -> Service:

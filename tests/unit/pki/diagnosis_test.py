@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from datetime import timedelta
+from ipaddress import ip_address
 
 import pytest
 from cryptography import x509
@@ -246,3 +247,21 @@ def test_a_cross_signed_certificate_that_ends_before_the_leaf_may_be_absent_but_
     assert not check_certificate(LEAF, bundle, NOW)[2].remedy
     check = check_certificate(LEAF + short, bundle, NOW + timedelta(days=1))[2]
     assert ("expired at" in check.result, bool(check.remedy), check.is_warning) == (True, True, False)
+
+
+@pytest.mark.parametrize(
+    ("asked", "is_missing"),
+    [("", False), ("WEB.example.org.", False), ("2001:DB8:0::1", False), ("db.example.org", True), ("192.0.2.1", True)],
+)
+def test_the_names_of_a_leaf_are_shown_and_compared_with_the_one_that_clients_use(asked, is_missing):
+    names = {"dns_names": ("web.example.org",), "ip_addresses": (ip_address("2001:db8::1").packed,)}
+    leaf = mesh.leaf(NEW, "rsa-2048", replace(order(), **names))
+
+    first, *others = check_certificate(leaf + CROSSED, ROTATED, NOW, server_name=asked)
+
+    assert first.result == "service web in datacenter dc1, with the names web.example.org, 2001:db8::1"
+    assert [(each.name, each.is_warning) for each in others if each.remedy] == [("server name", True)] * is_missing
+
+
+def test_a_leaf_without_names_needs_no_server_name():
+    assert not any(each.remedy for each in check_certificate(LEAF + CROSSED, ROTATED, NOW, server_name="web"))
