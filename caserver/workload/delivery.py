@@ -120,10 +120,11 @@ class Delivery:
             if error != before.error:
                 _log.error("cannot write the files", service=workload.service, directory=directory, error=error)
             return await self._workers.run(_found, workload, identities, error)
-        if before.leaf != leaf or before.error:
-            files = {} if directory is None else {"directory": directory}
-            _log.info("leaf in use", service=workload.service, valid_until=format_time(leaf.not_after), **files)
-        return before if (before.leaf, before.bundle) == (leaf, bundle) else Held(leaf, bundle, bundle.accepts(leaf))
+        if (before.leaf, before.bundle) == (leaf, bundle):
+            return before
+        is_sound = bundle.accepts(leaf)
+        _log_change(workload, before, leaf, is_sound=is_sound)
+        return Held(leaf, bundle, is_sound)
 
     async def _write(self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str) -> str:
         """Write the files if they are new or damaged; return why that failed, or an empty text."""
@@ -182,3 +183,11 @@ def _found(workload: Workload, identities: Identities, error: str) -> Held:
     leaf, bundle = found
     is_trusted = identities.trust is None or identities.trust.roots.issuperset(map(fingerprint, bundle.roots))
     return Held(leaf, None, is_trusted and bundle.accepts(leaf), error)
+
+
+def _log_change(workload: Workload, before: Held, leaf: Leaf, *, is_sound: bool) -> None:
+    if not is_sound:
+        _log.warning("the trust bundle rejects the leaf; the service needs a new one", service=workload.service)
+    elif before.leaf != leaf or before.error:
+        files = {} if workload.directory is None else {"directory": workload.directory}
+        _log.info("leaf in use", service=workload.service, valid_until=format_time(leaf.not_after), **files)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.serialization import pkcs12
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
 from caserver.client.leaf import Identities
 from caserver.client.trust import Trust
@@ -251,3 +252,20 @@ async def test_a_hanging_disk_is_reported_and_stops_only_its_own_service(tmp_pat
         repaired.set()
         await rig.clock.advance(5)
         assert (rig.delivery.is_ready(db), read_files(db)[1]) == (True, host.identities.bundle)
+
+
+async def test_a_leaf_whose_root_is_gone_is_logged_as_rejected(tmp_path):
+    host = Host("web")
+    host.add_root()
+    async with delivering(host, web(tmp_path)):
+        with capture_logs() as logs:
+            bundle = host.identities.bundle
+            host.publish(replace(host.identities, bundle=replace(bundle, roots=bundle.roots[1:])))
+            await settle()
+            host.renew("web")
+            await settle()
+
+    assert [each["event"] for each in logs if "leaf" in each["event"]] == [
+        "the trust bundle rejects the leaf; the service needs a new one",
+        "leaf in use",
+    ]
