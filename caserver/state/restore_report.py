@@ -7,7 +7,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from caserver.state.grants import grants_of, omitted_claims
+from caserver.state.grants import NO_GRANT, grants_of, omitted_claims
 from caserver.state.hosts import host_title
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
@@ -106,15 +106,19 @@ def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
 def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
     if not after.grants:
         return
-    saved = grants_of(snapshot).services
-    services = (f"service {name}" for name, grant in after.grants.services.items() if grant != saved.get(name))
+    saved, now = grants_of(snapshot).services, after.grants.services
+    present = grants_of(before).services if before.cluster_id == after.cluster_id else now
+    services = (f"service {name}" for name, grant in present.items() if grant != saved.get(name))
     hosts = (each for each in after.acl.hosts.values() if each.claims != (snapshot.acl.host(each.id) or each).claims)
     if kept := sorted([*services, *(f"host {host_title(each)}" for each in hosts)]):
         yield f"the cluster keeps its present grants, so these differ from the snapshot: {first_few(kept)}"
-    if before.cluster_id == after.cluster_id and (
-        back := sorted({*after.grants.services} - {*grants_of(before).services})
-    ):
+    if back := sorted({*now} - {*present}):
         yield f"the grants of these services return: {first_few(back)}; delete those again that you had deleted on purpose"
+    taken = (
+        each for name in {*saved} - {*present} for each in {*saved[name].claims} - {*now.get(name, NO_GRANT).claims}
+    )
+    if names := sorted(f"{each.service}={each.name}" for each in taken):
+        yield f"these names have had another owner since the snapshot, and stay away: {first_few(names)}"
     if omitted_claims(after):
         yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
 

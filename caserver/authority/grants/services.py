@@ -43,6 +43,8 @@ class ServiceGrants:
     async def change(self, caller: Caller, request: _Request) -> GrantChanged:
         """Plan or make a change; a retry has no second effect."""
         check_service_name(request.service)
+        if "*" in request.service:
+            raise InvalidRequest("name one service, no pattern; for all, use `caserver connect ca update` or `rotate`")
         await self._log.barrier()
         for _ in range(_ROUNDS):
             state, now = self._log.state, epoch_seconds(self._clock)

@@ -60,7 +60,9 @@ def _subject(wanted: Effective, window: int) -> str:
 
 
 def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int) -> Iterator[str]:
-    """Warn of the services that cannot log in with another LeafCommonName."""
+    """Warn of the clients that lose a name, and of the services that cannot log in with another LeafCommonName."""
+    if lost := [template_of(each) for each in former.leaf_domains if each not in wanted.leaf_domains]:
+        yield f"clients that connect to {', '.join(lost)} refuse the new leaves"
     if former.subject_domain == wanted.subject_domain:
         return
     if former.subject_domain:

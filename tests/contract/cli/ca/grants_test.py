@@ -40,6 +40,8 @@ async def test_fields_without_a_flag_stay(run):
         ("service set db -ttl=", 1, "such as 15m"),
         ("service set db", 1, "give -dns, -ip or -ttl"),
         ("service set web -dns=a.org", 1, "add -shared"),
+        ("service set * -ttl=10m", 1, "no pattern"),
+        ("renew web*", 1, "no pattern"),
         ("renew", 1, "name one service"),
     ],
 )
@@ -99,7 +101,8 @@ async def test_leaf_says_why_a_service_has_no_dns_name(world, run):
 async def test_the_operator_learns_which_names_a_host_loses(world, run):
     await host(world, "db", HostName="n1", DNSNames=["n1.org"], IPAddresses=["192.0.2.1"])
 
-    assert "Warning" not in await run("acl host update -name=n1 -ip=192.0.2.1 -ip=192.0.2.2")
+    assert "has lost" not in (added := await run("acl host update -name=n1 -ip=192.0.2.1 -ip=192.0.2.2"))
+    assert "its agent is older than release 0.3.0" in added
     assert "Warning: the host has lost db=192.0.2.1;" in await run("acl host update -name=n1 -ip=192.0.2.2")
     assert "-dns=db=n1.org -ip=db=192.0.2.2" in await run("connect ca revoke -dry-run -host=n1")
 
