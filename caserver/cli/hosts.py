@@ -143,9 +143,11 @@ def _update_host(acl: ACL) -> None:
     host = acl.call(f'Error updating host "{host_id}"', "PUT", "host", host_id, document=document)
     acl.show(host, _host_text)
     _warn_of_owners(host)
-    if before and any(not each["Release"] for each in host.get("Machines", [])[:1]):
-        complain("Warning: its agent is older than release 0.3.0, and follows only at its next renewal")
     former = [name for each in before if each["ID"] == host["ID"] and each["Joined"] for name in _leaf_names(each)]
+    if before and former != _leaf_names(host) and any(not each["Release"] for each in host.get("Machines", [])[:1]):
+        complain(
+            "Warning: the host's agent is older than release 0.3.0; it follows at its next renewal, or its upgrade"
+        )
     if lost := [each for each in former if each not in _leaf_names(host)]:
         complain(f"Warning: the host has lost {', '.join(lost)}; clients that connect there refuse its next leaves")
 

@@ -36,7 +36,7 @@ _NAMES_SHOWN = 5
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
-_BY_HAND = "If it has a workload agent, see the log of that; otherwise:"  # this command gives no names of a host
+_BY_HAND = "If a workload agent manages it, read the agent's log. Otherwise run:"  # which gives no names of a host
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 # Errors of OpenSSL for an answer without TLS; the name depends on its version.
 _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
@@ -229,7 +229,7 @@ def _check_server_name(leaf: x509.Certificate, server_name: str) -> list[Check]:
         name = str(ip_address(name))
     if not (name and names) or name in names:
         return []
-    remedy = "give the name that clients use in -server-name, or grant this one; see: caserver help names"
+    remedy = "if clients use another name, give it in -server-name; otherwise see: caserver help names"
     return [Check("server name", f"clients that verify {name} reject the leaf", remedy, is_warning=True)]
 
 

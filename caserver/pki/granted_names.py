@@ -23,7 +23,7 @@ def read_dns_name(text: str) -> str:
     elif not text.isascii():
         remedy = "write an international name in its form with xn--"
     elif is_address(name):
-        remedy = "give no port or scheme, and end with no number; give an IP address with -ip (IPAddresses)"
+        remedy = "give no port or scheme, and no number as the last label; give an IP address with -ip (IPAddresses)"
     elif not is_dns_name(name):
         remedy = "use letters, digits and inner hyphens, at most 63 between two dots and 253 in all"
     elif not all(map(_is_decodable, name.split("."))):

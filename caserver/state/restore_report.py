@@ -118,7 +118,7 @@ def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Itera
         each for name in {*saved} - {*present} for each in {*saved[name].claims} - {*now.get(name, NO_GRANT).claims}
     )
     if names := sorted(f"{each.service}={each.name}" for each in taken):
-        yield f"these names have had another owner since the snapshot, and stay away: {first_few(names)}"
+        yield f"these names do not return, because another service or host has or had them: {first_few(names)}"
     if omitted_claims(after):
         yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
 

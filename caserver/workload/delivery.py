@@ -188,6 +188,6 @@ def _found(workload: Workload, identities: Identities, error: str) -> Held:
 def _log_change(workload: Workload, before: Held, leaf: Leaf, *, is_sound: bool) -> None:
     if not is_sound:
         _log.warning("the trust bundle rejects the leaf; the service needs a new one", service=workload.service)
-    elif before.leaf != leaf or before.error:
+    elif before.leaf != leaf or before.error or not before.is_sound:
         files = {} if workload.directory is None else {"directory": workload.directory}
         _log.info("leaf in use", service=workload.service, valid_until=format_time(leaf.not_after), **files)

@@ -102,10 +102,10 @@ def sharing_warnings(state: CAState, claims: Sequence[Claim], host_id: str, now:
     owners: defaultdict[str, set[str]] = defaultdict(set)
     for rival, host in other_owners(state, shared, host_id):
         owners[rival.name].add(_owner(rival, host))
-    counts = Counter(each.name for each in claims)
-    for claim in (each for each in claims if counts[each.name] > 1):
-        owners[claim.name].add(f"{claim.service} on this host")
     present = {f"{name} is shared with {first_few(sorted(each))}" for name, each in owners.items()}
+    for name in (name for name, count in Counter(each.name for each in claims).items() if count > 1):
+        services = [each.service for each in claims if each.name == name]
+        present.add(f"{name} is shared by several services of the host: {first_few(services)}")
     former = {_earlier_use(state, grants_of(state).freed, each, now) for each in shared}
     return sorted((present | former) - {""})
 

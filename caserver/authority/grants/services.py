@@ -43,14 +43,13 @@ class ServiceGrants:
     async def change(self, caller: Caller, request: _Request) -> GrantChanged:
         """Plan or make a change; a retry has no second effect."""
         check_service_name(request.service)
-        if "*" in request.service:
-            raise InvalidRequest("name one service, no pattern; for all, use `caserver connect ca update` or `rotate`")
         await self._log.barrier()
         for _ in range(_ROUNDS):
             state, now = self._log.state, epoch_seconds(self._clock)
             grant = former = grants_of(state).services.get(request.service, NO_GRANT)
             if caller.request_id in state.requests:
                 return GrantChanged(state.index, grant, ("An earlier attempt of this request made the change.",), ())
+            _refuse_pattern(state, request.service, now)
             command: RenewService | SetServiceGrant = RenewService(caller.request_id, now, request.service)
             if isinstance(request, ChangeGrant):
                 if request.names.is_given:
@@ -70,6 +69,17 @@ class ServiceGrants:
         yield f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s."
         if grant.ttl != former.ttl:
             yield _outage_text(grant.ttl or longest)
+
+
+def _refuse_pattern(state: CAState, service: str, now: int) -> None:
+    """Refuse a name with a star, unless a service really has it."""
+    if "*" not in service or service in grants_of(state).services:
+        return
+    if remaining(state.ledger, service, now).last_expires_at is None:
+        raise InvalidRequest(
+            "name one service, no pattern. For all services, `caserver connect ca update` sets names and lifetime, "
+            "and `caserver connect ca rotate` replaces the keys"
+        )
 
 
 def _wanted(state: CAState, request: ChangeGrant, former: ServiceGrant, now: int) -> ServiceGrant:

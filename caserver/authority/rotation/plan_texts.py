@@ -62,7 +62,7 @@ def _subject(wanted: Effective, window: int) -> str:
 def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int) -> Iterator[str]:
     """Warn of the clients that lose a name, and of the services that cannot log in with another LeafCommonName."""
     if lost := [template_of(each) for each in former.leaf_domains if each not in wanted.leaf_domains]:
-        yield f"clients that connect to {', '.join(lost)} refuse the new leaves"
+        yield f"clients that connect to {', '.join(lost)} refuse the new leaves, unless you grant that name"
     if former.subject_domain == wanted.subject_domain:
         return
     if former.subject_domain:

@@ -254,7 +254,8 @@ async def test_a_hanging_disk_is_reported_and_stops_only_its_own_service(tmp_pat
         assert (rig.delivery.is_ready(db), read_files(db)[1]) == (True, host.identities.bundle)
 
 
-async def test_a_leaf_whose_root_is_gone_is_logged_as_rejected(tmp_path):
+@pytest.mark.parametrize("root_returns", [False, True])
+async def test_a_leaf_is_logged_as_rejected_while_its_root_is_gone(tmp_path, root_returns):
     host = Host("web")
     host.add_root()
     async with delivering(host, web(tmp_path)):
@@ -262,7 +263,7 @@ async def test_a_leaf_whose_root_is_gone_is_logged_as_rejected(tmp_path):
             bundle = host.identities.bundle
             host.publish(replace(host.identities, bundle=replace(bundle, roots=bundle.roots[1:])))
             await settle()
-            host.renew("web")
+            host.publish(replace(host.identities, bundle=bundle)) if root_returns else host.renew("web")
             await settle()
 
     assert [each["event"] for each in logs if "leaf" in each["event"]] == [

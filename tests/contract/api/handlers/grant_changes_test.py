@@ -318,7 +318,7 @@ async def test_an_intermediate_that_excludes_a_granted_name_is_refused(world):
 async def test_a_name_for_all_services_of_a_host_is_reported_as_shared(world):
     (warning,) = read(await invite(world, "db", "intruder", HostName="h", DNSNames=["n1"], Shared=True))["Warnings"]
 
-    assert warning == "n1 is shared with db on this host, intruder on this host"
+    assert warning == "n1 is shared by several services of the host: db, intruder"
 
 
 async def test_a_restore_says_which_names_of_a_returning_grant_have_another_owner(world):
@@ -330,7 +330,7 @@ async def test_a_restore_says_which_names_of_a_returning_grant_have_another_owne
     kept, _, taken = read(await world.fetch("PUT", "/v1/snapshot/plan", AUTH, snapshot))["Warnings"]
 
     assert kept.endswith("differ from the snapshot: service web")
-    assert taken == "these names have had another owner since the snapshot, and stay away: db=moved"
+    assert taken == "these names do not return, because another service or host has or had them: db=moved"
 
 
 async def test_a_template_that_goes_warns_of_the_clients_that_verify_its_names(world):
@@ -338,4 +338,4 @@ async def test_a_template_that_goes_warns_of_the_clients_that_verify_its_names(w
 
     (warning,) = read(await update(world, LeafDNSNames=["{service}.b", "{service}.c"]))["Warnings"]
 
-    assert warning == "clients that connect to {service}.a refuse the new leaves"
+    assert warning == "clients that connect to {service}.a refuse the new leaves, unless you grant that name"

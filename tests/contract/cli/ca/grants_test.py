@@ -53,6 +53,13 @@ async def test_a_plan_or_a_mistake_changes_nothing(world, run, words, code, text
     assert world.log.state is before
 
 
+async def test_a_service_with_a_star_in_its_name_can_have_a_grant(run):
+    await run("connect ca leaf web*")
+    await run("connect ca service set web* -ttl=1h")
+
+    assert await listed(run) == "web* 1h -"
+
+
 async def test_renew_says_who_does_not_follow_and_what_stays_valid(world, run):
     await host(world, "db", HostName="old-agent")
     await run("connect ca leaf db")
@@ -102,7 +109,8 @@ async def test_the_operator_learns_which_names_a_host_loses(world, run):
     await host(world, "db", HostName="n1", DNSNames=["n1.org"], IPAddresses=["192.0.2.1"])
 
     assert "has lost" not in (added := await run("acl host update -name=n1 -ip=192.0.2.1 -ip=192.0.2.2"))
-    assert "its agent is older than release 0.3.0" in added
+    assert "older than release 0.3.0" in added
+    assert "Warning" not in await run("acl host update -name=n1 -ip=192.0.2.1 -ip=192.0.2.2")
     assert "Warning: the host has lost db=192.0.2.1;" in await run("acl host update -name=n1 -ip=192.0.2.2")
     assert "-dns=db=n1.org -ip=db=192.0.2.2" in await run("connect ca revoke -dry-run -host=n1")
 
