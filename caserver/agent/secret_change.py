@@ -69,8 +69,9 @@ class SecretChange:
         _log.info("cluster secrets changed", keys=", ".join(keyring.key_ids))
 
     async def _note(self, state: CAState) -> None:
-        former = self.history
-        self.history = former.after(self._keyring.key_ids, state, epoch_seconds(self._clock))
+        former, leadership = self.history, self._log.leadership
+        on_disk = own.stored if (own := leadership.keys.get(leadership.node)) else ()
+        self.history = former.after(self._keyring.key_ids, state, epoch_seconds(self._clock), on_disk=on_disk)
         has_changed = self.history != former and (bool(former.held) or len(self.history.held) > 1)
         if has_changed and self._data_dir is not None:
             try:

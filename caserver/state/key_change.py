@@ -40,10 +40,14 @@ class KeyHistory(Struct, frozen=True):
     former: tuple[str, ...] = ()  # keys that have sealed, and were replaced
     older_roots: tuple[str, ...] = ()  # IDs of the roots that existed while a former key was in use
 
-    def after(self, held: tuple[str, ...], state: CAState, now: int) -> KeyHistory:
-        """Return the history of a server that starts or reloads with these keys."""
-        replaced = set(self.held[:1] or keys_in_state(state)) - {held[0]}
-        if held[0] in self.former and keys_in_state(state) == {held[0]}:
+    def after(self, held: tuple[str, ...], state: CAState, now: int, *, on_disk: Sequence[str] = ()) -> KeyHistory:
+        """Return the history of a server that starts or reloads with these keys.
+
+        ``on_disk`` are the keys in its log. They count while the state is empty, as after a stop in the first second.
+        """
+        sealing = keys_in_state(state) or set(on_disk)
+        replaced = set(self.held[:1] or sealing) - {held[0]}
+        if held[0] in self.former and sealing == {held[0]}:
             replaced = set()  # a step back from a key that never sealed the state
         has_ended = any(key in self.former and key not in held for key in self.held)  # other servers used it for longer
         return KeyHistory(

@@ -134,6 +134,14 @@ def history(*lists):
     return found
 
 
+def test_a_step_back_is_seen_by_a_server_that_has_not_applied_its_log_yet():
+    found = KeyHistory()
+    for held in ((B, A), (A, B)):
+        found = found.after(held, CAState(), 0, on_disk=(A,))
+
+    assert found.is_new(B)
+
+
 @pytest.mark.parametrize(
     ("held", "keyring", "step"),
     [
