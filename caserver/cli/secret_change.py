@@ -35,6 +35,7 @@ _POLL = 0.2  # seconds
 _SLOW_POLL = 2.0  # seconds, while the answer lists many hosts
 _MANY_HOSTS = 100
 _RELOAD_SECONDS = 15.0
+_RELOAD_AGAIN = 2.0  # seconds; a server refuses a round until the others have reported the former one
 _ROUNDS = ("the servers learn the new secret", "the servers use the new secret", "the servers drop the old secret")
 _AGAIN = "Then run this command again: it continues with the same secret."
 
@@ -117,22 +118,25 @@ def _check_round(parsed: Parsed, lines: Sequence[str], secret: str, path: Path) 
 
 
 def _reload(is_done: Callable[[], bool], timeout: float) -> str:
-    """Reload the server and wait for the effect; return why there is none."""
-    try:
-        code, output = execute(["systemctl", "reload", "caserver"])
-    except OSError as exc:
-        code, output = 1, str(exc)
-    if code:
-        return f"`systemctl reload caserver` failed: {output}"
-    deadline = _now() + timeout
-    while not is_done():
+    """Reload the server until that has its effect; return why there is none."""
+    deadline, again_at = _now() + timeout, 0.0
+    while True:
+        if _now() >= again_at:
+            try:
+                code, output = execute(["systemctl", "reload", "caserver"])
+            except OSError as exc:
+                code, output = 1, str(exc)
+            if code:
+                return f"`systemctl reload caserver` failed: {output}"
+            again_at = _now() + _RELOAD_AGAIN
+        if is_done():
+            return ""
         if _now() > deadline:
             return (
                 "`journalctl -u caserver` has the reason. After an upgrade, first run "
                 f"`caserver install {places.SETTINGS}` and restart the server"
             )
         pause(_POLL / 4)
-    return ""
 
 
 # On the machine with the folder

@@ -128,6 +128,19 @@ def test_a_round_that_the_server_does_not_confirm_is_taken_back(file, tmp_path, 
     assert ("After an upgrade" in capsys.readouterr().err, file.read_text()) == (True, f"{OLD}\n")
 
 
+def test_a_reload_is_repeated_for_a_server_that_has_not_heard_of_the_others_yet(file, tmp_path, monkeypatch):
+    history = json.dumps({"held": Keyring([decode_secret(OLD), decode_secret(NEW)]).key_ids})
+    (data := tmp_path / "data").mkdir()
+    refuses_once = f"test -e {data}/refused && echo '{history}' > {data}/keys.json; : > {data}/refused"
+    (tmp_path / "systemctl").write_text(f"#!/bin/sh\n{refuses_once}\n")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(NEW.encode())))
+    command = ["operator", "keyring", "set", f"-config-file={tmp_path}/agent.hcl", "-round=1"]
+
+    assert main(command, {"CASERVER_CLUSTER_SECRET_FILE": str(file)}) == 0
+
+    assert file.read_text().split() == [OLD, NEW]
+
+
 def test_a_secret_that_only_an_outdated_folder_has_does_not_return_to_the_clients(file, tmp_path):
     (tmp_path / "gone").mkdir()
     (tmp_path / "gone/cluster_secret").write_text(keygen())
