@@ -85,8 +85,9 @@ def wait_until_healthy(host: Host) -> None:
 
 def served(web: Host) -> str:
     """Return the leaf that nginx presents."""
-    client = "openssl s_client -connect localhost:8443 -cert /run/caserver/web/cert.pem -key /run/caserver/web/key.pem"
-    return web.run(f"{CURL} -s -o /dev/null; {client} 2> /dev/null | openssl x509 -noout -serial")
+    resolve = "files=$(readlink -f /run/caserver/web/current)"  # otherwise key and leaf may be of two versions
+    client = "openssl s_client -connect localhost:8443 -cert $files/cert.pem -key $files/key.pem"
+    return web.run(f"{CURL} -s -o /dev/null; {resolve}; {client} 2> /dev/null | openssl x509 -noout -serial")
 
 
 def require_python_of_the_system() -> None:
