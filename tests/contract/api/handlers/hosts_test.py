@@ -214,7 +214,8 @@ async def test_a_key_conflict_is_logged_with_its_reason(world: World) -> None:
 
     (denied,) = [each for each in logs if each["event"] == "access denied"]
     assert denied["needs"] == "login on a host"
-    assert denied["reason"].startswith(f"the key belongs to host {known['ID']}, which has other services or names; up")
+    conflict = f"the key belongs to host {known['ID']}, which has other services or names"
+    assert denied["reason"].startswith(f"{conflict}; upgrade")
 
 
 async def test_the_key_of_a_deleted_host_never_joins_again(world: World) -> None:
