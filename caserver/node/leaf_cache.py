@@ -341,9 +341,11 @@ class LeafCache:
     def _is_current(self, held: _Held) -> bool:
         """Whether the leaf belongs to the current CA epoch and grant, as far as this server knows."""
         state, leaf = self._log.state, held.leaf
+        if leaf.epoch < state.ca_epoch:
+            return False
         if leaf.index > state.index:  # the leader knew more; a later change reaches ``_follow_epoch``
-            return leaf.epoch >= state.ca_epoch and leaf.revision != OUTDATED
-        return leaf.epoch >= state.ca_epoch and (leaf.revision or "") == revision_for(state, leaf.service)
+            return leaf.revision != OUTDATED
+        return (leaf.revision or "") == revision_for(state, leaf.service)
 
     # -- entries
 

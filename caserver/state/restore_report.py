@@ -106,16 +106,16 @@ def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
 def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
     if not after.grants:
         return
-    saved, now = grants_of(snapshot).services, after.grants.services
-    present = grants_of(before).services if before.cluster_id == after.cluster_id else now
+    saved, result = grants_of(snapshot).services, after.grants.services
+    present = grants_of(before).services if before.cluster_id == after.cluster_id else result
     services = (f"service {name}" for name, grant in present.items() if grant != saved.get(name))
     hosts = (each for each in after.acl.hosts.values() if each.claims != (snapshot.acl.host(each.id) or each).claims)
     if kept := sorted([*services, *(f"host {host_title(each)}" for each in hosts)]):
         yield f"the cluster keeps its present grants, so these differ from the snapshot: {first_few(kept)}"
-    if back := sorted({*now} - {*present}):
+    if back := sorted({*result} - {*present}):
         yield f"the grants of these services return: {first_few(back)}; delete those again that you had deleted on purpose"
     taken = (
-        each for name in {*saved} - {*present} for each in {*saved[name].claims} - {*now.get(name, NO_GRANT).claims}
+        each for name in {*saved} - {*present} for each in {*saved[name].claims} - {*result.get(name, NO_GRANT).claims}
     )
     if names := sorted(f"{each.service}={each.name}" for each in taken):
         yield f"these names do not return, because another service or host has or had them: {first_few(names)}"

@@ -152,12 +152,13 @@ def _name_rows(chain: str, service: str) -> list[list[str]]:
     """Return rows for the DNS names, addresses and subject that a leaf has."""
     from cryptography import x509  # noqa: PLC0415 - loads slowly
 
+    from caserver.pki.granted_names import host_names  # noqa: PLC0415 - likewise
+
     try:
         leaf = x509.load_pem_x509_certificate(chain.encode())
-        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound):
+        others = ", ".join(host_names(leaf))
+    except ValueError:
         return []
-    others = ", ".join(str(each.value) for each in names if not isinstance(each, x509.UniformResourceIdentifier))
     if not (others or is_label(service)):
         others = "none; LeafDNSNames needs a service name of lower-case letters, digits and hyphens"
     return [row for row in (["Names", others], ["Subject", leaf.subject.rfc4514_string()]) if row[1]]
