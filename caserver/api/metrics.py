@@ -20,7 +20,7 @@ from caserver.errors import Unavailable
 from caserver.node.leaf_cache import LeafCache
 from caserver.operations.ca import Expiry
 from caserver.raft.status import RaftStatus
-from caserver.state.chains import issues_until
+from caserver.state.lineage import lineage
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
 from caserver.telemetry import metrics
@@ -169,7 +169,7 @@ def _of_state(state: CAState, now: float) -> list[Reading]:
     ]
     root = state.active_root
     if root is not None:
-        signer_ends = issues_until(root)
+        signer_ends = lineage(root).issues_until
         found += [
             Reading(metrics.ROOT_EXPIRY, float(int(root.not_after - now))),
             Reading(metrics.SIGNING_EXPIRY, float(int(signer_ends - now))),

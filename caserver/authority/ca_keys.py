@@ -13,8 +13,8 @@ from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
 from caserver.providers.ports import Cleanup, Provider, Providers
-from caserver.state.chains import issuer_of, issues_until
 from caserver.state.configuration import CAConfiguration, open_stored
+from caserver.state.lineage import lineage
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Effective, RootID, StoredConfiguration
 from caserver.state.sealing import PENDING_KEY_PURPOSE
@@ -117,7 +117,7 @@ class CAKeys:
         return None if factory is None else factory.cleanup
 
     def _open(self, state: CAState, root: CARoot, stored: StoredConfiguration, trust_domain: str) -> Issuer:
-        pem = issuer_of(root)
+        pem = lineage(root).issuer
         facts, configuration = describe(pem), self.configuration(stored)
         return Issuer(
             root=root,
@@ -127,6 +127,6 @@ class CAKeys:
             provider=self.provider(configuration, root, state),
             pem=pem,
             not_before=facts.not_before,
-            not_after=issues_until(root),
-            signs_here=configuration.settings.signs_here,
+            not_after=lineage(root).issues_until,
+            signs_here=configuration.custody.signs_here,
         )

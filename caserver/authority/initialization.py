@@ -124,7 +124,7 @@ class Initialization:
         """Return a new ID for a cluster with a chosen trust domain. Refuse the root of another cluster with that name."""
         cluster_id = cluster_id_from(self._entropy.bytes(16))
         inspection = await self._inspect(configuration, cluster_id)
-        if configuration.settings.keeps_root_key and inspection.root_pem and not self.is_done:
+        if configuration.custody.is_at_provider and inspection.root_pem and not self.is_done:
             root = load_certificate(inspection.root_pem)
             if generated_names(root.subject.public_bytes()) and signing_uri(chosen) in uri_sans(root):
                 raise InvalidConfig(

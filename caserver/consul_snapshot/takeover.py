@@ -21,8 +21,8 @@ from caserver.pki.certificates import describe, format_time, is_issued_by, load_
 from caserver.pki.keys import load_private_key
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.acl import ANONYMOUS_ID, ACLState, with_tokens
-from caserver.state.chains import root_of
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
+from caserver.state.lineage import root_of
 from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, Removals
 from caserver.state.sealing import sealed_values, with_sealed_values
 from caserver.text import pem

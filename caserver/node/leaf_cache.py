@@ -39,10 +39,10 @@ from caserver.node.receipts import Receipts
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.spiffe import check_service_name
 from caserver.raft.ports import Leadership
-from caserver.state.chains import issues_until
 from caserver.state.denial import denial
 from caserver.state.grants import OUTDATED, revision_for
 from caserver.state.lifecycle import epoch, renew_at
+from caserver.state.lineage import lineage
 from caserver.state.links import LAST_MINUTES
 from caserver.state.log import Log, passed
 from caserver.state.model import CAState
@@ -327,7 +327,7 @@ class LeafCache:
         root = self._log.state.active_root
         if root is None or root.id != held.leaf.root_id:
             return False
-        return (issues_until(root) if root.below or root.backend else root.not_after) <= held.leaf.not_after
+        return (root.not_after if root.custody.is_generated else lineage(root).issues_until) <= held.leaf.not_after
 
     def _renewal_time(self, held: _Held) -> float:
         """Return when to renew a new leaf, unless a new CA epoch begins earlier."""

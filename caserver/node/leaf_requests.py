@@ -161,7 +161,7 @@ class LeafRequests:
         """Ask the leader for the leaves of one message; create the keys for those without a CSR."""
         await self._trust_domain()
         root = self._log.state.active_root
-        if root is not None and not root.signs_here:
+        if root is not None and not root.custody.signs_here:
             raise CSRRequired("the provider is external")
         key_pems, orders = list[str](), list[ServiceKey | ClientCSR]()
         for each in wanted:

@@ -12,8 +12,9 @@ from typing import Protocol
 from msgspec import Struct, field
 
 from caserver.errors import CaserverError
-from caserver.pki.certificates import LeafTemplate, describe
+from caserver.pki.certificates import LeafTemplate
 from caserver.state.configuration import CAConfiguration, ConfigFormat
+from caserver.state.lineage import Lineage
 from caserver.state.model import CARoot, RootID
 from caserver.text.fields import Secret
 
@@ -33,10 +34,10 @@ class Inspection(Struct, frozen=True):
     made_root: bool = False  # a cluster with this ID has generated a root at the external server
     own_keys: tuple[str, ...] = ()  # names of existing keys at an external server that contain this cluster ID
 
-    @property
-    def chain_ends(self) -> int:
-        """When the root or a certificate of ``chain`` expires, in epoch seconds; the root must exist."""
-        return min(describe(pem).not_after for pem in (*self.chain, self.root_pem or ""))
+    def lineage(self, configuration: CAConfiguration) -> Lineage:
+        """Describe the issuer that ``configuration`` would have."""
+        made = ("",) if configuration.settings.has_intermediate else ()
+        return Lineage(made, self.chain, self.root_pem or "", self.others, configuration.custody)
 
 
 class Prepared(Struct, frozen=True):
@@ -50,6 +51,10 @@ class Prepared(Struct, frozen=True):
     root_csr: str | None = None  # PEM; some providers cross-sign only a CSR made with the key of the new root
     chain: tuple[str, ...] = ()  # as in ``Inspection``; they follow ``intermediates``
     others: tuple[str, ...] = ()
+
+    def lineage(self, configuration: CAConfiguration) -> Lineage:
+        """Describe the issuer that was prepared for ``configuration``."""
+        return Lineage(self.intermediates, self.chain, self.root_pem, self.others, configuration.custody)
 
 
 class Health(Struct, frozen=True):

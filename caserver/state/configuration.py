@@ -21,6 +21,7 @@ from caserver.errors import Corrupt, InvalidConfig
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.config_reader import SHARED_KEYS, ConfigReader, quoted
+from caserver.state.custody import Custody
 from caserver.state.model import Effective, StoredConfiguration
 from caserver.state.provider_settings import ProviderSettings
 from caserver.text import pem, untrusted_json
@@ -73,6 +74,11 @@ class CAConfiguration(msgspec.Struct, frozen=True):
     trust_domain: str | None = None  # if it was chosen; then every configuration of the CA has it in ``given``
 
     __repr__ = object.__repr__  # hides the secrets
+
+    @property
+    def custody(self) -> Custody:
+        """Who keeps the keys of its root."""
+        return Custody(self.settings.top_key, self.settings.leaf_key, own=self.private_key is not None)
 
 
 class Reading(msgspec.Struct, frozen=True):

@@ -14,8 +14,8 @@ from functools import lru_cache
 
 from caserver.pki.certificates import describe, load_certificate, read_all
 from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority
-from caserver.state.chains import cross_signed
 from caserver.state.held_keys import key_of, spent_keys
+from caserver.state.lineage import lineage
 from caserver.state.model import HOUR, CARoot, CAState
 from caserver.state.removals import removals_of
 
@@ -38,7 +38,7 @@ def offered(state: CAState, root: CARoot) -> tuple[str, ...]:
     """Return the intermediates of a root, without links that certify a withdrawn key or lead to no other listed root."""
     if not root.intermediates:
         return ()
-    links = cross_signed(root)
+    links = lineage(root).links
     reached = _valid_until(root.pem, tuple(pem for pem in links if not _is_withdrawn(state, pem)))
     others = [each.pem for each in state.roots if each.id != root.id]
     useful = [
@@ -81,7 +81,7 @@ class NewChains:
     """The chains of new leaves under a root, as long as roots and configuration stay."""
 
     def __init__(self, state: CAState, root: CARoot) -> None:
-        links = cross_signed(root)
+        links = lineage(root).links
         self._root, self._listed = root.pem, oldest_first(state.roots)
         self._own = [pem for pem in root.intermediates if pem not in links]
         self._times = {pem: carried_during(state, pem) for pem in offered(state, root) if pem in links}
@@ -115,7 +115,7 @@ def anchors_until(state: CAState, anchor: CARoot) -> int:
         last_leaf = root.not_after
         if root.rotated_out_at is not None:  # after a restore, the state lacks some leaves
             last_leaf = max(root.leaf_not_after_max, root.rotated_out_at + root.leaf_ttl_max)
-        reached = _valid_until(root.pem, (*cross_signed(root), *dropped))
+        reached = _valid_until(root.pem, (*lineage(root).links, *dropped))
         found += [min(ends, last_leaf) for pem, ends in reached.items() if _signed_by(pem, anchor.pem)]
     return min(max(found), anchor.not_after)
 

@@ -14,6 +14,7 @@ from msgspec import UNSET, UnsetType, structs
 from caserver.internode.keyring import Sealed
 from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLState
+from caserver.state.custody import Custody, Keeper
 from caserver.state.login import Claim
 from caserver.state.value import Value
 
@@ -102,14 +103,12 @@ class CARoot(Value, frozen=True):
     dropped: tuple[str, ...] | UnsetType = UNSET  # PEM; former ``intermediates`` that ``DropLinks`` took; level 3
 
     @property
-    def signs_here(self) -> bool:
-        """Whether the state has the key that signs its leaves."""
-        return self.sealed_key is not None
-
-    @property
-    def has_root_key(self) -> bool:
-        """Whether the state has the key that cross-signs: that of the root, or of an intermediate below an external root."""
-        return self.signs_here and not self.backend
+    def custody(self) -> Custody:
+        """Who keeps its keys."""
+        held = Keeper.NOBODY if self.sealed_key is None else Keeper.STATE
+        if not self.backend:
+            return Custody(held, held, self.own)
+        return Custody(Keeper.PROVIDER, Keeper.PROVIDER if held is Keeper.NOBODY else held, self.own)
 
     def with_below(self, *pems: str) -> CARoot:
         """Return this root with more certificates in ``below``."""

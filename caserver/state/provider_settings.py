@@ -8,6 +8,7 @@ from typing import ClassVar, Self
 from msgspec import Struct
 
 from caserver.internode.releases import FIRST_LEVEL
+from caserver.state.custody import Keeper
 
 
 class ProviderSettings(Struct, frozen=True):
@@ -16,10 +17,8 @@ class ProviderSettings(Struct, frozen=True):
     The defaults describe the built-in provider.
     """
 
-    # The leader signs leaves with a key from the state. Otherwise the provider signs CSRs, one for each request, and
-    # chooses their serial numbers and validity.
-    signs_here: ClassVar[bool] = True
-    keeps_root_key: ClassVar[bool] = False  # the key of the root never enters the cluster
+    top_key: ClassVar[Keeper] = Keeper.STATE  # as in ``Custody``
+    leaf_key: ClassVar[Keeper] = Keeper.STATE
     has_intermediate: ClassVar[bool] = False  # it signs leaves instead of the root, and is renewed
     level: ClassVar[int] = FIRST_LEVEL  # of the cluster; below it some server may not know the provider
 

@@ -126,7 +126,7 @@ def bar_roots(state: CAState, roots: Iterable[CARoot]) -> CAState:
 def remember_chain(state: CAState, root: CARoot, chain: tuple[str, ...]) -> CAState:
     """Remember that the cluster or its provider gets the first key of ``chain``; without a chain, that of ``root``."""
     given = given_roots(state)
-    if chain or root.own or root.backend:
+    if chain or not root.custody.is_generated:
         new = GivenRoot(root.id, root.pem, chain, held=chain[:1], had_key=not chain)
         given[root.id] = united(given.get(root.id), new)
     return with_removals(state, _with_given(state, given.values()))
@@ -183,7 +183,7 @@ def _host_keys(state: CAState, snapshot: CAState) -> dict[bytes, None]:
 
 
 def _barred(root: CARoot) -> BarredRoot:
-    distrusted, generated = root.distrusted_at is not None, not (root.own or root.backend)
+    distrusted, generated = root.distrusted_at is not None, root.custody.is_generated
     return BarredRoot(root.id, root.pem, _links(root), distrusted, generated, root.below or ())
 
 

@@ -141,7 +141,7 @@ def _warnings(
     elif predates_intermediate(snapshot, before):
         yield "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration"
     for root in before.roots:
-        if root.own and root.below and root.signs_here and after.root(root.id) is None:
+        if root.own and root.below and root.custody.signs_here and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
     yield from _grant_warnings(before, snapshot, after)
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}

@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.chain import CROSS_SIGNED_MAX
-from caserver.state.chains import given_chain
 from caserver.state.lifecycle import linked_roots
+from caserver.state.lineage import lineage
 from caserver.state.model import CAState
 from tests.testkit.judges.paths import verify_chain, verify_whole_chain
 from tests.testkit.rigs.nodes import split_chain
@@ -65,7 +65,7 @@ class Bundles:
                 self._fail(f"the root of a leaf of {leaf.service} was pruned before the leaf expired")
         if not self._activated or self._activated[-1] != active.id:
             former = state.root(self._activated[-1]) if self._activated else None
-            self._activated += [*(given_chain(former) if former else ()), active.id]  # its chain takes places, too
+            self._activated += [*(lineage(former).given if former else ()), active.id]  # its chain takes places, too
         within_reach = {each.id for each in linked_roots(state, at) if each.id in self._activated}
         self._bundles = {key: each for key, each in self._bundles.items() if each.active in within_reach}
         key = (active.id, *self._listed)

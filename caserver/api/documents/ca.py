@@ -26,7 +26,7 @@ from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import serial_text
 from caserver.providers.registry import config_formats
 from caserver.providers.vault import config_keys as vault_keys
-from caserver.state.chains import given_chain, issuer_of
+from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.model import CARoot, CAState
 from caserver.state.model import Configuration as StoredConfiguration
@@ -205,7 +205,7 @@ def pem_bundle(state: CAState) -> bytes:
     carry the chain below an external root, so that its renewal leaves the file as it is.
     """
     roots = sorted(state.roots, key=lambda each: not each.active)
-    pems = (pem for root in roots for pem in (root.pem, root.pem if given_chain(root) else issuer_of(root)))
+    pems = (pem for root in roots for pem in (root.pem, root.pem if lineage(root).given else lineage(root).issuer))
     blocks = dict.fromkeys(pem.strip() + "\n" for pem in pems)
     return "".join(blocks).encode()
 

@@ -24,9 +24,9 @@ from caserver.errors import InvalidQuery
 from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
-from caserver.state.chains import issuer_of, usable_until
 from caserver.state.holders import Census
 from caserver.state.lifecycle import kept_because, listed_until, renew_at, urgent_facts
+from caserver.state.lineage import lineage
 from caserver.state.links import NewChains
 from caserver.state.live_services import ServiceLeaves
 from caserver.state.model import CARoot, CAState, LeafBatch
@@ -69,7 +69,7 @@ class RootStatus(Document, frozen=True):
             distrusted_at=None if root.distrusted_at is None else instant(root.distrusted_at),
             removed_at=None if kept is None else instant(kept),
             kept_because=kept_because(state, root, kept, now),
-            chain_ends_at=instant(usable_until(root)) if root.below else None,
+            chain_ends_at=instant(lineage(root).usable_until) if root.below else None,
         )
 
 
@@ -128,7 +128,7 @@ class RotationStatus(Document, frozen=True):
         return cls(
             from_root_id=former.id,
             to_root_id=active.id,
-            cross_signed=accepts(former.pem, issuer_of(active), NewChains(state, active).at(now), instant(now)),
+            cross_signed=accepts(former.pem, lineage(active).issuer, NewChains(state, active).at(now), instant(now)),
             started_at=instant(found.started_at),
             services=found.services,
             moved=found.moved,

@@ -15,10 +15,10 @@ from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import will_accept
 from caserver.pki.keys import public_key_der
 from caserver.raft.ports import Leadership
-from caserver.state.chains import given_chain
 from caserver.state.given_roots import given_roots
 from caserver.state.held_keys import key_of, spent_keys
 from caserver.state.levels import require_level
+from caserver.state.lineage import lineage
 from caserver.state.model import BarredRoot, CAState, RootID
 from caserver.state.removals import (
     REMOVALS_LEVEL,
@@ -87,7 +87,7 @@ def _bundle_faults(state: CAState, barred: tuple[BarredRoot, ...], now: int) -> 
         fault
         for root in state.roots
         if barred or state.removals
-        for fault in _faults(state, barred, root.pem, key_of(root.pem), given_chain(root), now)
+        for fault in _faults(state, barred, root.pem, key_of(root.pem), lineage(root).given, now)
     }
 
 

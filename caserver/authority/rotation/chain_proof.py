@@ -24,9 +24,9 @@ from caserver.pki.java_paths import java_warning
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.paths import refusal
 from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
-from caserver.providers.ports import Prepared, Provider, SigningOrder
-from caserver.state.chains import above_signer, given_chain, issuer_of
+from caserver.providers.ports import Provider, SigningOrder
 from caserver.state.lifecycle import linked_roots
+from caserver.state.lineage import Lineage, lineage
 from caserver.state.links import NewChains, in_one_path, oldest_first
 from caserver.state.model import CARoot, CAState
 from caserver.text.fields import Secret
@@ -39,19 +39,8 @@ class NewIssuer(Struct, frozen=True):
     """An issuer that is not in force yet."""
 
     provider: Provider
-    prepared: Prepared
-    signs_here: bool
+    lineage: Lineage
     domains: tuple[str, ...]  # of the DNS names of leaves
-
-    @property
-    def chain(self) -> tuple[str, ...]:
-        """The certificates between leaves and the root."""
-        return *self.prepared.intermediates, *self.prepared.chain
-
-    @property
-    def pem(self) -> str:
-        """The issuing certificate."""
-        return (*self.chain, self.prepared.root_pem)[0]
 
 
 class ProvenChain(Struct, frozen=True):
@@ -130,7 +119,7 @@ class ChainProof:
         now = self._clock.now()
         state = replace(state, roots=linked_roots(state, int(now.timestamp())))
         handshakes = await self._handshakes(state, old, new, now)
-        unreachable = _unreachable(state, new.prepared.root_pem, links, now)
+        unreachable = _unreachable(state, new.lineage.root, links, now)
         return await self._proven(handshakes, links, unreachable, now)
 
     async def _proven(
@@ -145,11 +134,11 @@ class ChainProof:
         return tuple(await self._workers.run(prove, cells, now))
 
     async def _handshakes(self, state: CAState, old: Issuer | None, new: NewIssuer, now: datetime) -> _Handshakes:
-        root_pem, active = new.prepared.root_pem, state.active_root
-        probe = await self._probe(state, new, new.pem, now, new.domains)
+        root_pem, active = new.lineage.root, state.active_root
+        probe = await self._probe(state, new.provider, new.lineage, now, new.domains)
         present, earlier = None, list[CARoot]()
         if old is not None:
-            leaf = await self._probe(state, old, old.pem, now, old.effective.leaf_domains)
+            leaf = await self._probe(state, old.provider, lineage(old.root), now, old.effective.leaf_domains)
             present = leaf.with_chain(NewChains(state, active or old.root).at(int(now.timestamp())))
             former = [root for root in state.roots if not root.active and root.pem != root_pem]
             refused = await self._failures([Cell(root.id, present, (root.pem,)) for root in former], now)
@@ -157,17 +146,24 @@ class ChainProof:
         openssl_only = active is not None and _is_refused(active, state.trust_domain or "")
         listed = oldest_first(state.roots)
         return _Handshakes(
-            probe, new.chain, listed, root_pem, None if active is None else active.pem, present, earlier, openssl_only
+            probe,
+            new.lineage.chain,
+            listed,
+            root_pem,
+            None if active is None else active.pem,
+            present,
+            earlier,
+            openssl_only,
         )
 
     async def _probe(
-        self, state: CAState, signer: NewIssuer | Issuer, issuer_pem: str, now: datetime, domains: tuple[str, ...]
+        self, state: CAState, provider: Provider, signer: Lineage, now: datetime, domains: tuple[str, ...]
     ) -> _Probe:
-        issuer, seconds = describe(issuer_pem), int(now.timestamp())
+        issuer, seconds = describe(signer.issuer), int(now.timestamp())
         key = self._entropy.private_key("ec", 256)
         uri = f"spiffe://{state.trust_domain}/caserver/probe"
         order = SigningOrder(
-            serial=serial_from(self._entropy.bytes(16)) if signer.signs_here else 0,
+            serial=serial_from(self._entropy.bytes(16)) if signer.custody.signs_here else 0,
             spiffe_uri=uri,
             public_key=public_key_der(key.public_key()),
             csr_pem=make_csr(key, uri),
@@ -175,7 +171,7 @@ class ChainProof:
             not_after=min(seconds + PROBE_TTL, issuer.not_after),
             dns_names=dns_names("probe", domains),
         )
-        (signed,) = await signer.provider.sign_leaves([order])
+        (signed,) = await provider.sign_leaves([order])
         if isinstance(signed, CaserverError):
             raise signed
         return _Probe(signed.pem, pkcs8_pem(key))
@@ -183,14 +179,14 @@ class ChainProof:
 
 def _is_refused(root: CARoot, trust_domain: str) -> bool:
     """Return whether a verifier that trusts this root rejects its own leaves."""
-    issuer = load_certificate(issuer_of(root))
+    issuer = load_certificate(lineage(root).issuer)
     return (
-        refusal([issuer], [*map(load_certificate, given_chain(root))], [load_certificate(root.pem)], trust_domain)
+        refusal([issuer], [*map(load_certificate, lineage(root).given)], [load_certificate(root.pem)], trust_domain)
         is not None
     )
 
 
 def _unreachable(state: CAState, root_pem: str, chain: tuple[str, ...], now: datetime) -> tuple[str, ...]:
     """Return the roots that only cross-signed certificates outside ``chain`` lead to."""
-    known = dict.fromkeys((*(pem for root in state.roots for pem in above_signer(root)), *chain))
+    known = dict.fromkeys((*(pem for root in state.roots for pem in lineage(root).above_signer), *chain))
     return beyond_reach(root_pem, chain, unexpired(known, now), unexpired((root.pem for root in state.roots), now))

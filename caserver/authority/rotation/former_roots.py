@@ -21,12 +21,13 @@ from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, Wi
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
 from caserver.pki.chain import named, will_accept
 from caserver.state import commands
-from caserver.state.chains import given_chain, usable_from
 from caserver.state.commands import Applied, DropLinks, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
 from caserver.state.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
+from caserver.state.custody import Keeper
 from caserver.state.holders import Census
 from caserver.state.lifecycle import unexpired
+from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, LeafBatch
@@ -45,22 +46,22 @@ _log = structlog.get_logger("caserver.authority.former_roots")
 
 def way_back(state: CAState, now: int) -> CARoot | None:
     """Return the latest former root that has begun. A clock that was ahead may have made later ones."""
-    return replace(state, roots=tuple(root for root in state.roots if usable_from(root) <= now)).former_root
+    return replace(state, roots=tuple(root for root in state.roots if lineage(root).usable_from <= now)).former_root
 
 
 def latest_former(state: CAState, now: int) -> CARoot:
     """Return the root that was active before the present one; InvalidConfig if its key cannot be used again."""
     former = way_back(state, now)
     if former is None and (early := state.former_root):
-        begins = format_time(usable_from(early))
+        begins = format_time(lineage(early).usable_from)
         raise InvalidConfig(f"the former root {early.id} is not valid before {begins}; keep this root, or rotate")
     if former is None:
         raise InvalidConfig("there is no former root: none was replaced, or it was removed when no leaf needed it")
     if former.distrusted_at is not None:
         raise InvalidConfig(f"the former root {former.id} is distrusted and its key erased; rotate to another root")
-    if not former.has_root_key:
+    if not former.custody.has_top_key:
         remedy = f'set the former configuration with Provider "{former.provider}" again'
-        if not former.backend and not former.signs_here:
+        if former.custody.top_key is Keeper.NOBODY:
             remedy = (
                 "it did not come along from Consul, so set the former configuration with its key, or keep this root"
             )
@@ -74,7 +75,7 @@ def configuration_with(root: CARoot, key: Secret | None, stored: CAConfiguration
     ``key`` is the key of an operator's own root, which the configuration contains again. For a generated root, the key type
     is that of the root.
     """
-    wanted = with_own_root(stored, key, "".join((*given_chain(root), root.pem)))
+    wanted = with_own_root(stored, key, "".join((*lineage(root).given, root.pem)))
     effective = wanted.effective
     if key is not None or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
         return wanted
@@ -225,7 +226,7 @@ def distrust_steps(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     """List what the leader does about a distrusted root, if there is one."""
     if root is None:
         return ()
-    owner = "the intermediate below the root" if root.signs_here and given_chain(root) else "the root"
+    owner = "the intermediate below the root" if root.custody.signs_here and lineage(root).given else "the root"
     csr = ("Discard the CSR, because its key was stored in the same place.",) if state.pending_key else ()
     return (f"Erase the key of {owner} {root.id} on all servers.", *csr)
 
@@ -237,12 +238,12 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     found = [
         f"proxies accept leaves that the compromised key signs until you run: caserver connect ca withdraw {root.id}"
     ]
-    if chain := given_chain(root):
+    if chain := lineage(root).given:
         found.append(
             f"{named(load_certificate(chain[0]))} stays valid for every program that trusts this root itself: ask the owner of "
             f"the root to revoke it. This cluster gives up the root: {way_to_return(state, root.pem)}"
         )
-    if root.backend:
+    if root.custody.is_at_provider:
         found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")
     found += [
         f"the root {each.id} has the same key; run also: caserver connect ca distrust {each.id}"

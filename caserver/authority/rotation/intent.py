@@ -25,8 +25,8 @@ from caserver.operations.ca import (
 )
 from caserver.pki.given_chain import in_order, read_chain, with_key
 from caserver.pki.keys import load_private_key
-from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration, parse_update
+from caserver.state.lineage import lineage
 from caserver.state.model import CAState, RootID
 from caserver.text.fields import Secret
 
@@ -95,7 +95,7 @@ def check_index(state: CAState, cas: int | None, modify_index: int) -> None:
 def _require_renewable(state: CAState, stored: CAConfiguration) -> None:
     if stored.settings.has_intermediate:
         return
-    if state.active_root is not None and given_chain(state.active_root):
+    if state.active_root is not None and lineage(state.active_root).given:
         remedy = "have the output of `caserver connect ca csr` signed, then run: caserver connect ca install-chain FILE"
         raise InvalidConfig(f"only the owner of the root can renew the intermediate; {remedy}")
     remedy = "for a new key, run: caserver connect ca rotate"

@@ -10,17 +10,13 @@ from msgspec.structs import replace
 
 from caserver.authority.grants.claims import require_claims_allowed, template_warnings
 from caserver.authority.rotation.barred_roots import require_not_barred
+from caserver.authority.rotation.bridge import Bridge, SameRoot, bridge
 from caserver.authority.rotation.former_roots import distrust_warnings
 from caserver.authority.rotation.intent import Intent
-from caserver.authority.rotation.path_limits import is_return, limit_warnings, path_refusal, return_warning
+from caserver.authority.rotation.path_limits import limit_warnings
 from caserver.authority.rotation.plan_texts import chain_effect, effects, name_warnings, steps
 from caserver.authority.rotation.returning_root import return_warnings, returning_roots
-from caserver.authority.rotation.root_change import (
-    expected_root_change,
-    given_links,
-    root_public_key,
-    with_effective,
-)
+from caserver.authority.rotation.root_change import expected_root_change, root_public_key, with_effective
 from caserver.errors import InvalidConfig
 from caserver.operations.ca import Effect, Plan, RootChange
 from caserver.pki.certificates import describe, format_time, load_certificate
@@ -29,10 +25,10 @@ from caserver.pki.given_chain import strict_warnings
 from caserver.pki.java_paths import common_name_fault, java_warning
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
-from caserver.state.chains import given_chain, usable_from, usable_until
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.state.grants import NameRules
-from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, linked_roots, rotation_at
+from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
+from caserver.state.lineage import Lineage, lineage
 from caserver.state.links import NewChains, offered
 from caserver.state.model import CARoot, CAState, Index
 from caserver.state.reissue import reissue_time
@@ -52,6 +48,7 @@ class PlannedChange(Struct, frozen=True):
 
     plan: Plan
     intent: Intent
+    way: Bridge
     expect_index: Index  # ModifyIndex of the present configuration; 0: there is none
     expect_epoch: int
 
@@ -64,6 +61,8 @@ def plan_change(
     ``leaves`` is how many a rotation replaces. InvalidConfig if the root in force does not allow the change.
     """
     active, wanted = state.active_root, intent.configuration
+    new = inspection.lineage(wanted)
+    way: Bridge = SameRoot()
     effect, reason = _effect(active, wanted, stored, inspection)
     if _ORDER.index(effect) <= _ORDER.index(intent.at_least) and intent.at_least is not Effect.NOTHING:
         effect, reason = intent.at_least, intent.reason
@@ -73,16 +72,14 @@ def plan_change(
         require_own_path(inspection)
     is_new = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
     if is_new:
-        key = root_public_key(wanted, inspection.root_pem)
+        key = root_public_key(wanted, new.root)
         if intent.may_readmit and effect is Effect.ROTATE:
             intent = replace(intent, readmits=returning_roots(state, inspection.root_pem, inspection.chain, now))
         require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain, readmits=intent.readmits)
-        _require_begun(state, wanted, inspection, now)
-        intent = _with_paths(state, intent, inspection, now)
-        wanted = intent.configuration
+        way = bridge(state, new, wanted, now, distrusts=intent.distrusts)
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
-    rotation = expected_root_change(state, wanted, inspection, now, leaves) if effect is Effect.ROTATE else None
+    rotation = expected_root_change(state, wanted, new, way, now, leaves) if effect is Effect.ROTATE else None
     changed, distrusted = changes(stored, wanted), state.root(intent.distrusts)
     next_rotation = rotation_at(with_effective(state, wanted), now) if effect is Effect.STORE else None
     window = int(reissue_time(leaves, wanted.effective.csr_max_per_second))
@@ -93,32 +90,33 @@ def plan_change(
         warnings=(
             *(return_warnings(state, inspection.root_pem or "", inspection.chain) if intent.readmits else ()),
             *inspection.warnings,
-            *_warnings(effect, state, wanted, stored, inspection, now),
-            *((*_chain_warnings(state, inspection, now), *limit_warnings(inspection)) if is_new else ()),
-            *(_java_warnings(inspection, rotation) if is_new else ()),
+            *(_leaving_warnings(active, stored, new) if rotation else ()),
+            *way.warnings,
+            *((*_chain_warnings(state, new, way, now), *limit_warnings(new)) if is_new else ()),
+            *(_java_warnings(new, rotation) if is_new else ()),
             *(_lifetime_warnings(state, wanted, stored, now) if rotation is None or rotation.cross_signed else ()),
             *name_warnings(state, stored.effective, wanted.effective, now),
             *template_warnings(state, {*wanted.effective.leaf_domains} - {*stored.effective.leaf_domains}, now),
             *distrust_warnings(state, distrusted),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
-        steps=steps(effect, state, wanted, inspection, rotation, now, window=window, distrusted=distrusted),
+        steps=steps(effect, state, wanted, way, rotation, window=window, distrusted=distrusted),
         effects=(
             *effects(changed, wanted, next_rotation, now, window=window),
             *(_RESTARTS if rotation and active else ()),
-            *(chain_effect(inspection) if is_new else ()),
+            *(chain_effect(new) if is_new else ()),
         ),
         changes=changed,
         permissions=inspection.needs,
         rotation=rotation,
     )
-    return PlannedChange(plan=plan, intent=intent, expect_index=index, expect_epoch=state.ca_epoch)
+    return PlannedChange(plan=plan, intent=intent, way=way, expect_index=index, expect_epoch=state.ca_epoch)
 
 
-def _java_warnings(inspection: Inspection, rotation: RootChange | None) -> tuple[str, ...]:
+def _java_warnings(new: Lineage, rotation: RootChange | None) -> tuple[str, ...]:
     """Apply Java's rule for names to the given certificates. The proof adds those that do not exist yet."""
-    copy = (inspection.root_pem,) if inspection.root_pem and rotation and rotation.cross_signed else ()
-    fault = common_name_fault([*map(load_certificate, (*inspection.chain, *copy))])
+    copy = (new.root,) if new.root and rotation and rotation.cross_signed else ()
+    fault = common_name_fault([*map(load_certificate, (*new.given, *copy))])
     return (java_warning(fault),) if fault else ()
 
 
@@ -137,37 +135,6 @@ def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfig
     return (warning,)
 
 
-def _require_begun(state: CAState, wanted: CAConfiguration, inspection: Inspection, now: int) -> None:
-    """Refuse a new root that the active one cannot cross-sign yet, while proxies may depend on a former one."""
-    active = state.active_root
-    if active is None or usable_from(active) <= now or wanted.force_without_cross_signing:
-        return
-    if not state.root(inspection.root_id or "") and any(not each.active for each in linked_roots(state, now)):
-        raise InvalidConfig(
-            f"{_not_begun(active)}; if the clocks are right, run `caserver connect ca undo` first, "
-            "or rotate with ForceWithoutCrossSigning = true (-force-without-cross-signing)"
-        )
-
-
-def _not_begun(root: CARoot) -> str:
-    return f"root {root.id} is not valid before {format_time(usable_from(root))} and cannot cross-sign the new root"
-
-
-def _with_paths(state: CAState, intent: Intent, inspection: Inspection, now: int) -> Intent:
-    """Return the intent if the listed roots allow its chain, or if it can do without a cross-signature."""
-    refusal = path_refusal(state, intent.configuration, inspection, now)
-    # OpenSSL follows only the first link of a root. A new one would hide the way to a third root, or make it too long.
-    has_third = any(not root.active and root.id != inspection.root_id for root in linked_roots(state, now))
-    if is_return(state, inspection.root_id) and (refusal or has_third):
-        return replace(intent, configuration=replace(intent.configuration, force_without_cross_signing=True))
-    if refusal is None:
-        return intent
-    remedy = "with ForceWithoutCrossSigning = true (-force-without-cross-signing)"
-    if intent.distrusts:
-        remedy = f"and run `caserver connect ca rotate -force-without-cross-signing`, then distrust {intent.distrusts}"
-    raise InvalidConfig(f"{refusal}, or accept that {remedy}")
-
-
 def require_own_path(inspection: Inspection) -> None:
     """Refuse the keys that a new cluster finds under its names: its cleanup would delete those of another cluster."""
     for name in inspection.own_keys:
@@ -181,7 +148,7 @@ def keeps_external_root(intent: Intent, stored: CAConfiguration) -> bool:
     """Return whether the root at a provider stays, whatever other roots the provider has there now."""
     wanted = intent.configuration
     same_place = wanted.provider == stored.provider and wanted.settings.root_place == stored.settings.root_place
-    return wanted.settings.keeps_root_key and same_place and intent.at_least is not Effect.ROTATE
+    return wanted.custody.is_at_provider and same_place and intent.at_least is not Effect.ROTATE
 
 
 def _effect(
@@ -202,14 +169,14 @@ def _effect(
 
 
 def _has_other_chain(active: CARoot | None, inspection: Inspection) -> bool:
-    return active is None or not same_pem("".join(inspection.chain), "".join(given_chain(active)))
+    return active is None or not same_pem("".join(inspection.chain), "".join(lineage(active).given))
 
 
 def _other_root(active: CARoot, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection) -> str:
     """Return why the configuration needs another root; empty if the active one stays."""
     if stored.provider != wanted.provider:
         return f"the provider changes from {stored.provider} to {wanted.provider}"
-    if wanted.settings.keeps_root_key:
+    if wanted.custody.is_at_provider:
         stays = keeps_external_root(Intent(wanted), stored) or inspection.root_id == active.id
         return "" if stays else f"there is another root at the new {wanted.settings.root_setting[0]}"
     if wanted.root_cert is not None:
@@ -231,14 +198,14 @@ def _check(
     """Raise InvalidConfig for a change that the root in force does not allow."""
     if active is None:
         return
-    stays_external = wanted.provider == stored.provider and wanted.settings.keeps_root_key
+    stays_external = wanted.provider == stored.provider and wanted.custody.is_at_provider
     if effect is Effect.ROTATE and stays_external and inspection.root_id == active.id:
         key, value = wanted.settings.root_setting
         remedy = f"create another root there and make it the default issuer, or set another {key}"
         if inspection.chain:
             remedy += "; for another intermediate below the same root, run: caserver connect ca renew-intermediate"
         raise InvalidConfig(str(Fault(key, f"{value} has no other root", remedy)))
-    if effect is Effect.ROTATE or wanted.private_key is None or inspection.chain or _key(wanted) == _key(stored):
+    if effect is Effect.ROTATE or not wanted.custody.own or inspection.chain or _key(wanted) == _key(stored):
         return
     present = f"{active.key_type} {active.key_bits}"
     if _key(wanted) != present:
@@ -268,25 +235,20 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
         raise InvalidConfig(f"the former root {former.id} expires at {expires}, before a leaf that is issued now")
 
 
-def _chain_warnings(state: CAState, inspection: Inspection, now: int) -> list[str]:
+def _chain_warnings(state: CAState, new: Lineage, way: Bridge, now: int) -> list[str]:
     """Warn of the powers of an external root, and of given certificates that have no use."""
-    found, root_pem = [], inspection.root_pem or ""
-    if inspection.chain:
+    found = []
+    if new.given:
         found.append(
-            f"every other CA below the root {describe(root_pem).subject} can issue the IDs of this mesh, and proxies will "
+            f"every other CA below the root {describe(new.root).subject} can issue the IDs of this mesh, and proxies will "
             "accept them; use a root that signs only for this mesh"
         )
-        found += strict_warnings(inspection.chain, root_pem)
-        ends, active = inspection.chain_ends, state.active_root
-        if ends < now + EXTERNAL_LEAD or (
-            active and active.id == inspection.root_id and given_chain(active) and ends < usable_until(active)
-        ):
+        found += strict_warnings(new.given, new.root)
+        ends, old = new.usable_until, state.active_root and lineage(state.active_root)
+        if ends < now + EXTERNAL_LEAD or (old and isinstance(way, SameRoot) and old.given and ends < old.usable_until):
             found.append(f"this chain already ends at {format_time(ends)}; have the next one signed in time")
-    known = (
-        *(given_links(state.active_root, inspection.root_pem, inspection.others, now) or ()),
-        *(root.pem for root in state.roots),
-    )
-    unused = (each for each in inspection.others if not any(same_pem(each, other) for other in known))
+    known = (*way.links, *(root.pem for root in state.roots))
+    unused = (each for each in new.links if not any(same_pem(each, other) for other in known))
     return [*found, *(f"{named(load_certificate(each))} is not part of the chain, and is ignored" for each in unused)]
 
 
@@ -298,30 +260,22 @@ def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]
     return (configuration.settings.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
 
 
-def _warnings(
-    effect: Effect, state: CAState, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection, now: int
-) -> list[str]:
-    active = state.active_root
-    if active is None or effect is not Effect.ROTATE:
-        return []
-    found = []
-    if stored.private_key is not None and not wanted.settings.keeps_root_key and wanted.private_key is None:
-        found.append(f"your own root {active.id} is replaced by a generated root")
-    if wanted.force_without_cross_signing and is_return(state, inspection.root_id):
-        found.append(return_warning(inspection.root_id))
-    elif wanted.force_without_cross_signing:
-        found.append("without cross-signing, proxies reject new leaves until they have fetched the new root")
-    elif usable_from(active) > now:
-        found.append(_not_begun(active))
-    elif usable_until(active) <= now:
-        what = "root" if active.not_after <= now else "the intermediate below root"
-        found.append(f"{what} {active.id} has expired and cannot cross-sign the new root")
-    return found
+def _leaving_warnings(active: CARoot | None, stored: CAConfiguration, new: Lineage) -> tuple[str, ...]:
+    """Warn if an operator's root is replaced although the request has named no other one."""
+    if active is None or not stored.custody.own or new.custody.own or new.root_id == active.id:
+        return ()
+    successor = "the root of the provider" if new.root and new.custody.is_at_provider else "a generated root"
+    return (f"your own root {active.id} is replaced by {successor}",)
 
 
 def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -> tuple[str, ...]:
     """Warn if ``AutoRotate`` would end the return to a former root."""
-    if former is None or former.own or not wanted.effective.auto_rotate or now < latest_rotation(former):
+    if (
+        former is None
+        or not former.custody.is_replaceable
+        or not wanted.effective.auto_rotate
+        or now < latest_rotation(former)
+    ):
         return ()
     remedy = "to keep it, run first: caserver connect ca update AutoRotate=false"
     return (f"AutoRotate replaces this root at once, because a third of its lifetime or less is left; {remedy}",)

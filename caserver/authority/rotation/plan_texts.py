@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
+from caserver.authority.rotation.bridge import Bridge, CrossSign
 from caserver.authority.rotation.former_roots import distrust_steps
-from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, planned_signer
 from caserver.operations.ca import Effect, RootChange
 from caserver.pki.certificates import describe, format_time
 from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
-from caserver.providers.ports import Inspection
-from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import unexpired
+from caserver.state.lineage import Lineage, lineage
 from caserver.state.model import CARoot, CAState, Effective
 from caserver.state.settings import SettingChange, short_duration
 from caserver.text.quoting import first_few
@@ -42,7 +41,7 @@ def effects(
         "PrivateKeyType": "",
         "PrivateKeyBits": "",
     }
-    if wanted.private_key is not None:
+    if wanted.custody.own:
         texts["PrivateKeyType"] = texts["PrivateKeyBits"] = "The key type applies to the next generated root or CSR."
     return tuple(dict.fromkeys(text for each in changed if (text := texts.get(each.key))))
 
@@ -80,7 +79,7 @@ def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int
 def _rotations(wanted: CAConfiguration, next_rotation: int | None, now: int) -> str:
     if not wanted.effective.auto_rotate:
         return "The root is not replaced automatically."
-    if wanted.settings.keeps_root_key or wanted.private_key is not None:
+    if not wanted.custody.is_replaceable:
         return "AutoRotate has no effect: only a root that caserver generated and keeps itself is replaced."
     period = max(wanted.effective.rotation_period, 2 * wanted.effective.leaf_ttl)  # see ``rotation_at``
     text = f"The root is replaced automatically every {short_duration(period)}"
@@ -94,9 +93,8 @@ def steps(
     effect: Effect,
     state: CAState,
     wanted: CAConfiguration,
-    inspection: Inspection,
+    way: Bridge,
     rotation: RootChange | None,
-    now: int,
     *,
     window: int,
     distrusted: CARoot | None = None,
@@ -120,15 +118,14 @@ def steps(
         )
     if rotation is None:
         return ()
-    transition = _transition(state, wanted, inspection, rotation, now, distrust_steps(state, distrusted))
+    transition = _transition(state, way, rotation, distrust_steps(state, distrusted))
     return (_root_step(wanted, rotation), *transition)
 
 
-def chain_effect(inspection: Inspection) -> Iterator[str]:
+def chain_effect(new: Lineage) -> Iterator[str]:
     """Name the intermediate below an external root, if there is one."""
-    if inspection.chain:
-        until = format_time(inspection.chain_ends)
-        yield f"The intermediate is {describe(inspection.chain[0]).subject}, until {until}."
+    if new.given:
+        yield f"The intermediate is {describe(new.signer).subject}, until {format_time(new.usable_until)}."
 
 
 def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[str, ...]:
@@ -150,22 +147,17 @@ def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:
     )
 
 
-def _transition(
-    state: CAState,
-    wanted: CAConfiguration,
-    inspection: Inspection,
-    rotation: RootChange,
-    now: int,
-    erasure: Sequence[str],
-) -> list[str]:
+def _transition(state: CAState, way: Bridge, rotation: RootChange, erasure: Sequence[str]) -> list[str]:
     active, found = state.active_root, list[str]()
     if active is None:
         return found
-    if planned_signer(active, wanted, inspection, now):
-        until = format_time(cross_signed_until(state, active, wanted, now))
-        found.append(f"Cross-sign it with the old {'intermediate' if given_chain(active) else 'root'}, until {until}.")
+    if isinstance(way, CrossSign):
+        until = format_time(way.until)
+        found.append(
+            f"Cross-sign it with the old {'intermediate' if lineage(active).given else 'root'}, until {until}."
+        )
     found += [
-        _PROVE if cross_signs(active, rotation.to_root_id, wanted, now) else _PROVE_NEW,
+        _PROVE if way.is_promised else _PROVE_NEW,
         "Activate the new root on all servers at once.",
         *erasure,
         f"Reissue all leaves within {rotation.reissue_seconds} s.",

@@ -14,20 +14,20 @@ from msgspec.structs import asdict, replace
 
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_key
 from caserver.authority.rotation.barred_roots import require_not_barred
+from caserver.authority.rotation.bridge import CrossSign, bridge, plain_return
 from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
-from caserver.authority.rotation.path_limits import is_return, return_warning
-from caserver.authority.rotation.root_change import cross_signed_until, cross_signs, given_links, new_links
+from caserver.authority.rotation.root_change import new_links
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.internode.keyring import Sealed
 from caserver.pki.certificates import describe, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.providers.ports import Prepared
-from caserver.state.chains import cross_signed, cross_signer, root_of, usable_until
 from caserver.state.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.state.configuration import CAConfiguration
+from caserver.state.custody import Keeper
+from caserver.state.lineage import lineage, root_of
 from caserver.state.model import CARoot, CAState, Change, RootID
-from caserver.state.provider_settings import ProviderSettings
 
 BACKDATED = 300  # seconds between NotBefore of a cross-signed certificate and now
 CLEANUP_AFTER = 10  # seconds from a rotation or renewal to the cleanup at the former provider
@@ -56,60 +56,62 @@ class Preparation:
         known = renewed or state.root(change.returns_to)
         provider = self._keys.provider(configuration, known, state)
         prepared = await provider.prepare(now=self._clock.now(), epoch=change.epoch)
-        _require_abilities(configuration.settings, prepared)
-        new = NewIssuer(provider, prepared, configuration.settings.signs_here, configuration.effective.leaf_domains)
+        _require_abilities(configuration, prepared)
+        new = NewIssuer(provider, prepared.lineage(configuration), configuration.effective.leaf_domains)
         if renewed is None or prepared.chain:  # the provider may have changed since the plan
             now = epoch_seconds(self._clock)
             require_not_barred(state, prepared.root_pem, now, chain=prepared.chain, readmits=change.readmits or ())
         if renewed is not None:
-            return await self._renewal(state, change, configuration, renewed, new)
-        return await self._rotation(state, change, configuration, new)
+            return await self._renewal(state, change, configuration, renewed, new, prepared)
+        return await self._rotation(state, change, configuration, new, prepared)
 
     async def _rotation(
-        self, state: CAState, change: Change, configuration: CAConfiguration, new: NewIssuer
+        self, state: CAState, change: Change, configuration: CAConfiguration, new: NewIssuer, prepared: Prepared
     ) -> PreparedChange:
-        prepared = new.prepared
-        old = self._cross_signer(state, configuration, prepared.root_pem)
-        now, signer = epoch_seconds(self._clock), None
-        first = given_links(state.active_root, prepared.root_pem, prepared.others, now)
-        if first is None and old is not None:
-            first, signer = (await self._cross_sign(state, old, prepared, configuration),), cross_signer(old.root)
-        chain = await self._proof.of_rotation(
-            state, old, new, new_links(state, prepared.root_pem, first or (), signer, now)
-        )
+        now = epoch_seconds(self._clock)
+        way = bridge(state, new.lineage, configuration, now, distrusts=change.distrusts)
+        old = self._old_issuer(state) if way.is_promised else None  # otherwise its provider is not called at all
+        crossed = await self._cross_sign(old, prepared, way.until) if old and isinstance(way, CrossSign) else ""
+        chain = await self._proof.of_rotation(state, old, new, new_links(state, prepared.root_pem, way, now, crossed))
         notes = _unreachable_warning(state, chain.unreachable)
-        if chain.failures and is_return(state, root_id := describe(prepared.root_pem).id):
-            links = new_links(state, prepared.root_pem, (), None, now)
-            chain, notes = await self._proof.of_rotation(state, None, new, links), (return_warning(root_id),)
+        if chain.failures and (plain := plain_return(state, new.lineage)):  # the proof is the last judge
+            chain = await self._proof.of_rotation(state, None, new, new_links(state, prepared.root_pem, plain, now))
+            notes = plain.warnings
         _require_proof(change, chain.failures)
         earlier = _earlier_links(state, prepared.root_pem, chain.cross_signed, self._clock.now())
         command = ActivateRoot(
             request_id=change.request_id,
             at=epoch_seconds(self._clock),
             expect_epoch=state.ca_epoch,
-            root=self._new_root(configuration, new, (*new.chain, *chain.cross_signed, *earlier)),
+            root=self._new_root(configuration, prepared, (*chain.cross_signed, *earlier)),
             cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
         return PreparedChange(command, (*prepared.warnings, *chain.failures, *chain.warnings, *notes))
 
     async def _renewal(
-        self, state: CAState, change: Change, configuration: CAConfiguration, root: CARoot, new: NewIssuer
+        self,
+        state: CAState,
+        change: Change,
+        configuration: CAConfiguration,
+        root: CARoot,
+        new: NewIssuer,
+        prepared: Prepared,
     ) -> PreparedChange:
         """Keep the root and its cross-signed certificates; replace the intermediate."""
-        prepared, is_given = new.prepared, configuration.root_cert is not None
+        is_given, key_id = configuration.root_cert is not None, describe(new.lineage.issuer).signing_key_id
         if describe(prepared.root_pem).id != root.id or not (prepared.intermediates or is_given):
             raise ProviderRefused(
                 f"the provider has another root than the active root {root.id}; "
                 "write the configuration again to rotate to the provider's root"
             )
-        if root.signs_here and not is_given and describe(new.pem).signing_key_id != root.signing_key_id:
+        if root.custody.signs_here and not is_given and key_id != root.signing_key_id:
             raise ProviderRefused("the new intermediate has another key than the one in the cluster")
-        links = unexpired(cross_signed(root), self._clock.now())
+        links = unexpired(lineage(root).links, self._clock.now())
         # A given chain may have other limits than the present one, so it must prove itself under the former roots, too.
         is_tested = (
             is_given
             and not configuration.force_without_cross_signing
-            and usable_until(root) > epoch_seconds(self._clock)
+            and lineage(root).usable_until > epoch_seconds(self._clock)
         )
         proven = await self._proof.of_renewal(state, self._keys.issuer(state) if is_tested else None, new, links)
         _require_proof(change, proven.failures)
@@ -118,8 +120,8 @@ class Preparation:
             at=epoch_seconds(self._clock),
             expect_epoch=state.ca_epoch,
             root_id=root.id,
-            intermediates=(*new.chain, *links),
-            signing_key_id=describe(new.pem).signing_key_id,
+            intermediates=(*new.lineage.chain, *links),
+            signing_key_id=key_id,
             cleanup_not_before=epoch_seconds(self._clock) + CLEANUP_AFTER,
             backend=tuple(sorted(prepared.backend.items())),
         )
@@ -135,18 +137,14 @@ class Preparation:
         nonce = self._entropy.bytes(NONCE_BYTES)
         return seal_root_key(prepared.signing_key, self._keys.keyring, root_id=root_id, nonce=nonce)
 
-    def _cross_signer(self, state: CAState, wanted: CAConfiguration, root_pem: str) -> Issuer | None:
-        """Return the issuer in force if it must cross-sign the new root; otherwise its provider is not called at all."""
-        if not cross_signs(state.active_root, describe(root_pem).id, wanted, epoch_seconds(self._clock)):
-            return None
+    def _old_issuer(self, state: CAState) -> Issuer:
         try:
             return self._keys.issuer(state)
         except CaserverError as exc:
             raise cannot_cross_sign(exc) from exc
 
-    async def _cross_sign(self, state: CAState, old: Issuer, prepared: Prepared, configuration: CAConfiguration) -> str:
+    async def _cross_sign(self, old: Issuer, prepared: Prepared, until: int) -> str:
         now = self._clock.now().replace(microsecond=0)
-        until = cross_signed_until(state, old.root, configuration, int(now.timestamp()))
         try:
             return await old.provider.cross_sign(
                 prepared.root_pem,
@@ -158,32 +156,32 @@ class Preparation:
         except ProviderUnavailable as exc:
             raise cannot_cross_sign(exc) from exc
 
-    def _new_root(self, configuration: CAConfiguration, new: NewIssuer, intermediates: tuple[str, ...]) -> CARoot:
-        prepared = new.prepared
-        name = f"{configuration.provider.capitalize()} CA Root Cert"
-        root = root_of(prepared.root_pem, name=name, provider=configuration.provider, intermediates=intermediates)
+    def _new_root(self, configuration: CAConfiguration, prepared: Prepared, links: tuple[str, ...]) -> CARoot:
+        new, name = prepared.lineage(configuration), f"{configuration.provider.capitalize()} CA Root Cert"
+        root = root_of(new.root, name=name, provider=configuration.provider, intermediates=(*new.chain, *links))
         return replace(
             root.with_below(*prepared.chain),
-            signing_key_id=describe(new.pem).signing_key_id,
+            signing_key_id=describe(new.issuer).signing_key_id,
             sealed_key=self._sealed(prepared, root.id),
             backend=tuple(sorted(prepared.backend.items())),
-            own=configuration.private_key is not None,
+            own=new.custody.own,
         )
 
 
 def _earlier_links(state: CAState, root_pem: str, links: tuple[str, ...], now: datetime) -> tuple[str, ...]:
     """Return the paths of a returning root that ``links`` lack. Its leaves still carry them, so their roots must stay."""
     root = state.root(describe(root_pem).id)
-    earlier = () if root is None else cross_signed(root)
+    earlier = () if root is None else lineage(root).links
     lost = beyond_reach(root_pem, links, earlier, (each.pem for each in state.roots))
     paths = intermediates_for(root_pem, [(pem, earlier) for pem in lost], now, at_most=CROSS_SIGNED_MAX - len(links))
     return tuple(pem for pem in paths if pem not in links)
 
 
-def _require_abilities(settings: ProviderSettings, prepared: Prepared) -> None:
+def _require_abilities(configuration: CAConfiguration, prepared: Prepared) -> None:
     """Refuse a result that contradicts the provider's abilities: servers read them from the stored root."""
     found = prepared.signing_key is not None, bool(prepared.backend), bool(prepared.intermediates)
-    if found != (settings.signs_here, settings.keeps_root_key, settings.has_intermediate):
+    custody = configuration.custody
+    if found != (custody.leaf_key is Keeper.STATE, custody.is_at_provider, configuration.settings.has_intermediate):
         raise ProviderRefused("the key, backend or intermediates of the provider do not match its abilities")
 
 

@@ -26,7 +26,7 @@ from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change
 from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
-from caserver.authority.rotation.root_change import completed_root_change, cross_signs
+from caserver.authority.rotation.root_change import completed_root_change
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import (
     CaserverError,
@@ -41,7 +41,6 @@ from caserver.errors import (
 )
 from caserver.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
 from caserver.providers.ports import Inspection
-from caserver.state.chains import given_chain
 from caserver.state.commands import (
     AbortChange,
     ActivateRoot,
@@ -55,6 +54,7 @@ from caserver.state.commands import (
 )
 from caserver.state.configuration import CAConfiguration, same_meaning, seal
 from caserver.state.levels import require_level, require_level_for
+from caserver.state.lineage import lineage
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord, StoredConfiguration
 
@@ -179,12 +179,12 @@ class Rotation:
         except InvalidConfig as exc:
             # An operator's root stays, even if it is now too old to be accepted. So does every configuration in force.
             like, force = stored, wanted.force_without_cross_signing
-            if not wanted.settings.keeps_root_key:
+            if not wanted.custody.is_at_provider:
                 like = replace(stored, effective=wanted.effective, force_without_cross_signing=force)
             if active is None or intent.at_least is not Effect.NOTHING or not same_meaning(like, wanted):
                 raise
             inspection = Inspection(
-                root_id=active.id, root_pem=active.pem, warnings=(exc.detail,), chain=given_chain(active)
+                root_id=active.id, root_pem=active.pem, warnings=(exc.detail,), chain=lineage(active).given
             )
         require_level_for(state, self._log.leadership, wanted, inspection.chain)
         if state.chosen_domain and inspection.root_id and state.root(inspection.root_id) is None:
@@ -195,7 +195,7 @@ class Rotation:
             inspection = replace(inspection, warnings=(*inspection.warnings, shared))
         now, leaves = epoch_seconds(self._clock), self._reissued(state)
         planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves)
-        if planned.plan.rotated and cross_signs(active, inspection.root_id, wanted, epoch_seconds(self._clock)):
+        if planned.way.is_promised:
             await self._require_signer(state, stored)
         return planned
 
@@ -203,7 +203,7 @@ class Rotation:
         """Raise ProviderUnavailable if the key of the active root cannot be used."""
         try:
             self._keys.issuer(state)
-            if stored.settings.keeps_root_key:
+            if stored.custody.is_at_provider:
                 with suppress(InvalidConfig, ProviderRefused):  # it may sign all the same
                     await self._inspect(state, stored)
         except CaserverError as exc:

@@ -13,8 +13,8 @@ from caserver.internode import https_ca
 from caserver.operations.ca import Expiry
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Health
-from caserver.state.chains import given_chain, issuer_of, issues_until, usable_until
 from caserver.state.lifecycle import EXTERNAL_LEAD, is_replaceable, listed_until, rotation_at
+from caserver.state.lineage import lineage
 from caserver.state.links import NewChains, link_ttl
 from caserver.state.model import CARoot, CAState
 from caserver.text.fields import ROOT_ID_SHOWN
@@ -32,12 +32,12 @@ def forecast(state: CAState, now: int, *, health: Health, failures: Failures) ->
     if active is None or configuration is None:
         return ()
     leaf_ttl = configuration.stored.effective.leaf_ttl
-    issuer_ends, renewal = describe(issuer_of(active)).not_after, renewal_at(active, leaf_ttl)
+    issuer_ends, renewal = describe(lineage(active).issuer).not_after, renewal_at(active, leaf_ttl)
     # An intermediate that cannot be renewed ends with its root, perhaps a little earlier.
-    ends = usable_until(active) if renewal else issues_until(active)
+    ends = lineage(active).usable_until if renewal else lineage(active).issues_until
     found = (
         [*_external(active, ends)]
-        if given_chain(active)
+        if lineage(active).given
         else [_active_root(state, active, ends, failures.rotation, now)]
     )
     listed = listed_until(state, now)
@@ -97,7 +97,7 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: 
         return Expiry(subject, "Replace it by a new root", at, expires, automatic=True, problem=problem)
     if is_replaceable(state):
         action = "Rotate the root: caserver connect ca rotate"
-    elif not root.has_root_key:
+    elif not root.custody.has_top_key:
         provider = root.provider.capitalize()
         action = f"Make another root the default issuer in {provider}, then run: caserver connect ca rotate"
     else:
@@ -113,15 +113,15 @@ def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
 
     def expiry(subject: str, below: str, starts: int, ends: int) -> Expiry:
         action = f"Have the output of `caserver connect ca csr` signed{below}, then run: caserver connect ca install-chain FILE"
-        if root.backend:
+        if root.custody.is_at_provider:
             command = "rotate" if below else "renew-intermediate"
             action = f"Have a new default issuer at RootPKIPath signed{below}, then run: caserver connect ca {command}"
         act_at = ends - min(max(EXTERNAL_LEAD, link_ttl(root.leaf_ttl_max)), (ends - starts) // 4)
         return Expiry(subject, action, act_at, ends, automatic=False, notice_from=starts + (ends - starts) // 2)
 
-    if usable_until(root) < root.not_after:
+    if lineage(root).usable_until < root.not_after:
         yield expiry(
-            f"Intermediate below root {_shown(root)}", "", describe(given_chain(root)[0]).not_before, chain_ends
+            f"Intermediate below root {_shown(root)}", "", describe(lineage(root).given[0]).not_before, chain_ends
         )
         chain_ends = root.not_after
     yield expiry(f"Root {_shown(root)}", " below a new root", root.not_before, chain_ends)

@@ -27,7 +27,6 @@ from caserver.errors import CaserverError, Corrupt
 from caserver.operations.ca import RenewIntermediate, RotateRoot
 from caserver.pki.certificates import describe, format_time
 from caserver.raft.ports import Leadership
-from caserver.state.chains import cross_signer, issuer_of, usable_until
 from caserver.state.commands import ExpireLeaves, PruneRoots, RestoreAbort
 from caserver.state.lifecycle import (
     CleanUp,
@@ -41,6 +40,7 @@ from caserver.state.lifecycle import (
     pruning_instant,
     rotation_at,
 )
+from caserver.state.lineage import lineage
 from caserver.state.log import Log, commit
 from caserver.state.model import CARoot, CAState, Index, PendingCleanup
 
@@ -76,9 +76,9 @@ def renewal_at(root: CARoot, leaf_ttl: int) -> int | None:
     of its lifetime, so that a short lifetime cannot cause a loop. The root itself is rotated, not renewed, and only its
     owner renews a given chain. An intermediate that ends with them is not renewed either: the new one could not end later.
     """
-    pem = issuer_of(root)
+    pem = lineage(root).issuer
     issuer = describe(pem)
-    if pem == cross_signer(root) or issuer.not_after >= usable_until(root) - _ENDS_WITH_ROOT:
+    if pem == lineage(root).signer or issuer.not_after >= lineage(root).usable_until - _ENDS_WITH_ROOT:
         return None
     lifetime = issuer.not_after - issuer.not_before
     latest = lifetime - leaf_ttl - leaf_ttl // 4

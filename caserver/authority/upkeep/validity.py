@@ -6,8 +6,8 @@ from caserver.authority.clock_guard import LIMIT
 from caserver.authority.rotation.former_roots import way_back
 from caserver.authority.rotation.preparation import BACKDATED
 from caserver.pki.certificates import describe, format_time
-from caserver.state.chains import issuer_of, usable_from, usable_until
 from caserver.state.lifecycle import is_replaceable
+from caserver.state.lineage import lineage
 from caserver.state.model import CARoot, CAState
 
 _CA = "caserver connect ca"
@@ -24,9 +24,9 @@ def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> li
         may_rotate = is_clock_trusted and is_replaceable(state)  # other roots need a successor from their owner
         repair = f"; if the clocks of the servers are right, run: {_CA} rotate" if may_rotate else ""
         return [("CARootExpired", f"{root} has expired; no leaf can be signed{repair}")]
-    if usable_until(active) <= now:
+    if lineage(active).usable_until <= now:
         return [("CAChainExpired", f"{intermediate} has expired; no leaf can be signed")]
-    begins = max(usable_from(active), describe(issuer_of(active)).not_before)
+    begins = max(lineage(active).usable_from, describe(lineage(active).issuer).not_before)
     if not is_clock_trusted:  # a server that is behind must not advise a rotation
         return []
     if begins <= now + LIMIT:
@@ -40,9 +40,9 @@ def _early_rotation(state: CAState, active: CARoot, now: int) -> list[tuple[str,
     if state.former_root is None or active.activated_at - BACKDATED <= now + LIMIT:
         return []
     former = way_back(state, now)
-    if former is not None and former.has_root_key:
+    if former is not None and former.custody.has_top_key:
         repair = f"run: {_CA} undo; then repeat the change"
-    elif active.has_root_key and not active.own:
+    elif active.custody.is_replaceable:
         repair = f"run: {_CA} rotate"
     else:
         repair = f"change to the former or another root, and back; for each, run: {_CA} set-config -config-file=FILE"
@@ -54,13 +54,13 @@ def _early_rotation(state: CAState, active: CARoot, now: int) -> list[tuple[str,
 
 
 def _repair(state: CAState, active: CARoot, now: int) -> str:
-    if usable_from(active) <= now:
+    if lineage(active).usable_from <= now:
         return f"run: {_CA} renew-intermediate"
-    if active.not_before <= now and active.has_root_key:
+    if active.not_before <= now and active.custody.has_top_key:
         return f"have the output of `{_CA} csr` signed, then run: {_CA} install-chain FILE"
-    if (former := way_back(state, now)) is not None and former.has_root_key:
+    if (former := way_back(state, now)) is not None and former.custody.has_top_key:
         return f"run: {_CA} undo"
-    if active.has_root_key:
+    if active.custody.has_top_key:
         return f"run: {_CA} rotate -force-without-cross-signing"
     content = "a valid root of the provider, and ForceWithoutCrossSigning = true"
     return f"write a configuration with {content}; then run: {_CA} set-config -config-file=FILE"

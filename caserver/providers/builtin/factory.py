@@ -19,9 +19,9 @@ from caserver.pki.operator_root import (
 )
 from caserver.providers.builtin.provider import BuiltinProvider, Root
 from caserver.providers.ports import Provider, ProviderFactory
-from caserver.state.chains import issuer_of
 from caserver.state.config_reader import ConfigReader
 from caserver.state.configuration import OWN_ROOT_KEYS, CAConfiguration, Reading, same_pem
+from caserver.state.lineage import lineage
 from caserver.state.model import CARoot
 from caserver.state.provider_settings import ProviderSettings
 from caserver.text import pem
@@ -83,7 +83,7 @@ class BuiltinFactory(ProviderFactory):
         """Build the provider."""
         known = None
         if root is not None and signing_key is not None:
-            known = Root(issuer_of(root), load_private_key(signing_key, trusted=True))
+            known = Root(lineage(root).issuer, load_private_key(signing_key, trusted=True))
         clock, entropy, workers = self._clock, self._entropy, self._workers
         return BuiltinProvider(
             configuration,

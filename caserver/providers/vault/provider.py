@@ -47,8 +47,8 @@ from caserver.providers.vault.pki_engine import (
 from caserver.providers.vault.root_checks import default_chain, expiry_warnings
 from caserver.providers.vault.session import HEALTH_PATH, Sessions, VaultSession
 from caserver.providers.vault.settings import VaultConfiguration
-from caserver.state.chains import given_chain
 from caserver.state.configuration import CAConfiguration
+from caserver.state.lineage import lineage
 from caserver.state.model import CARoot, RootID
 from caserver.text.fields import Fault, fault_text
 
@@ -401,7 +401,7 @@ def _issuers_of(root: CARoot) -> _Issuers | None:
         return None
     pems = (pem for pem in root.intermediates if describe(pem).signing_key_id == root.signing_key_id)
     intermediate = next(pems, root.pem)
-    chain = GivenChain(root.pem, given_chain(root))
+    chain = GivenChain(root.pem, lineage(root).given)
     return _Issuers(chain, intermediate, backend["root_issuer"], backend["issuer"], backend["key"], backend["role"])
 
 

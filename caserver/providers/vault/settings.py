@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec.structs import replace
 
+from caserver.state.custody import Keeper
 from caserver.state.provider_settings import ProviderSettings
 from caserver.text.fields import Secret
 
@@ -107,8 +108,7 @@ class VaultAuthMethod(msgspec.Struct, frozen=True):
 class VaultConfiguration(ProviderSettings, frozen=True):
     """Where Vault holds the CA keys, and how to reach it. Paths and namespaces have no slash at either end."""
 
-    signs_here = False
-    keeps_root_key = True
+    top_key = leaf_key = Keeper.PROVIDER
     has_intermediate = True
 
     root_pki_path: str

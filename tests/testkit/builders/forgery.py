@@ -16,8 +16,8 @@ from caserver.internode.keyring import Keyring, decode_secret
 from caserver.node import archive
 from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate
 from caserver.pki.keys import load_private_key
-from caserver.state.chains import cross_signed
 from caserver.state.codec import decode_state
+from caserver.state.lineage import lineage
 from tests.testkit.builders.web_certs import Pair, client_context
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.traffic.callers import converse
@@ -62,5 +62,5 @@ def forge(service: str, backup: Path, cluster_secret: str) -> Forgery:
     )
     leaf = leaf_builder(template, load_certificate(root.pem)).sign(key, SHA256()).public_bytes(Encoding.PEM).decode()
     file = backup.with_name("forged.pem")
-    file.write_text("".join([key_pem("ec-256"), leaf, *cross_signed(root)]))
+    file.write_text("".join([key_pem("ec-256"), leaf, *lineage(root).links]))
     return Forgery(root.id, root.pem, client_context(None, Pair(file, file)))

@@ -11,6 +11,7 @@ from caserver.pki.keys import load_private_key, pkcs8_pem
 from caserver.pki.leaf_der import Issuer
 from caserver.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf
 from caserver.state.configuration import CAConfiguration
+from caserver.state.custody import Keeper
 from caserver.state.provider_settings import ProviderSettings
 from caserver.text.fields import REDACTED, Fields, Secret
 from tests.testkit.doubles.fakes import SeededEntropy
@@ -19,7 +20,7 @@ PIN = "pin-4711"
 
 
 class DeviceSettings(ProviderSettings, frozen=True):
-    keeps_root_key = True
+    top_key = Keeper.PROVIDER
     has_intermediate = True
 
     slot: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from caserver.acl.permissions import Caller
 from caserver.errors import Unavailable
-from caserver.state.chains import issues_until
+from caserver.state.lineage import lineage
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.leaf_rig import LIFE, new_cache, running
@@ -48,6 +48,6 @@ async def test_a_leaf_that_ends_with_its_intermediate_is_not_renewed_at_each_rea
     async with leading_node(clock=clock, server=FakeVault(clock)) as node:
         await node.configure(VAULT, provider="vault")
         node.external.failures["prepare"] = Unavailable("no further intermediate")
-        clock.jump(issues_until(active(node)) - clock.now().timestamp() - 4)
+        clock.jump(lineage(active(node)).issues_until - clock.now().timestamp() - 4)
         cache = new_cache(node.log, node, clock)
         assert len({(await cache.leaf(Caller(), "web")).leaf.serial for _ in range(3)}) == 1

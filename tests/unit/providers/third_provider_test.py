@@ -22,6 +22,7 @@ from caserver.pki.keys import public_key_der
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.state.codec import encode_state
 from caserver.state.configuration import parse_initial
+from caserver.state.custody import Keeper
 from caserver.state.lifecycle import rotation_at
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.key_device import PIN, DeviceSettings, KeyDevice
@@ -74,7 +75,7 @@ async def test_it_signs_here_without_a_csr_and_without_the_device():
         (leaf,) = (await node.execute(Caller(), SignForClients((key,)))).results
 
         assert isinstance(leaf, IssuedLeaf)
-        assert (active(node).signs_here, device.uses) == (True, uses)
+        assert (active(node).custody.signs_here, device.uses) == (True, uses)
 
 
 async def test_the_cluster_never_acts_as_if_it_had_the_key_of_the_root():
@@ -91,7 +92,7 @@ async def test_the_cluster_never_acts_as_if_it_had_the_key_of_the_root():
         plan = await node.execute(Caller(), DistrustRoot(root_id=root.id))
 
         assert "delete it at the provider device" in " ".join(plan.warnings)
-        assert not node.state.root(root.id).signs_here
+        assert not node.state.root(root.id).custody.signs_here
 
 
 async def test_its_intermediate_is_renewed_on_request_and_in_time():
@@ -155,9 +156,11 @@ async def test_a_provider_of_a_later_level_is_refused():
         assert node.state.configuration is None
 
 
-@pytest.mark.parametrize("ability", ["signs_here", "keeps_root_key", "has_intermediate"])
+@pytest.mark.parametrize(
+    "ability", [{"leaf_key": Keeper.PROVIDER}, {"top_key": Keeper.STATE}, {"has_intermediate": False}]
+)
 async def test_a_provider_that_contradicts_its_abilities_is_refused(ability):
-    device = KeyDevice(ManualClock(), type("Wrong", (DeviceSettings,), {ability: False}))
+    device = KeyDevice(ManualClock(), type("Wrong", (DeviceSettings,), ability))
     async with running(build_node(FakeLog(), clock=device.clock, providers=providers(device))) as node:
         with pytest.raises(ProviderRefused, match="abilities"):
             await node.configure(CONFIG, provider="device")

@@ -6,9 +6,9 @@ import pytest
 from cryptography.x509 import DNSName, NameConstraints
 from msgspec.structs import replace
 
+from caserver.authority.rotation.bridge import CrossSign, Without, bridge
 from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.plan import plan_change
-from caserver.authority.rotation.root_change import cross_signed_until, cross_signs
 from caserver.errors import InvalidConfig
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.operations.ca import Effect, Plan
@@ -38,7 +38,11 @@ def found(pem: str) -> Inspection:
     return Inspection(root_id=RootID(describe(pem).id), root_pem=pem)
 
 
-def root(pem: str = A, *, not_after: int = NOW + 1000 * DAY) -> CARoot:
+def ending(at: int) -> str:
+    return str(operator_root("ec-256", start=datetime.fromtimestamp(at - 2000 * DAY, UTC), days=2000)["RootCert"])
+
+
+def root(pem: str = A) -> CARoot:
     facts = describe(pem)
     return CARoot(
         id=RootID(facts.id),
@@ -46,7 +50,7 @@ def root(pem: str = A, *, not_after: int = NOW + 1000 * DAY) -> CARoot:
         pem=pem,
         serial=1,
         not_before=facts.not_before,
-        not_after=not_after,
+        not_after=facts.not_after,
         key_type=facts.key_type,
         key_bits=facts.key_bits,
         signing_key_id=facts.signing_key_id,
@@ -73,6 +77,10 @@ def plan(
 ) -> Plan:
     current = state(active or root(), stored=stored)
     return plan_change(current, Intent(wanted, at_least), stored=stored, inspection=inspection, now=NOW).plan
+
+
+def way(wanted, *roots):
+    return bridge(state(*roots), NO_ROOT.lineage(wanted), wanted, NOW, distrusts=RootID(""))
 
 
 def with_effective(configuration: CAConfiguration, **changes: object) -> CAConfiguration:
@@ -120,7 +128,7 @@ def test_a_configuration_for_another_root_is_a_rotation(
     planned = plan(wanted, stored, inspection)
     assert planned.effect is Effect.ROTATE
     assert reason in planned.reason
-    assert cross_signs(root(), None, wanted, NOW)
+    assert isinstance(way(wanted, root()), CrossSign)
 
 
 def test_the_root_of_vault_stays_while_its_path_does() -> None:
@@ -151,13 +159,13 @@ def test_a_warning_says_that_the_operators_root_is_replaced() -> None:
 def test_force_without_cross_signing_skips_it_with_a_warning() -> None:
     wanted = replace(OTHERS, force_without_cross_signing=True)
     planned = plan(wanted, GENERATED, found(B))
-    assert not cross_signs(root(), None, wanted, NOW)
+    assert isinstance(way(wanted, root()), Without)
     assert any("without cross-signing" in warning for warning in planned.warnings)
 
 
 def test_an_expired_root_does_not_cross_sign() -> None:
-    expired = root(not_after=NOW - 1)
-    assert not cross_signs(expired, None, OTHERS, NOW)
+    expired = root(ending(NOW - 1))
+    assert isinstance(way(OTHERS, expired), Without)
     assert any("expired" in warning for warning in plan(OTHERS, GENERATED, found(B), active=expired).warnings)
 
 
@@ -236,9 +244,9 @@ def test_the_plan_has_the_warnings_and_permissions_of_the_provider() -> None:
 def test_lifetime_of_a_cross_signed_certificate(
     leaf_ttl: int, former_leaf_ttl: int, old_ends_in: int, expected: int
 ) -> None:
-    wanted, old = replace(GENERATED, effective=Effective(leaf_ttl=leaf_ttl)), root(not_after=NOW + old_ends_in)
+    wanted, old = replace(GENERATED, effective=Effective(leaf_ttl=leaf_ttl)), root(ending(NOW + old_ends_in))
     former = replace(root(B), active=False, leaf_ttl_max=former_leaf_ttl)
-    assert cross_signed_until(state(old, former), old, wanted, NOW) == NOW + expected
+    assert way(wanted, old, former).until == NOW + expected
 
 
 def test_a_plan_does_not_show_whole_certificates() -> None:

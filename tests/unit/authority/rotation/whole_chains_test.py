@@ -30,8 +30,8 @@ from caserver.operations.ca import (
 )
 from caserver.pki.certificates import describe, format_time
 from caserver.pki.diagnosis import TrustBundle, check_bundle, check_certificate
-from caserver.state.chains import root_of
 from caserver.state.lifecycle import listed_until, rotation_at
+from caserver.state.lineage import root_of
 from caserver.state.links import NewChains
 from caserver.state.log import commit
 from caserver.state.model import HOUR

@@ -1,0 +1,48 @@
+"""Who keeps the keys of an issuer. Stored roots and configurations both answer with a ``Custody``."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from msgspec import Struct
+
+
+class Keeper(Enum):
+    """The place of one CA key."""
+
+    STATE = auto()  # sealed in the replicated state
+    PROVIDER = auto()  # the provider has it, and decides what it signs
+    NOBODY = auto()  # it was erased, or stayed with Consul
+
+
+class Custody(Struct, frozen=True):
+    """The keepers of the two keys of an issuer. Without an intermediate of the provider, they are the same key."""
+
+    top_key: Keeper  # cross-signs: that of the root, or of the intermediate below an external root
+    leaf_key: Keeper  # signs leaves
+    own: bool  # an operator gave the certificate or the key, and replaces them
+
+    @property
+    def signs_here(self) -> bool:
+        """Whether the leader builds leaves. Otherwise the provider signs CSRs, and chooses serial numbers and validity."""
+        return self.leaf_key is Keeper.STATE
+
+    @property
+    def has_top_key(self) -> bool:
+        """Whether the cluster controls the top key, so that ``undo`` can return to it."""
+        return self.top_key is Keeper.STATE
+
+    @property
+    def is_at_provider(self) -> bool:
+        """Whether the provider has the root, whatever the cluster does."""
+        return self.top_key is Keeper.PROVIDER
+
+    @property
+    def is_generated(self) -> bool:
+        """Whether the cluster has made key and root, so that nobody else knows them."""
+        return not (self.own or self.is_at_provider)
+
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether the leader may replace the root by itself."""
+        return self.has_top_key and not self.own
