@@ -15,7 +15,7 @@ from caserver.config.acl_settings import ACLSettings, token_sha256
 from caserver.environment import Clock
 from caserver.errors import Corrupt, PermissionDenied, Unavailable
 from caserver.internode.keyring import Keyring, Sealed
-from caserver.state.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, Token
+from caserver.state.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, ServiceIdentity, Token
 from caserver.state.log import Log
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
@@ -226,9 +226,14 @@ def _grants(acl: ACLState, token: Token, datacenter: str) -> list[Grant]:
             found += policy.grants
     for identity in token.service_identities:
         if not identity.datacenters or datacenter in identity.datacenters:
-            found += [Grant("service", WRITE, name) for name in (identity.service, f"{identity.service}-sidecar-proxy")]
-            found += [Grant(resource, READ, prefix=True) for resource in ("service", "node")]
+            found += grants_of_identity(identity)
     return found
+
+
+def grants_of_identity(identity: ServiceIdentity) -> list[Grant]:
+    """Return the rules that a service identity stands for."""
+    own = [Grant("service", WRITE, name) for name in (identity.service, f"{identity.service}-sidecar-proxy")]
+    return own + [Grant(resource, READ, prefix=True) for resource in ("service", "node")]
 
 
 def admit(gate: Gate, caller: Caller, permission: Permission | None, *, operation: str) -> None:

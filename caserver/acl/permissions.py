@@ -1,35 +1,21 @@
-"""Access control: callers, permissions, and the rules of policies. Pure functions.
+"""Access control: callers, permissions, and decisions by the rules of policies. Pure functions.
 
-Rules are written in HCL or JSON and have Consul's meaning. A rule for the exact name comes before the rule for the longest
-prefix. If several policies have a rule for the same name, deny wins, then write, list and read. The default policy decides
-the rest, but it never grants management (``acl``). Resources that only Consul has are accepted and ignored. Unknown
-resources are refused, because a misspelt rule would protect nothing.
+Rules have Consul's meaning. A rule for the exact name comes before the rule for the longest prefix. Of several rules for the
+same name, deny wins, then write, list and read. The default policy decides the rest, but it never grants management (``acl``).
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 
 import msgspec
 
-from caserver.config.document import Document, parse_hcl, parse_json
-from caserver.errors import InvalidRequest
 from caserver.state.acl import DENY, LIST, READ, WRITE, Grant
-from caserver.text.fields import Secret, nearest
+from caserver.text.fields import Secret
 
-RULES_MAX = 64 * 1024  # characters of one policy's rules
 _RANK = {READ: 1, LIST: 2, WRITE: 3}
 _PRECEDENCE = (READ, LIST, WRITE, DENY)  # later ones win
-_ACCESS = (READ, WRITE, DENY)
-_UNNAMED = frozenset({"acl", "operator", "keyring", "mesh", "peering"})
-_NAMED = frozenset({"agent", "event", "identity", "key", "node", "query", "service", "session"})
-_PREFIX = "_prefix"
-_KNOWN = _UNNAMED | _NAMED | {name + _PREFIX for name in _NAMED}
-_SUPPORTED = frozenset({"acl", "operator", "agent", "node", "service"})
-_IN_RULES = {"policy", "intentions", "sentinel"}
-
 
 MANAGEMENT_RULES = """
 acl = "write"
@@ -154,71 +140,3 @@ def could_authorize(rules: Rules, permission: Permission, *, default_allow: bool
 def covers(access: str, needed: str) -> bool:
     """Whether the access of a rule includes the needed access."""
     return access != DENY and _RANK[access] >= _RANK[needed]
-
-
-# Parsing rules --------------------------------------------------------------------------------------------------------
-
-
-def parse_rules(text: str) -> tuple[Grant, ...]:
-    """Parse rules in HCL or JSON; returns sorted grants. InvalidRequest has Consul's text."""
-    if not text.strip():
-        return ()
-    if len(text) > RULES_MAX:
-        raise InvalidRequest(f"Failed to parse ACL rules: they have more than {RULES_MAX} characters; split the policy")
-    document = parse_json("rules", text) if text.lstrip().startswith("{") else parse_hcl("rules", text)
-    if document.faults:
-        raise InvalidRequest("Failed to parse ACL rules: " + "\n".join(map(str, document.faults)))
-    return tuple(sorted(_grants(document)))
-
-
-def _grants(document: Document) -> list[Grant]:
-    grants: list[Grant] = []
-    for key, value in document.values.items():
-        if key not in _KNOWN:
-            near = nearest(key, _KNOWN)
-            hint = f'did you mean "{near}"?' if near else "known are " + ", ".join(sorted(_KNOWN))
-            raise InvalidRequest(f'Failed to parse ACL rules: "{key}" is not a resource; {hint}')
-        resource = key.removesuffix(_PREFIX)
-        if resource in _UNNAMED:
-            grant = Grant(resource, _unnamed_access(key, value))
-            grants += [grant] if resource in _SUPPORTED else []
-            continue
-        for name, access in _named(key, value):
-            grants += [Grant(resource, access, name, prefix=key.endswith(_PREFIX))] if resource in _SUPPORTED else []
-    return grants
-
-
-def _unnamed_access(key: str, value: object) -> str:
-    if not isinstance(value, str) or value not in _ACCESS:
-        raise InvalidRequest(f"Invalid {key} policy: {_quoted(value)}; use read, write or deny")
-    return value
-
-
-def _named(key: str, value: object) -> Iterable[tuple[str, str]]:
-    """Yield the name and access of each rule; in JSON, several rules can be a list of objects."""
-    for part in value if isinstance(value, list) else [value]:
-        if not isinstance(part, Mapping):
-            raise InvalidRequest(f'Failed to parse ACL rules: "{key}" expects names: {key} "web" {{ policy = "read" }}')
-        for name, body in part.items():
-            for rule in body if isinstance(body, list) else [body]:
-                yield name, _access(key, name, rule)
-
-
-def _access(key: str, name: str, rule: object) -> str:
-    if not isinstance(rule, Mapping):
-        raise InvalidRequest(f'Failed to parse ACL rules: {key} "{name}" expects {{ policy = "read" }}')
-    if unknown := sorted(rule.keys() - _IN_RULES):
-        raise InvalidRequest(
-            f'Failed to parse ACL rules: {key} "{name}" has an unknown member "{unknown[0]}"; use policy'
-        )
-    access, intentions = rule.get("policy"), rule.get("intentions", READ)
-    allowed = (*_ACCESS, LIST) if key.removesuffix(_PREFIX) == "key" else _ACCESS
-    if not isinstance(access, str) or access not in allowed:
-        raise InvalidRequest(f'Invalid {key} policy: {_quoted(access)} for "{name}"; use {", ".join(allowed)}')
-    if intentions not in _ACCESS:
-        raise InvalidRequest(f'Invalid {key} intentions policy: {_quoted(intentions)} for "{name}"')
-    return access
-
-
-def _quoted(value: object) -> str:
-    return json.dumps(value) if isinstance(value, str | int | float | bool) or value is None else type(value).__name__

@@ -6,12 +6,14 @@ and names of keys but never quote other text: it may be a secret.
 
 from __future__ import annotations
 
+import json
 import re
 import sys
 import textwrap
 from bisect import bisect_right
 from collections.abc import Mapping
 from pathlib import Path
+from typing import cast
 
 from msgspec import Struct, field
 
@@ -26,16 +28,14 @@ DIRECTORY = "${dir}"  # in a file, it stands for the directory of that file
 MAX_BYTES = 1 << 20  # real configuration files have a few kilobytes
 _FAULTS_MAX = 100  # of one text; each repeats its key, which can be long
 _TOO_DEEP = ("nested too deeply", "a configuration has only a few levels")
-_TOKEN = re.compile(
-    r"""
+_TOKENS = r"""
       (?P<skip> (?> (?: [ \t\r\n]++ | \#[^\n]*+ | //[^\n]*+ | /\*(?s:.*?)\*/ )+ ) )
     | (?P<heredoc> <<-?(?P<mark>[A-Za-z][\w.-]*)[ \t]*+\r?\n )
-    | (?P<string> "(?>(?:[^"\\\n]++|\\.)*)" )
+    | (?P<string> "(?>(?:TEXT|\\.)*)" )
     | (?P<word> (?:-[ ]++(?=[0-9]))? [\w-][\w.+-]* )
     | (?P<sign> [][{}()=:,] )
-    """,
-    re.VERBOSE,
-)
+"""
+_BRACED = r"\$\{[^{}\\\n]*+\}"  # may hold quotes
 _INTEGER = re.compile(r"-?[0-9]{1,18}")
 _FLOAT = re.compile(r"-?[0-9]{1,18}(\.[0-9]{1,18})?([eE][+-]?[0-9]{1,2})?")
 _CONSTANTS: Mapping[str, bool | None] = {"true": True, "false": False, "null": None}
@@ -102,7 +102,29 @@ def parse_json(name: str, text: str, *, max_values: int = untrusted_json.MAX_VAL
 
 def parse_hcl(name: str, text: str, *, is_file: bool = False) -> Document:
     """Read HCL text. In a file, ``${dir}`` at the beginning of a path stays for the caller to replace."""
-    reader = _HCL(name, text, is_file=is_file)
+    return _read(name, _HCL(name, text, is_file=is_file))
+
+
+def parse_policy(name: str, text: str) -> Document:
+    """Read the rules of a policy, HCL or JSON. A key may repeat, so each table maps it to the list of its values."""
+    if not text.lstrip().startswith("{"):
+        return _read(name, _PolicyHCL(name, text, is_file=False))
+    try:
+        return Document(name, json.loads(text, object_pairs_hook=_with_repeats))
+    except ValueError as exc:
+        return _failed(name, f"invalid JSON: {exc}", _SYNTAX_REMEDY)
+    except RecursionError:
+        return _failed(name, *_TOO_DEEP)
+
+
+def _with_repeats(pairs: list[tuple[str, object]]) -> dict[str, list[object]]:
+    table: dict[str, list[object]] = {}
+    for key, value in pairs:
+        table.setdefault(re.sub("[\ud800-\udfff]", "\ufffd", key), []).append(value)  # UTF-8 has no lone surrogates
+    return table
+
+
+def _read(name: str, reader: _HCL) -> Document:
     try:
         values = reader.file()
     except _SyntaxFault as exc:
@@ -133,6 +155,9 @@ class _Token(Struct, frozen=True):
 class _HCL:
     """Recursive-descent reader of one text. A wrong value is noted as a fault and reading goes on."""
 
+    _tokens = re.compile(_TOKENS.replace("TEXT", r'[^"\\\n]++'), re.VERBOSE)
+    _unfinished: Mapping[str, tuple[str, str]] = _UNFINISHED
+
     def __init__(self, name: str, text: str, *, is_file: bool) -> None:
         self._name, self._text, self._is_file = name, text, is_file
         self._line_ends = [found.start() for found in re.finditer("\n", text)]
@@ -154,14 +179,14 @@ class _HCL:
     def _advance(self) -> _Token:
         """Step to the next token; return the current one."""
         current = self._token
-        found = _TOKEN.match(self._text, self._at)
+        found = self._tokens.match(self._text, self._at)
         if found and found["skip"]:
             self._at = found.end()
-            found = _TOKEN.match(self._text, self._at)
+            found = self._tokens.match(self._text, self._at)
         if self._at == len(self._text):
             self._token = _Token(_END, "", self._at)
         elif found is None:
-            problem, remedy = _UNFINISHED.get(self._text[self._at], ("unexpected character", _SYNTAX_REMEDY))
+            problem, remedy = self._unfinished.get(self._text[self._at], ("unexpected character", _SYNTAX_REMEDY))
             raise self._syntax_fault(self._at, problem, remedy)
         elif found["mark"]:
             self._token = self._heredoc(found)
@@ -343,3 +368,29 @@ class _HCL:
         where = f"{self._name}:{line}"
         if len(self.faults) < _FAULTS_MAX:
             self.faults.append(Fault(f"{where}: {'.'.join(path)}" if path else where, problem, remedy))
+
+
+class _PolicyHCL(_HCL):
+    """Reader of rules. As in Consul, keys and blocks may repeat, and ``${...}`` and ``$${`` are plain text."""
+
+    _tokens = re.compile(_TOKENS.replace("TEXT", _BRACED + r'|\$(?!\{)|[^"\\\n$]++'), re.VERBOSE)
+    _unfinished = _UNFINISHED | {'"': ("the text, or a ${ in it, does not end on its line", "close it")}
+
+    def _block(self, target: dict[str, object], path: KeyPath, line: int) -> None:
+        labels: list[str] = []
+        while self._token.kind in ("word", "string"):
+            if len(path) + len(labels) >= untrusted_json.MAX_DEPTH:
+                raise self._syntax_fault(self._token.at, *_TOO_DEEP)
+            labels.append(self._key())
+        self._expect("{")
+        table = self._table((*path, *labels))
+        for label in reversed(labels):
+            table = {label: [table]}
+        self._put(target, path, table, line)
+
+    def _put(self, target: dict[str, object], path: KeyPath, value: object, line: int) -> None:
+        cast("list[object]", target.setdefault(path[-1], [])).append(value)
+        self.lines.setdefault(path, line)
+
+    def _escape(self, found: re.Match[str], line: int, path: KeyPath) -> str:
+        return super()._escape(found, line, path) if found[0][0] == "\\" else found[0]

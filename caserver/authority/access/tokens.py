@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from caserver.acl.binding_rules import SERVICE_NAME
 from caserver.acl.bootstrap_secret import FILE, BootstrapSecret
 from caserver.acl.gate import SHA256_LEVEL, UNKNOWN_TOKEN, Gate, TokenHasher, recorded
-from caserver.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller, parse_rules
+from caserver.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller
+from caserver.acl.policy_text import parse_rules
 from caserver.authority.access.acl_writes import ACLWrites
 from caserver.config.acl_settings import ALLOW, DENY, ACLSettings
 from caserver.environment import Entropy, Workers

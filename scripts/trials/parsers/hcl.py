@@ -1,7 +1,7 @@
 """Fuzz the HCL reader.
 
 It never raises: it reports faults. What it accepts must read the same after it was written again. A JSON value is also
-an HCL value, and must mean what it means to ``json``.
+an HCL value, and must mean what it means to ``json``. As rules of a policy, a text is read or refused with a message.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ import json
 import re
 from contextlib import suppress
 
+from caserver.acl.policy_text import parse_rules
 from caserver.config.document import parse_hcl
+from caserver.errors import InvalidRequest
 from scripts.trials.parsers.checks import ROOT, expand, repeated, require, require_equal, require_message
 
 WORDS = (
@@ -38,6 +40,8 @@ def seeds() -> list[bytes]:
         b'a = <<-E\n  x\n   y\n  E\nb = (- 1) /* c */ d "e" f { g : "\\u00e9$${" }\nservice { check {} check {} }',
         b'{"a": [1, -2.5e3, true, null, {"b": "\\u00e9\\n\\r\\t\\"\\\\"}], "c": {}}',
         b'{"a": 1, "b": {"a": 2, "a": 3}}',
+        b'Service "${f("a")}" { policy = "Write" }\nacl = ""\nnamespace "a" { node_prefix "" { policy = "read" } }',
+        b'{"service": [{"a": {"policy": "read", "intentions": null}, "a": [{"policy": "deny"}]}], "acl": "read"}',
         b"a = " + repeated(b"[", 4) + repeated(b"]", 4),
         repeated(b"k", 4) + b" = [" + repeated(b"1,", 4) + b"]",
     ]
@@ -46,6 +50,7 @@ def seeds() -> list[bytes]:
 def check(data: bytes) -> None:
     """Read ``data`` as a file, and as a value if it is JSON."""
     text = expand(data, _EXPANDED_MAX).decode(errors="ignore")
+    _check_rules(text)
     document = parse_hcl("f", text)
     messages = "".join(map(str, document.faults))
     require(len(messages) <= _TEXT_MAX * (len(text) + 1), f"{len(text)} characters cause {len(messages)} in messages")
@@ -59,6 +64,13 @@ def check(data: bytes) -> None:
             again = parse_hcl("f", written[1:-1])
             require_equal((_written(again.values), again.faults), (written, ()), "it reads differently when written")
         _compare_with_json(text)
+
+
+def _check_rules(text: str) -> None:
+    try:
+        require_message("names: " + "".join(each.name for each in parse_rules(text)))
+    except InvalidRequest as exc:
+        require_message(exc.detail)
 
 
 def _compare_with_json(text: str) -> None:

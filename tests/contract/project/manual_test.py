@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.acl.permissions import parse_rules
+from caserver.acl.policy_text import parse_rules
 from caserver.api.routes.table import ROUTES
 from caserver.cli.help import FORMER
 from caserver.client import ClientSettings

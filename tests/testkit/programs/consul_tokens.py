@@ -38,6 +38,9 @@ _POLICIES = {  # name -> rules and datacenters; Consul runs in dc1
     "operator": ('operator = "write"\nagent "n1" { policy = "read" }',),
     "reader": ('operator = "read"\nacl = "read"',),
     "twice": ('service "web" { policy = "write" }\nservice "web" { policy = "deny" }',),
+    "capitals": ('Service_Prefix "" { Policy = "Write" intentions = "" }\nservice "db" { policy = "Deny" }',),
+    "ignored": ('key "${a}" { policy = "read" }\nnamespace_prefix "" { acl = "write" }\noperator = ""',),
+    "acl-in-capitals": ('acl = "Write"',),
     "misspelt": (_MISSPELT,),
     "all-in-both": (_ALL, "dc2", "dc1"),
     "all-in-dc2": (_ALL, "dc2"),
@@ -60,13 +63,14 @@ def _node(datacenter: str) -> dict[str, object]:
     return {"NodeIdentities": [{"NodeName": "n1", "Datacenter": datacenter}]}
 
 
-_ROLES = {"limited": _linked("not-db") | _web(), "broken": _linked("twice"), "dc2": _web("dc2") | _node("dc2")}
+_ROLES = {"limited": _linked("not-db") | _web(), "broken": _linked("misspelt"), "dc2": _web("dc2") | _node("dc2")}
 KEPT = {
     **{
         names: _linked(names)
         for names in (
             *("all", "json", "operator", "reader", "global-management", "deleted", "all-in-both", "all-in-dc2"),
             *(f"all and {name}" for name in ("not-db", "read-w", "none-in-dc2", "misspelt-in-dc2")),
+            *("capitals", "capitals and read-w", "ignored", "all and ignored", "all and twice"),
             *(f"reader and {name}" for name in ("operator", "operator-in-dc2")),
         )
     },
@@ -79,7 +83,8 @@ KEPT = {
     "role dc2": {"Roles": [{"Name": "dc2"}]},
 }
 LEFT_OUT = {
-    **{f"all and {name}": _linked(f"all and {name}") for name in ("twice", "misspelt")},
+    **{f"all and {name}": _linked(f"all and {name}") for name in ("acl-in-capitals", "misspelt")},
+    "web and capitals": _web() | _linked("capitals"),  # Consul prefers the identity's "read" to "Write"
     "all and role broken": _linked("all") | {"Roles": [{"Name": "broken"}]},
 }
 

@@ -19,8 +19,8 @@ from caserver.acl.permissions import (
     SERVICE_WRITE,
     Caller,
     Permission,
-    parse_rules,
 )
+from caserver.acl.policy_text import parse_rules
 from caserver.acl.refusals import Refusals, log_refusal
 from caserver.config.acl_settings import ACLSettings
 from caserver.errors import PermissionDenied, Unavailable

@@ -18,8 +18,8 @@ from caserver.acl.permissions import (
     Rules,
     authorize,
     could_authorize,
-    parse_rules,
 )
+from caserver.acl.policy_text import parse_rules
 from caserver.errors import InvalidRequest
 from caserver.state.acl import DENY, LIST, READ, WRITE, Grant
 
@@ -160,7 +160,16 @@ def test_resources_that_only_consul_has_are_accepted_and_ignored():
         ('operator = "read', "Failed to parse ACL rules: "),
         ('{"operator": "read"', "Failed to parse ACL rules: "),
         ('{"operator": "read", "operator": "write"}', "given twice"),
-        ('service "a" { policy = "read" }\nservice "a" { policy = "write" }', "given twice"),
+        ('operator = "deny"\nOperator = "write"', "operator is given twice, with different values"),
+        ('service "a" { policy = "deny" policy = "write" }', 'the policy of service "a" is given twice'),
+        ('operator = "Write"', '"Write" has no effect in Consul; use lower case'),
+        ('acl = "Write"', '"Write" has no effect in Consul; use lower case'),
+        ('service "a" { policy = "Write" }\nservice "a" { policy = "read" }', 'service "a" has "read", which Consul'),
+        ('namespace "default" { service "a" { policy = "deny" } }', "would protect nothing"),
+        ('{"partition_prefix": {"": {"namespace": [{"a": {"acl": "Deny"}}]}}}', "would protect nothing"),
+        ('key "${a" { policy = "read" }', "a ${ in it, does not end"),
+        ('{"a":' * 5000, "nested too deeply"),
+        ("a " * 5000 + "{}", "nested too deeply"),
         ("operator = " + "[" * 5000, "Failed to parse ACL rules: "),
         ("#" * 70_000, "Failed to parse ACL rules: they have more than 65536 characters"),
     ],
@@ -170,6 +179,49 @@ def test_invalid_rules_are_refused(rules: str, text: str):
         parse_rules(rules)
 
     assert text in refused.value.detail
+
+
+WEB = 'service "web" { policy = "write" }\n'
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        WEB + WEB,
+        'service "web" { policy = "Write" }',
+        'Service "web" { Policy = "write" policy = "write" }',
+        'service "web" { policy = "write" intentions = "" }',
+        'service "web" { policy = "write" intentions = "Read" }',
+        WEB + 'service { "web" { policy = "write" } }',
+        WEB + 'acl = ""\nkeyring = "Read"\nmesh = "read"\nmesh = "read"',
+        WEB + 'key "a/${b}/%{c}/${f("x")}" { policy = "List" }',
+        WEB + 'namespace_prefix "" { acl = "write" service_prefix "" { policy = "write" intentions = "deny" } }',
+        WEB + 'partition "default" { namespace "a" { policy = "write" key "k" { policy = "deny" } } }',
+        '{"service": {"web": {"policy": "write", "intentions": null}}, "service": {}, "operator": null}',
+    ],
+)
+def test_other_forms_that_consul_accepts_grant_the_same(rules: str):
+    assert parse_rules(rules) == (Grant("service", WRITE, "web"),)
+
+
+@pytest.mark.parametrize(("first", "second"), [(WRITE, DENY), (DENY, WRITE), (WRITE, "Deny")])
+def test_of_two_blocks_for_one_name_deny_wins(first: str, second: str):
+    rules = "".join(f'service "web" {{ policy = "{each}" }}\n' for each in (first, second))
+
+    assert not allowed(rules, SERVICE_READ.of("web"), default_allow=True)
+
+
+@pytest.mark.parametrize("name", ["${a}", "$${a}", "%%{a}", "$a"])
+def test_a_name_has_no_interpolation(name: str):
+    assert parse_rules(f'service "{name}" {{ policy = "write" }}') == (Grant("service", WRITE, name),)
+
+
+def test_a_refusal_has_a_line_for_each_fault():
+    with pytest.raises(InvalidRequest) as refused:
+        parse_rules('operator = "admin"\nservise "a" {}\nnode "b" { police = "read" }\nnode "c" { policy = "all" }')
+
+    lines = refused.value.detail.split("\n")
+    assert all(each in line for each, line in zip(("admin", "servise", "police", '"all"'), lines, strict=True))
 
 
 def test_a_prefix_matches_the_equal_name_and_a_longer_one_that_does_not_match_hides_nothing():

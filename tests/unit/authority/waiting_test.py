@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, TokenHasher
-from caserver.acl.permissions import MANAGEMENT_RULES, Caller, parse_rules
+from caserver.acl.permissions import MANAGEMENT_RULES, Caller
+from caserver.acl.policy_text import parse_rules
 from caserver.authority.ca_keys import CAKeys
 from caserver.authority.initialization import Initialization
 from caserver.environment import InlineWorkers

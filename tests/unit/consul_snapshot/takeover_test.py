@@ -228,7 +228,7 @@ def test_records_of_later_versions_are_understood_or_skipped():
         ({"Namespace": "team"}, "member Namespace"),
         ({"Roles": [{"ID": "role"}]}, "member Limits"),
         ({"Policies": [{"ID": "old"}]}, "policy old is left out"),
-        ({"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]}, "builtin/dns"),
+        ({"TemplatedPolicies": [{"TemplateName": "builtin/new"}]}, "builtin/new"),
         ({"ServiceIdentities": [{"ServiceName": "a"}, {"ServiceName": "a", "Datacenters": ["dc2"]}]}, "ambiguous"),
         ({"NodeIdentities": [{"NodeName": 'a" {', "Datacenter": "dc1"}]}, "invalid"),
     ],
