@@ -5,6 +5,7 @@ Times are checked as in Consul: 60 s of clock skew are allowed, and a JWT withou
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from urllib.parse import urlsplit
@@ -18,6 +19,7 @@ from caserver.pki.certificates import holds_certificates
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set, public_set
 from caserver.state.login import JWTConfig
 from caserver.text.pem import without_keys
+from caserver.text.quoting import first_few
 
 KEYS_MAX = 10  # PEM keys of one method; every one may be tried for a forged JWT
 VALUE_MAX = 1000  # characters of a claim that rules can read
@@ -39,20 +41,25 @@ def _keys_of_set(document: bytes) -> tuple[VerifyingKey, ...]:
 
 
 def check_config(config: JWTConfig) -> None:
-    """Raise InvalidRequest, with Consul's texts, unless the configuration is valid."""
-    _check_sources(config)
-    if not (config.bound_issuer and config.bound_audiences):
-        raise InvalidRequest(
-            f"{_INVALID}BoundIssuer and BoundAudiences must be set; otherwise JWTs for other purposes could log in"
-        )
-    for algorithm in config.jwt_supported_algs:
-        if algorithm not in ALGORITHMS:
-            raise InvalidRequest(f"{_INVALID}Invalid supported algorithm: {algorithm}")
+    """Raise InvalidRequest unless the configuration is valid: a line of Consul for each fault."""
+    faults = [*_source_faults(config), *_claim_faults(config)]
+    try:
+        if len(config.jwt_validation_pub_keys) <= KEYS_MAX:
+            static_keys(config)
+    except InvalidRequest as exc:
+        faults.append(exc.detail.removeprefix(_INVALID))
+    if faults:
+        raise InvalidRequest(_INVALID + "\n".join(faults))
+
+
+def _claim_faults(config: JWTConfig) -> Iterator[str]:
+    if not config.bound_audiences:
+        yield "BoundAudiences must be set; otherwise JWTs for other purposes could log in"
+    if unknown := [each for each in config.jwt_supported_algs if each not in ALGORITHMS]:
+        yield f"Invalid supported algorithm: {first_few(unknown)}"
     for name, mappings in (("ClaimMappings", config.claim_mappings), ("ListClaimMappings", config.list_claim_mappings)):
-        names = list(mappings.values())
-        if twice := next((each for each in names if names.count(each) > 1), None):
-            raise InvalidRequest(f'{_INVALID}{name} contains multiple mappings for key "{twice}"')
-    static_keys(config)
+        if twice := [f'"{each}"' for each, count in Counter(mappings.values()).items() if count > 1]:
+            yield f"{name} contains multiple mappings for key {first_few(twice)}"
 
 
 def public_part(config: JWTConfig) -> JWTConfig:
@@ -82,23 +89,21 @@ def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:
     return tuple(found)
 
 
-def _check_sources(config: JWTConfig) -> None:
+def _source_faults(config: JWTConfig) -> Iterator[str]:
     if sum(map(bool, (config.jwt_validation_pub_keys, config.jwks_url, config.jwks))) != 1:
-        raise InvalidRequest(
-            f"{_INVALID}exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set for type "
+        yield (
+            "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set for type "
             '"jwt"\nInstead of OIDCDiscoveryURL, caserver takes JWKS: the key set itself.'
         )
     if len(config.jwt_validation_pub_keys) > KEYS_MAX:
-        raise InvalidRequest(f"{_INVALID}JWTValidationPubKeys has more than {KEYS_MAX} keys; use JWKS")
-    if config.jwks_url and not _is_safe(config.jwks_url):
-        raise InvalidRequest(
-            f"{_INVALID}error checking JWKSURL: use an https URL without a user; http is accepted only for this machine"
-        )
+        yield f"JWTValidationPubKeys has more than {KEYS_MAX} keys; use JWKS"
+    if config.jwks_url and not is_safe_url(config.jwks_url):
+        yield "error checking JWKSURL: use an https URL without a user; http is accepted only for this machine"
     if config.jwks_ca_cert and not holds_certificates(config.jwks_ca_cert):
-        raise InvalidRequest(f"{_INVALID}error checking JWKSCACert: could not parse CA PEM value successfully")
+        yield "error checking JWKSCACert: could not parse CA PEM value successfully"
 
 
-def _is_safe(url: str) -> bool:
+def is_safe_url(url: str) -> bool:
     """Return whether nobody on the way can replace the keys behind ``url``."""
     try:
         parts = urlsplit(url)
@@ -115,8 +120,7 @@ def _is_safe(url: str) -> bool:
 
 def check_claims(claims: Mapping[str, object], config: JWTConfig, now: float) -> None:
     """Raise NotVerified unless the JWT was issued for this method and is valid at ``now``."""
-    if claims.get("iss") != config.bound_issuer:
-        raise NotVerified("it has another issuer than BoundIssuer")
+    _check_issuer(claims.get("iss", ""), config.bound_issuer)
     audience = claims.get("aud")
     audiences = audience if isinstance(audience, list) else [audience]
     if not any(each in config.bound_audiences for each in audiences):
@@ -133,6 +137,17 @@ def check_claims(claims: Mapping[str, object], config: JWTConfig, now: float) ->
         raise NotVerified("it has expired")
     if now < max(begins, issued or 0.0) - skew:
         raise NotVerified("it is not valid yet; are the clocks right?")
+
+
+def _check_issuer(issuer: object, bound: str) -> None:
+    """Unlike in Consul, an empty ``bound`` is no wildcard: the tenants of a provider may share its keys."""
+    if issuer == bound:
+        return
+    if not bound:
+        raise NotVerified("it has an issuer, but the auth method has none; set BoundIssuer to the `iss` of the JWT")
+    if issuer == "":
+        raise NotVerified("it has no issuer; remove BoundIssuer, or configure one, such as oidc_issuer in Nomad")
+    raise NotVerified("it has another issuer than BoundIssuer")
 
 
 def _time(claims: Mapping[str, object], name: str) -> float | None:

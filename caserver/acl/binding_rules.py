@@ -6,7 +6,7 @@ A name computed from claims must be valid as it is. Consul turns `WEB` into `web
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
 from caserver.acl.selector import VALUE, Values, parse_selector
@@ -17,25 +17,37 @@ from caserver.state.login import BindingRule, JWTConfig
 SERVICE_NAME = re.compile(r"[a-z0-9]([a-z0-9\-_]{0,254}[a-z0-9])?")
 _INVALID_NAME = "Invalid Binding Rule: invalid BindName"
 _INVALID_SELECTOR = "invalid Binding Rule: Selector is invalid"
+_NAMES_MAX = 5  # unknown names in a message; each line lists the known ones
 _VARIABLE = re.compile(r"\$\{([^{}]*)\}")
 _selector = lru_cache(256)(parse_selector)
 
 
 def check_rule(rule: BindingRule, config: JWTConfig) -> None:
-    """Raise InvalidRequest, with Consul's texts, unless the rule is valid for an auth method with ``config``."""
+    """Raise InvalidRequest unless the rule is valid for an auth method with ``config``: a line of Consul for each fault."""
+    if faults := list(_faults(rule, config)):
+        raise InvalidRequest("\n".join(faults))
+
+
+def _faults(rule: BindingRule, config: JWTConfig) -> Iterator[str]:
     texts = {f"{VALUE}{name}" for name in config.claim_mappings.values()}
-    for variable in _VARIABLE.findall(rule.bind_name):
-        if variable not in texts:
-            raise InvalidRequest(f"{_INVALID_NAME}: unknown variable accessed: {variable}; {_known(texts)}")
+    unknown = [each for each in dict.fromkeys(_VARIABLE.findall(rule.bind_name)) if each not in texts]
+    for variable in unknown[:_NAMES_MAX]:
+        yield f"{_INVALID_NAME}: unknown variable accessed: {variable}; {_known(texts)}"
     if not SERVICE_NAME.fullmatch(_VARIABLE.sub("x", rule.bind_name)):
-        raise InvalidRequest(f"{_INVALID_NAME}: use lower-case letters, digits, '-', '_' and ${{value.NAME}}")
+        yield f"{_INVALID_NAME}: use lower-case letters, digits, '-', '_' and ${{value.NAME}}"
     names = texts | {f"list.{name}" for name in config.list_claim_mappings.values()}
     try:
         missing = sorted(_selector(rule.selector).names - names)
     except ValueError as exc:
-        raise InvalidRequest(f"{_INVALID_SELECTOR}: {exc}") from exc
-    if missing:
-        raise InvalidRequest(f'{_INVALID_SELECTOR}: no claim is mapped to "{missing[0]}"; {_known(names)}')
+        yield f"{_INVALID_SELECTOR}: {exc}"
+        return
+    for name in missing[:_NAMES_MAX]:
+        yield f'{_INVALID_SELECTOR}: no claim is mapped to "{name}"; {_known(names)}'
+
+
+def tests_presence(rule: BindingRule) -> bool:
+    """Return whether the selector of a valid rule asks if a claim is there."""
+    return _selector(rule.selector).tests_presence
 
 
 def _known(names: Iterable[str]) -> str:

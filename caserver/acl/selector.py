@@ -1,7 +1,8 @@
 """Selectors of binding rules: conditions on the claims of a JWT, in Consul's language.
 
 ``value.NAME`` is a text and ``list.NAME`` a list; both come from the mappings of the auth method. A comparison with a missing
-claim is neither true nor false, so a selector never matches because something is missing.
+claim is neither true nor false, so a selector never matches because something is missing. Only
+``NAME in value`` and ``NAME in list`` ask whether a claim is there.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ _WORD = re.compile(
     re.ASCII,
 )
 VALUE, LIST = "value.", "list."
+_ALL = ("value", "list")  # the names of all texts, and of all lists
 
 
 class Values(Struct, frozen=True):
@@ -39,6 +41,7 @@ class Selector(Struct, frozen=True):
 
     names: frozenset[str]  # of the claims that it reads, such as ``value.service``
     condition: _Condition
+    tests_presence: bool = False  # it has ``NAME in value`` or ``NAME in list``
 
     def matches(self, values: Values) -> bool:
         """Return whether the condition is true."""
@@ -52,7 +55,7 @@ def parse_selector(text: str) -> Selector:
     if len(text) > SELECTOR_MAX:
         raise ValueError(f"it has more than {SELECTOR_MAX} characters")
     parser = _Parser(text)
-    return Selector(condition=parser.whole(), names=frozenset(parser.names))
+    return Selector(condition=parser.whole(), names=frozenset(parser.names), tests_presence=parser.tests_presence)
 
 
 class _Word(NamedTuple):
@@ -66,6 +69,7 @@ _END = _Word("", "")
 class _Parser:
     def __init__(self, text: str) -> None:
         self.names: set[str] = set()
+        self.tests_presence = False
         self._words = _split(text)
         if sum(word in {("(", "sign"), ("not", "name")} for word in self._words) > NESTING_MAX:
             raise ValueError(f"it has more than {NESTING_MAX} brackets and negations")
@@ -106,10 +110,23 @@ class _Parser:
         """Read ``NAME OPERATOR VALUE``, ``NAME is empty`` or ``VALUE in NAME``."""
         first = self._operand()
         if self._accept("in"):
-            return _has(self._name(self._operand()), first)
+            return self._membership(self._operand(), first)
         if self._accept("not", "in"):
-            return _opposite(_has(self._name(self._operand()), first))
-        name = self._name(first)
+            return _opposite(self._membership(self._operand(), first))
+        if self._accept("contains"):
+            return self._membership(first, self._operand())
+        if self._accept("not", "contains"):
+            return _opposite(self._membership(first, self._operand()))
+        return self._test(self._name(first))
+
+    def _membership(self, whole: str, part: str) -> _Condition:
+        if whole not in _ALL:
+            return _has(self._name(whole), part)
+        self.tests_presence = True
+        is_text = self._name(f"{whole}.{part}").startswith(VALUE)
+        return lambda values: part in (values.texts if is_text else values.lists)
+
+    def _test(self, name: str) -> _Condition:
         if self._accept("=="):
             return _text(name, self._operand().__eq__)
         if self._accept("!="):
@@ -119,8 +136,6 @@ class _Parser:
         if self._accept("is", "not", "empty"):
             return _opposite(_is_empty(name))
         wrap = _opposite if self._accept("not") else _same
-        if self._accept("contains"):
-            return wrap(_has(name, self._operand()))
         if self._accept("matches"):
             return wrap(_text(name, _pattern(self._operand())))
         raise ValueError(f'"{name}" needs ==, !=, contains, matches or "is empty" after it')

@@ -97,7 +97,12 @@ def _method_document(acl: ACL, method: Document) -> Document:
 def _create_method(acl: ACL) -> None:
     _required(acl.parsed, "name")
     document = _method_document(acl, {"Type": "jwt"})
-    method = acl.call("Failed to create new auth method", "PUT", "auth-method", document=document)
+    _show_written(acl, acl.call("Failed to create new auth method", "PUT", "auth-method", document=document))
+
+
+def _show_written(acl: ACL, method: Document) -> None:
+    if "config" in acl.parsed.given and not (method.get("Config") or {}).get("BoundIssuer"):
+        complain("Warning: without BoundIssuer, only JWTs that name no issuer can log in")
     acl.show(method, _method_text)
 
 
@@ -111,9 +116,7 @@ def _update_method(acl: ACL) -> None:
     if acl.parsed.switch("no-merge"):
         known = {"Name": known["Name"], "Type": known["Type"]}
     document = _method_document(acl, known)
-    acl.show(
-        acl.call(f'Error updating auth method "{name}"', "PUT", "auth-method", name, document=document), _method_text
-    )
+    _show_written(acl, acl.call(f'Error updating auth method "{name}"', "PUT", "auth-method", name, document=document))
 
 
 def _delete_method(acl: ACL) -> None:

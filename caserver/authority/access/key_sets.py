@@ -7,15 +7,14 @@ JWT with an unknown key ID causes another fetch, but at most one every ``PAUSE``
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from http import HTTPStatus
+from typing import Protocol
 
 import structlog
 from immutables import Map
 from msgspec import Struct
 
+from caserver.authority.access.key_download import fetch
 from caserver.environment import Clock, first, shielded, wait_at_most
-from caserver.pki import tls
 from caserver.pki.jws import VerifyingKey, keys_of_set
 from caserver.raft.ports import Leadership
 from caserver.state.log import Log
@@ -26,13 +25,19 @@ from caserver.text import untrusted_json
 REFRESH = 300.0  # seconds between two regular fetches
 PAUSE = 10.0  # seconds after a fetch in which no JWT can cause another one
 LOGIN_WAIT = 3.0  # seconds for which a login waits for new keys
-TIMEOUT = 5.0  # seconds of a fetch, from the first connection to the last byte
-SET_MAX = 256 * 1024  # bytes
+LOGINS_LEVEL = 3  # a leader below it would refuse logins that need a redirect, a proxy, `in value`, or no issuer
 
 _log = structlog.get_logger("caserver.authority.key_sets")
 
 Source = tuple[str, str]  # URL, and the CA certificates of its server
-Fetch = Callable[[str, str], Awaitable[bytes]]
+
+
+class Fetch(Protocol):
+    """Gets the document behind a URL, like ``key_download.fetch``."""
+
+    async def __call__(self, url: str, ca_pem: str, /, *, direct: bool) -> bytes:
+        """Return the document; OSError or ValueError."""
+        ...
 
 
 class _Known(Struct):
@@ -40,32 +45,6 @@ class _Known(Struct):
     fault: str = ""  # of the latest fetch
     fetched_at: float = float("-inf")
     fetching: asyncio.Task[None] | None = None
-
-
-async def fetch(url: str, ca_pem: str, *, timeout: float = TIMEOUT) -> bytes:  # noqa: ASYNC109 - aiohttp's own
-    """Return the answer to a GET request; OSError or ValueError if there is none. Redirects are not followed."""
-    import aiohttp  # noqa: PLC0415 - loads slowly, and most servers have no such URL
-
-    context, body = tls.backend_context(ca_pems=[ca_pem] if ca_pem else []), b""
-    session = aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(ssl=context),
-        timeout=aiohttp.ClientTimeout(total=timeout),
-        auto_decompress=False,
-    )
-    try:
-        async with (
-            session,
-            session.get(url, headers={"Accept-Encoding": "identity"}, allow_redirects=False) as response,
-        ):
-            if response.status != HTTPStatus.OK:
-                raise ValueError(f"the answer has status {response.status}")
-            async for piece in response.content.iter_any():
-                body += piece
-                if len(body) > SET_MAX:
-                    raise ValueError(f"the answer has more than {SET_MAX >> 10} KiB")
-    except aiohttp.ClientError as exc:
-        raise ValueError(str(exc) or type(exc).__name__) from exc
-    return body
 
 
 def _methods(state: CAState, _leadership: Leadership) -> Map[str, AuthMethod]:
@@ -98,6 +77,11 @@ class KeySets:
         known = self._known.get(_source(config))
         return () if known is None else known.keys
 
+    def fault(self, config: JWTConfig) -> str:
+        """Return why the latest fetch for a configuration has failed; empty if it has not."""
+        known = self._known.get(_source(config))
+        return "" if known is None else known.fault
+
     async def look_for(self, config: JWTConfig, key_id: str) -> None:
         """Wait a moment for new keys if none has this ID."""
         source = _source(config)
@@ -117,7 +101,7 @@ class KeySets:
 
     async def _refresh(self, source: Source, known: _Known) -> None:
         try:
-            body = await self._fetch(*source)
+            body = await self._fetch(*source, direct=self._log.state.level < LOGINS_LEVEL)
             known.keys, fault = keys_of_set(untrusted_json.decode(body.decode())), ""
         except (OSError, ValueError) as exc:
             fault = str(exc) or type(exc).__name__

@@ -15,11 +15,11 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.acl.auth_methods import JWT, ONLY_JWT, check_claims, check_config, public_part, static_keys, values_of
-from caserver.acl.binding_rules import check_rule, has_ambiguous_name, services_of
+from caserver.acl.binding_rules import check_rule, has_ambiguous_name, services_of, tests_presence
 from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, TokenHasher, refused_login
 from caserver.acl.permissions import Caller
 from caserver.authority.access.acl_writes import ACLWrites
-from caserver.authority.access.key_sets import KeySets
+from caserver.authority.access.key_sets import LOGINS_LEVEL, KeySets
 from caserver.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.errors import InvalidRequest, NotFound, PermissionDenied
 from caserver.operations.ca import Removed
@@ -45,6 +45,7 @@ from caserver.state.commands import (
     SetBindingRule,
     SetToken,
 )
+from caserver.state.levels import require_level
 from caserver.state.log import Log
 from caserver.state.login import AuthMethod, BindingRule
 from caserver.state.model import CAState
@@ -92,6 +93,8 @@ class Logins:
         public = public_part(method.config)
         check_config(replace(public, jwks=method.config.jwks))  # a set with a whole private key is the wrong file
         method = replace(method, config=public)
+        if not public.bound_issuer:
+            require_level(state, self._log.leadership, LOGINS_LEVEL, "an auth method without BoundIssuer")
         for rule in state.acl.rules_of(method.name):
             try:
                 check_rule(rule, method.config)
@@ -109,7 +112,7 @@ class Logins:
     def _create_rule(self, state: CAState, caller: Caller, request: CreateBindingRule) -> ACLCommand:
         if not request.rule.auth_method:
             raise InvalidRequest("Invalid Binding Rule: no AuthMethod is set")
-        return self._set_rule(state.acl, caller, request.rule, 0)
+        return self._set_rule(state, caller, request.rule, 0)
 
     def _update_rule(self, state: CAState, caller: Caller, request: UpdateBindingRule) -> ACLCommand:
         rule, known = request.rule, state.acl.binding_rules.get(request.rule.id)
@@ -117,14 +120,16 @@ class Logins:
             raise NotFound(f"cannot find binding rule {rule.id}")
         if rule.auth_method.lower() not in {"", known.auth_method.lower()}:
             raise InvalidRequest("the AuthMethod field of an Binding Rule is immutable")
-        return self._set_rule(state.acl, caller, replace(rule, auth_method=known.auth_method), known.modify_index)
+        return self._set_rule(state, caller, replace(rule, auth_method=known.auth_method), known.modify_index)
 
-    def _set_rule(self, acl: ACLState, caller: Caller, rule: BindingRule, expect: int) -> ACLCommand:
-        method = acl.auth_method(rule.auth_method)
+    def _set_rule(self, state: CAState, caller: Caller, rule: BindingRule, expect: int) -> ACLCommand:
+        method = state.acl.auth_method(rule.auth_method)
         if method is None:
             raise InvalidRequest(f'cannot find auth method with name "{rule.auth_method}"')
         check_description(rule.description)
         check_rule(rule, method.config)
+        if tests_presence(rule):
+            require_level(state, self._log.leadership, LOGINS_LEVEL, "a selector with `in value` or `in list`")
         if has_ambiguous_name(rule):
             _log.warning("JWTs with different claims can get the same service", rule=rule.id, bind_name=rule.bind_name)
         return SetBindingRule(caller.request_id, self._writes.now, rule, expect)
@@ -175,7 +180,12 @@ class Logins:
             raise NotVerified("there is no such auth method")
         config = method.config
         keys = self._key_sets.keys(config) if config.jwks_url else static_keys(config)
-        claims = verified(_jwt(request), keys, allowed=config.jwt_supported_algs or ALGORITHMS)
+        try:
+            claims = verified(_jwt(request), keys, allowed=config.jwt_supported_algs or ALGORITHMS)
+        except NotVerified as exc:
+            if fault := self._key_sets.fault(config):
+                raise NotVerified(f"{exc}; the keys of JWKSURL were not fetched: {fault}") from exc
+            raise
         check_claims(claims, config, now)
         services = services_of(acl.rules_of(method.name), values_of(claims, config))
         if not services:

@@ -1,8 +1,8 @@
 """Fuzz the selectors of binding rules.
 
 As text, an input may cause only a ValueError with a usable message. An accepted selector never raises, reads only the
-claims that it names, and never gets a result from a missing claim. The same input also chooses a valid selector, whose
-result is computed here without a parser.
+claims that it names, and never gets a result from a missing claim unless it asks for its presence. The same input also
+chooses a valid selector, whose result is computed here without a parser.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ def seeds() -> list[bytes]:
     return [
         b"",
         b'value.a == "web" and not (value["b"] != `x` or 1.5 in list.l)',
+        b'"a" in value and x not in list or value contains `b`',
         b"list.l is not empty or list.m is empty and web not in value.a",
         rb'value.a matches "^(w|\u00e9)[a-z]*$" and value.c not matches `\d+` and list.l not contains "a\"b"',
         repeated(b"(", 5) + b"value.a contains e" + repeated(b")", 5),
@@ -55,7 +56,7 @@ def _check_text(text: str) -> None:
     _check_claims(selector, _CLAIMS)
     keys = [name.partition(".")[2] for name in selector.names]
     _check_claims(selector, Values(dict.fromkeys(keys, _LONG), dict.fromkeys(keys, (_LONG,))))
-    if selector.names:
+    if selector.names and not selector.tests_presence:
         require_equal(selector.condition(Values({}, {})), None, "there is a result without any claim")
 
 
@@ -63,7 +64,7 @@ def _check_claims(selector: Selector, claims: Values) -> None:
     result = selector.condition(claims)
     require_equal(selector.matches(claims), result is True, "only a true condition matches")
     require_equal(selector.condition(_only(selector.names, claims)), result, "it reads a claim that it does not name")
-    for name in sorted(selector.names)[:4]:
+    for name in [] if selector.tests_presence else sorted(selector.names)[:4]:
         without = selector.condition(_only(selector.names - {name}, claims))
         require(without in (None, result), f"the result is {without} because {name} is missing")
 
@@ -105,6 +106,8 @@ def _comparison(first: int, second: int) -> tuple[str, int]:
     quoted = (json.dumps(operand), f"`{operand}`", operand if operand in ("web", "1.5") else f"`{operand}`")[second % 3]
     kind, claim = ("value", _CLAIMS.texts.get(key)) if key in "abcx" else ("list", _CLAIMS.lists.get(key))
     name = f'{kind}["{key}"]' if second % 2 else f"{kind}.{key}"
+    if second % 11 == 1:
+        return f"{key} in {kind}", _FALSE if claim is None else _TRUE
     has = operand in (claim or "" if kind == "value" else claim or ())
     forms = [(f"{quoted} in {name}", has), (f"{quoted} not in {name}", not has)]
     forms += [(f"{name} contains {quoted}", has), (f"{name} not contains {quoted}", not has)]

@@ -107,6 +107,11 @@ def test_an_auth_method_is_created_and_shown(session: Session, tmp_path: Path, m
         }
 
 
+def test_an_auth_method_without_an_issuer_gets_a_warning(session: Session) -> None:
+    assert session.run("auth-method", "create", "-name=c1", "-config={}", answers=(METHOD | {"Config": {}},)) == 0
+    assert "only JWTs that name no issuer" in session.err
+
+
 def test_an_update_keeps_what_no_flag_names(session: Session) -> None:
     assert session.run("auth-method", "update", "-name=c1", "-description=new", answers=(METHOD, METHOD)) == 0
     assert session.sent() == METHOD | {"Description": "new"}

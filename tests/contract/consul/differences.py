@@ -249,8 +249,8 @@ LOGIN_DIFFERENCES: tuple[Difference, ...] = (
     Difference(
         ("am-create-min", "am-new-no-audience-no-issuer", "am-new-config-keys-other-case"),
         400,
-        "an auth method needs an issuer and an audience",
-        "Invalid Auth Method: BoundIssuer and BoundAudiences must be set",
+        "an auth method needs an audience",
+        "Invalid Auth Method: BoundAudiences must be set",
     ),
     Difference(
         ("am-create-rsa1024",),

@@ -97,8 +97,11 @@ def test_other_urls_of_keys_are_refused(url):
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"bound_issuer": ""}, "BoundIssuer and BoundAudiences must be set"),
-        ({"bound_audiences": ()}, "BoundIssuer and BoundAudiences must be set"),
+        ({"bound_audiences": ()}, "BoundAudiences must be set"),
+        (
+            {"jwks_url": "http://keys.test", "bound_audiences": (), "jwt_supported_algs": ("HS256", "none")},
+            "JWKSURL: .*\nBoundAudiences .*\nInvalid supported algorithm: HS256, none$",
+        ),
         ({"jwks_ca_cert": "text"}, "JWKSCACert"),
         ({"jwks_url": "", "jwks": {"keys": "text"}}, "Method: JWKS "),
         ({"jwks_url": "", "jwt_validation_pub_keys": ("text",) * KEYS_MAX}, "error parsing public key"),
@@ -108,6 +111,15 @@ def test_other_urls_of_keys_are_refused(url):
 def test_an_unsafe_or_unusable_configuration_is_refused(changes, said):
     with pytest.raises(InvalidRequest, match=said):
         check_config(replace(VALID, **changes))
+
+
+@pytest.mark.parametrize(
+    ("bound", "claims", "said"),
+    [("", {"iss": "other"}, "set BoundIssuer"), ("", {"iss": None}, "set BoundIssuer"), ("issuer", {}, "oidc_issuer")],
+)
+def test_a_jwt_has_an_issuer_exactly_if_the_method_has_one(bound, claims, said):
+    with pytest.raises(NotVerified, match=said):
+        check_claims({"aud": "ca", "exp": 10, **claims}, replace(VALID, bound_issuer=bound), 0)
 
 
 def test_one_audience_of_several_is_enough():

@@ -1,7 +1,11 @@
 """The services that binding rules give a JWT."""
 
-from caserver.acl.binding_rules import has_ambiguous_name, services_of
+import pytest
+
+from caserver.acl.binding_rules import check_rule, has_ambiguous_name, services_of
 from caserver.acl.selector import Values
+from caserver.errors import InvalidRequest
+from caserver.state.login import JWTConfig
 from tests.testkit.builders.acl_states import binding_rule
 
 
@@ -19,3 +23,13 @@ def test_a_name_of_two_claims_is_ambiguous():
     names = "web", "${value.a}", "${value.a}-${value.b}"
 
     assert [has_ambiguous_name(binding_rule(name=each)) for each in names] == [False, False, True]
+
+
+def test_a_refusal_has_a_line_for_each_fault():
+    rule = binding_rule(selector='"b" not in value and c in list.d', name="Web-${value.a}")
+
+    with pytest.raises(InvalidRequest) as refused:
+        check_rule(rule, JWTConfig())
+
+    lines = refused.value.detail.split("\n")
+    assert all(each in line for each, line in zip(("value.a", "lower-case", "list.d", "value.b"), lines, strict=True))

@@ -23,6 +23,9 @@ VALUES = Values({"service": "web", "my-sub": 'a"b'}, {"groups": ("dev", "ops"), 
         ("list.groups is not empty", True),
         ("list.groups not contains dev", False),
         ('value.service not matches "^d"', True),
+        ('"service" in value and value contains "my-sub" and none in list', True),
+        ('"x" in value or groups in value or service in list or serv in value', False),
+        ('"x" not in value and not x in list and list not contains x', True),
     ],
 )
 def test_a_selector_matches(selector: str, matches: bool):
@@ -65,6 +68,8 @@ def test_a_selector_names_its_claims():
         ('value.service == web "." x', "unexpected"),
         ('"value".service == web', "is not a claim"),
         ("value.service", "needs =="),
+        ("value == web", "is not a claim"),
+        ("a in values", "is not a claim"),
         ("value.my-sub == a", "unexpected character"),
         ("value[x] == a", "not a name"),
         ("value. == a", "not a name"),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from structlog.testing import capture_logs
 
 from caserver.acl.permissions import Caller
 from caserver.errors import PermissionDenied
+from caserver.internode.releases import Release
 from caserver.operations.login import LogIn
 from caserver.state.acl import MANAGEMENT_ID
 from caserver.state.codec import decode_state, encode_state
@@ -291,6 +293,57 @@ async def test_keys_behind_a_url_stay_in_use_while_their_server_is_down() -> Non
 
     assert [each.status for each in (before, changed, after, forged)] == [200, 200, 200, 403]
     assert [each.target for each in server.asked] == ["/keys"]
+
+
+NOMAD_RULE = {"AuthMethod": "m1", "BindType": "service", "Selector": '"nomad_service" in value'}
+NOMAD_CLAIMS = ("consul_namespace", "nomad_namespace", "nomad_job_id", "nomad_task", "nomad_service")
+
+
+def nomad_method(url: str, **members: str) -> dict[str, Any]:
+    """Return the auth method of `nomad setup consul`."""
+    config = {"JWKSURL": url, "JWTSupportedAlgs": ["RS256"], "BoundAudiences": ["consul.io"], **members}
+    return {"Name": "m1", "Type": "jwt", "Config": config | {"ClaimMappings": {each: each for each in NOMAD_CLAIMS}}}
+
+
+async def log_in_from_nomad(world: World, **claims: str) -> Response:
+    usual = {"iss": None, "service": None, "aud": "consul.io", "nomad_namespace": "default", "nomad_job_id": "shop"}
+    return await log_in(world, jwts.sign(fresh(world, **usual | claims), "rsa-2048", "RS256", kid="a"))
+
+
+@contextmanager
+def moved_keys() -> Iterator[str]:
+    """Serve a key set behind one redirect, and yield its first URL."""
+    with scripted_server() as server:
+        server.headers["Location"] = "/moved"
+        server.answers_in_turn("", status=307)
+        server.answers(json.dumps({"keys": [jwts.jwk("rsa-2048", "a")]}))
+        yield f"http://{server.address}/.well-known/jwks.json"
+
+
+async def test_a_service_of_nomad_logs_in_with_the_default_method_and_rule() -> None:
+    async with guarded() as world:
+        with moved_keys() as url:
+            assert (await put(world, METHOD, nomad_method(url))).status == 200
+            assert (await put(world, RULE, NOMAD_RULE | {"BindName": "${value.nomad_job_id}"})).status == 200
+            service = await log_in_from_nomad(world, nomad_service="web")
+            task = await log_in_from_nomad(world, nomad_task="web")
+            foreign = await log_in_from_nomad(world, nomad_service="web", iss="https://other.test")
+
+    assert json.loads(service.text)["ServiceIdentities"] == [{"ServiceName": "shop"}]
+    assert (task.status, foreign.status) == (403, 403)
+
+
+async def test_logins_that_a_former_leader_would_refuse_need_level_3() -> None:
+    async with guarded(dev=False, node="n2", releases={"n1": Release("0.2.0", 2)}) as world:
+        with moved_keys() as url, capture_logs() as logs:
+            method = await put(world, METHOD, nomad_method(url))
+            assert (await put(world, METHOD, nomad_method(url, BoundIssuer="nomad"))).status == 200
+            rule = await put(world, RULE, NOMAD_RULE | {"BindName": "web"})
+            login = await log_in_from_nomad(world, nomad_service="web", iss="nomad")
+
+    assert [(each.status, "needs cluster level 3" in each.text) for each in (method, rule)] == [(409, True)] * 2
+    assert login.status == 403
+    assert any("redirects need cluster level 3" in each.get("reason", "") for each in logs)
 
 
 async def test_tokens_of_logins_are_managed_like_others(world: World) -> None:

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-import threading
-from collections.abc import AsyncIterator, Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from collections.abc import AsyncIterator
 
-import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
-from caserver.authority.access.key_sets import PAUSE, REFRESH, SET_MAX, KeySets, fetch
+from caserver.authority.access.key_sets import PAUSE, REFRESH, KeySets
 from caserver.state.commands import SetAuthMethod
 from caserver.state.login import JWTConfig
 from tests.testkit.builders import jwts
@@ -34,7 +31,7 @@ class KeyServer:
     def serve(self, *names: str) -> None:
         self.answer = json.dumps({"keys": [jwts.jwk("ec-256", name) for name in names]}).encode()
 
-    async def fetch(self, _url: str, _ca: str) -> bytes:
+    async def fetch(self, _url: str, _ca: str, **_: bool) -> bytes:
         self.requests += 1
         if not self.answer:
             raise ConnectionRefusedError("connection refused")
@@ -96,39 +93,3 @@ async def test_the_last_keys_stay_in_use_while_the_server_fails(rig: Rig) -> Non
         rig.server.serve("a")
         await rig.clock.advance(REFRESH)
     assert [each["log_level"] for each in logs] == ["warning", "info"]
-
-
-class Handler(BaseHTTPRequestHandler):
-    """Answers each path in its own way."""
-
-    def do_GET(self) -> None:
-        status = {"/moved": 302, "/gone": 404}.get(self.path, 200)
-        self.send_response(status)
-        self.send_header("Location", "/keys?a=b")
-        self.end_headers()
-        if self.path == "/slow":
-            self.rfile.read()  # until the client gives up
-            return
-        self.wfile.write(b"x" * (SET_MAX + 1) if self.path == "/large" else self.path.encode())
-
-    def log_message(self, *_: object) -> None:
-        pass
-
-
-@pytest.fixture
-def address() -> Iterator[str]:
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
-        thread.start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
-        thread.join()
-
-
-async def test_a_fetch_has_limits_and_follows_no_redirect(address: str) -> None:
-    assert await fetch(f"{address}/keys?a=b", "") == b"/keys?a=b"
-    for path, problem in (("/moved", "status 302"), ("/gone", "status 404"), ("/large", "more than 256 KiB")):
-        with pytest.raises(ValueError, match=problem):
-            await fetch(address + path, "")
-    with pytest.raises(TimeoutError):
-        await fetch(f"{address}/slow", "", timeout=0.1)
