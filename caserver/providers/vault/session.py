@@ -22,7 +22,7 @@ from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, Provi
 from caserver.providers.vault.answers import Answer, is_redirect
 from caserver.providers.vault.connection import Connection
 from caserver.providers.vault.endpoint import Endpoint, Login, resolve
-from caserver.providers.vault.lockout import Lockout
+from caserver.providers.vault.lockout import Attempt, Lockout
 from caserver.providers.vault.settings import VaultConfiguration, VaultLocal, token_problem
 from caserver.providers.vault.tls_files import read_text
 from caserver.text.fields import Secret
@@ -251,12 +251,14 @@ class VaultSession:
         if login.type == "userpass":
             path += f"/{params.pop('username')}"
         user = Secret(repr((self.endpoint.namespace, path, params.get("role_id"))))
-        secret = Secret(repr(sorted(params.items())))
+        attempt = Attempt(login.type, user, Secret(repr(sorted(params.items()))), has_worked)
         refused = f"Vault at {self.endpoint.address} refused the {login.type} login at auth/{login.mount_path}"
-        if not has_worked:  # wrong secrets of other configurations must not stop the one in use
-            self._lockout.require_turn(user, secret, login.type, refused)
+        if wait := self._lockout.wait_for(attempt):
+            turn, advice = wait
+            self._pause_ends = min(self._pause_ends, turn)
+            raise ProviderRefused(f"{refused}; {advice}")
         answer = await self._send("post", path, params, ends=ends)
-        remedy = self._lockout.note(user, secret, login.type, answer)
+        remedy = self._lockout.note(attempt, answer)
         await self._require_working(answer, ends)
         token = answer.auth.get("client_token")
         if not answer.ok or not isinstance(token, str) or token_problem(token) is not None:

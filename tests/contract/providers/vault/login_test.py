@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -117,6 +118,75 @@ async def sign(provider: Provider) -> SignedLeaf | CaserverError:
     return result
 
 
+async def refusal(provider: Provider) -> str:
+    with pytest.raises(InvalidConfig) as caught:
+        await provider.inspect()
+    return caught.value.detail
+
+
+async def wait_as_told(leader: Leader, new: Provider, refused: Provider) -> None:
+    """Let the time pass that ``new`` is told to wait. Meanwhile both go on trying, ``refused`` always first."""
+    turn = datetime.fromisoformat(re.findall(r"was not tried yet: try again at (\S+Z)", await refusal(new))[0])
+    while (left := turn - leader.clock.now()) > timedelta():
+        if left > timedelta(seconds=2):
+            assert "was not tried yet" in await refusal(new)
+        leader.clock.step(min(left, max(left / 2, timedelta(seconds=3))))
+        assert "set a valid secret_id" in await refusal(refused)
+
+
+@pytest.mark.parametrize("pauses", [(6,), (6, 20), (6, 61, 1)])
+async def test_a_new_secret_does_not_wait_for_the_repetitions_of_a_refused_one(
+    leader: Leader, pauses: tuple[int, ...]
+) -> None:
+    role = Role.create(leader.lab.server)
+    refused = leader.provider(role.login(WRONG))
+    for seconds in pauses:
+        await refusal(refused)
+        leader.clock.step(timedelta(seconds=seconds))
+    await refusal(refused)
+    await leader.provider(role.login()).inspect()
+
+
+@pytest.mark.parametrize("wrong", [1, 2, 3, 4])
+async def test_a_new_secret_gets_the_next_login_at_the_announced_time(leader: Leader, wrong: int) -> None:
+    role, logins = Role.create(leader.lab.server), Logins()
+    with proxy(role.server, logins) as address:
+        for number in range(wrong):
+            leader.clock.step(timedelta(minutes=1))
+            await refusal(refused := leader.provider(role.login(f"{WRONG}{number}"), address=address))
+        new = leader.provider(role.login(), address=address)
+        await wait_as_told(leader, new, refused)
+        assert logins.count == wrong
+        await new.inspect()
+
+
+async def test_a_changed_file_gets_the_next_login(leader: Leader, tmp_path: Path) -> None:
+    role, file = Role.create(leader.lab.server), tmp_path / "secret"
+    file.write_text(WRONG)
+    provider = leader.provider(
+        VaultAuthMethod("approle", role.mount, (("role_id", "ca"), ("secret_id_file_path", file.name)))
+    )
+    for _ in range(2):
+        await refusal(provider)
+        leader.clock.step(timedelta(seconds=5))
+    file.write_text(role.new_secret())
+    await provider.inspect()
+
+
+async def test_wrong_secrets_and_a_spent_one_in_use_do_not_lock_the_role(leader: Leader) -> None:
+    await leader.initialize()
+    role = Role.create(leader.lab.server, secret_id_num_uses=1)
+    provider = leader.provider(role.login())
+    assert isinstance(await sign(provider), SignedLeaf)
+    for number in range(ATTEMPTS):
+        leader.clock.step(timedelta(minutes=1))
+        await refusal(leader.provider(role.login(f"{WRONG}{number}")))
+    role.revoke_tokens()
+    assert isinstance(await sign(provider), ProviderRefused)
+    login = {"role_id": "ca", "secret_id": role.new_secret()}
+    assert role.server.call("POST", f"auth/{role.mount}/login", login, token="")[0] == 200
+
+
 async def test_a_spent_secret_id_does_not_lock_the_role(leader: Leader, tmp_path: Path) -> None:
     await leader.initialize()
     role, file = Role.create(leader.lab.server, secret_id_num_uses=1), tmp_path / "secret"
@@ -204,7 +274,7 @@ async def test_plans_for_a_secret_that_is_being_typed_do_not_lock_the_role(leade
         plans = (leader.provider(role.login(secret[:typed] + "x" * more)).inspect() for more in range(ATTEMPTS))
         assert {type(each) for each in await asyncio.gather(*plans, return_exceptions=True)} == {InvalidConfig}
         leader.clock.step(timedelta(seconds=5))
-    with pytest.raises(InvalidConfig, match=r"this secret_id was not tried.* 60 s"):
+    with pytest.raises(InvalidConfig, match="this secret_id was not tried yet"):
         await leader.provider(role.login(secret)).inspect()
     leader.clock.step(timedelta(minutes=1))
     await leader.provider(role.login(secret)).inspect()
