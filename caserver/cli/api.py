@@ -13,7 +13,7 @@ from caserver.cli.output import complain
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.text.fields import Secret
-from caserver.text.text_files import Unreadable, read_text
+from caserver.text.text_files import Unreadable, checked_path, read_text
 
 API_FLAGS: tuple[Flag, ...] = (
     Flag("ca-file", "File with the CA certificates to verify the agent with. Also CONSUL_CACERT."),
@@ -136,9 +136,9 @@ def _other_servers(address: str, environ: Mapping[str, str]) -> Sequence[str]:
 
 def _read_token(file: str) -> Secret | None:
     try:
-        token = read_text(Path(file), may_be_empty=True).strip()
+        token = read_text(checked_path(file, any_form=True), may_be_empty=True).strip()
     except Unreadable as exc:
-        raise UsageError(f"Error loading token file {file}: {exc.strerror}; {exc.remedy}") from exc
+        raise UsageError(f"Error loading token file {exc.filename}: {exc.strerror}; {exc.remedy}") from exc
     if not token:  # no error, as in Consul
         complain(f"The token file {file} is empty, so no token is sent")
     return Secret(token) if token else None

@@ -10,11 +10,17 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from caserver.text.quoting import printable
+from caserver.text.text_files import NotAPath, checked_path, content_kind
 
 _WIDTH = 74
 _ONLY_FLAGS = "[options]"
 # Last words of the commands that only warn of an argument without a meaning: scripts pass one, as in `-stale true`.
 _HARMLESS = {"get-config", "info", "keygen", "list", "list-peers", "members", "read", "reload", "roots", "status"}
+# Flags that name a file to be read, in every command.
+_READ_FILES = {
+    *("bearer-token-file", "join-file", "secret-file", "token-file", "client-key", "key"),
+    *("ca-file", "ca-path", "cert", "client-cert", "config-dir", "config-file", "csr", "csr-file", "restore"),
+}
 
 
 class Takes(Enum):
@@ -93,7 +99,7 @@ class Command:
         """Parse the words after the command; UsageError with Go's message, or for arguments that the usage does not name."""
         parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
         if parsed.arguments and self.usage == _ONLY_FLAGS:  # perhaps a flag without its dash: `rotate dry-run`
-            fault = f'unexpected argument "{parsed.arguments[0]}"; flags begin with a dash'
+            fault = f"unexpected argument {_quoted(parsed.arguments[0])}; flags begin with a dash"
             if self.words.split()[-1] not in _HARMLESS and set(parsed.arguments) != {"true"}:  # as in `-local true`
                 raise UsageError(fault)
             sys.stderr.write(f"Warning: ignored the {printable(fault)}\n")
@@ -134,7 +140,7 @@ def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
         if flag is None and name in ("h", "help"):
             return Parsed(help_wanted=True)
         if flag is None:
-            raise UsageError(_unknown(name, known))
+            raise UsageError(_unknown(word, name, known))
         if flag.takes is Takes.NOTHING:
             given[name] = _boolean(name, value) if equals else True
             continue
@@ -147,6 +153,7 @@ def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
 
 
 def _add(given: dict[str, str | list[str] | bool], flag: Flag, value: str) -> None:
+    _check_path(flag, value)
     if flag.takes is Takes.ONE and flag.name in given:
         raise UsageError(f"-{flag.name} may be given only once")
     if flag.choices and value not in flag.choices:
@@ -159,7 +166,24 @@ def _add(given: dict[str, str | list[str] | bool], flag: Flag, value: str) -> No
         values.append(value)
 
 
-def _unknown(name: str, known: Mapping[str, Flag]) -> str:
+def _quoted(word: str) -> str:
+    """Describe an argument without repeating a secret."""
+    kind = content_kind(word)
+    return f"that looks like {kind}" if kind else f'"{word}"'
+
+
+def _check_path(flag: Flag, value: str) -> None:
+    """Refuse a secret in place of a path here, before any message or log can repeat it."""
+    try:
+        if flag.name in _READ_FILES:
+            checked_path(value)
+    except NotAPath as exc:
+        raise UsageError(f"-{flag.name}: {exc.strerror}; {exc.remedy}") from None
+
+
+def _unknown(word: str, name: str, known: Mapping[str, Flag]) -> str:
+    if content_kind(word.partition("=")[0]):  # PEM begins with a dash
+        return f"unexpected argument {_quoted(word)}; give the path of a file, not its content"
     near = difflib.get_close_matches(name, known, n=1)
     return f"flag provided but not defined: -{name}" + (f" (did you mean -{near[0]}?)" if near else "")
 

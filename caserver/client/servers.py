@@ -94,7 +94,7 @@ class TokenFile:
         try:
             return Secret(read_text(self._path, may_be_empty=True).strip())
         except Unreadable as exc:
-            raise ClientError(f"cannot read the ACL token in {self._path} ({exc.strerror})", exc.remedy) from exc
+            raise ClientError(f"cannot read the ACL token in {exc.filename} ({exc.strerror})", exc.remedy) from exc
 
     def refused(self, token: Secret | None) -> None:
         """Do nothing: the next call reads the file again."""

@@ -15,7 +15,7 @@ from caserver.config.sources import excess_mode
 from caserver.internode.keyring import decode_secret
 from caserver.text.fields import Fault, Fields, Secret
 from caserver.text.quoting import last_argument
-from caserver.text.text_files import Unreadable, read_text
+from caserver.text.text_files import Unreadable, path_setting, read_text
 
 SERVER_PORT = 8300
 FORWARD_PORT = 8303
@@ -205,7 +205,8 @@ def read_secrets(reader: ConfigReader, top: Fields, peers: Mapping[str, Peer]) -
     if file:
         if texts:
             top.fault("cluster_secret_file", "is given beside cluster_secret", "keep one of them")
-        return _checked(top, "cluster_secret_file", _lines(reader, top, Path(file)))
+        path = path_setting(top, "cluster_secret_file")
+        return _checked(top, "cluster_secret_file", _lines(reader, top, path) if path else ())
     if not texts and peers and not reader.incomplete:
         remedy = (
             "name the file with the secret of this cluster in cluster_secret_file or CASERVER_CLUSTER_SECRET_FILE, such "

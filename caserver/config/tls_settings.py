@@ -13,6 +13,7 @@ from caserver.config.paths import may_reach
 from caserver.config.reader import ConfigReader
 from caserver.errors import InvalidConfig
 from caserver.text.fields import Fields
+from caserver.text.text_files import path_setting
 
 # Consul's name of a version -> whether it is supported.
 _VERSIONS = {"tls10": False, "tls11": False, "tls12": True, "tls13": True}
@@ -146,6 +147,6 @@ def _path(fields: Fields, key: str, exists: Callable[[Path], bool], kind: str) -
     text = fields.text(key)
     if not text:
         return None
-    if may_reach(fields, key, Path(text)) and not exists(Path(text)):
+    if path_setting(fields, key) and may_reach(fields, key, Path(text)) and not exists(Path(text)):
         fields.fault(key, f"{text} is not a {kind}", "check the path and its permissions")
     return Path(text)

@@ -1,20 +1,25 @@
-"""Read text files as editors, shells and other programs save them."""
+"""Read text files as editors, shells and other programs save them.
+
+People also give a secret in place of the path of its file. ``checked_path`` refuses that, and never repeats the value.
+"""
 
 from __future__ import annotations
 
 import base64
 import codecs
+import os
 import re
 import shlex
 import sys
 from contextlib import nullcontext
 from pathlib import Path
+from typing import BinaryIO, NoReturn
 
 from caserver.text import pem
-from caserver.text.fields import Secret
+from caserver.text.fields import REDACTED, Fields, Secret
 
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
-
+_CONTENT_MAX = 4096  # characters that are searched in place of a path
 _MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
     ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
     ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
@@ -22,6 +27,16 @@ _MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
 _DER = (b"\x30\x81", b"\x30\x82", b"\x30\x77\x02")  # a long SEQUENCE, or an EC key on P-256
 _STRING = re.compile(r'"(?>(?:[^"\\]|\\.)*)(")?')  # also one that does not end
 _COMMENT = re.compile(r"(?<!\S)(?:#|//|/\*)")
+# Forms that no path has. The first four are also found behind a directory, which a caller may have put in front.
+_CONTENTS = (
+    (r"caserver-join-[0-9]+/.*:[0-9]", "a join string"),
+    (r"-----BEGIN|PRIVATE KEY-----|LS0tLS1CRUdJTi", "PEM"),
+    (r"eyJ[\w-]{8,}\.[\w-]+\.", "a JWT"),
+    (r"\bhv[sbr]\.[\w-]{20}|\b[sbr]\.[A-Za-z0-9]{24}", "a token of Vault"),
+    (r"^[\"']?[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}[\"']?$", "a token or secret ID"),
+    (r"[A-Za-z0-9+/]{38}=(?![\w/.-])|^M[A-Za-z0-9+/\s]{60,}=*$|^(?=.*[0-9])[A-Za-z0-9]{20,}$", "a secret"),
+    (r'^\{\s*"', "JSON"),
+)
 
 
 class Unreadable(OSError):
@@ -35,18 +50,77 @@ class Unreadable(OSError):
         return f"{self.problem}; {self.remedy}"
 
 
-def read_text(
-    file: Path | None, *, may_be_empty: bool = False, limit: int = MAX_BYTES, may_be_der: bool = False
-) -> str:
-    """Return the text of a file or, for None, of standard input; Unreadable. ``limit`` is in bytes, a multiple of 1 MiB."""
+class NotAPath(Unreadable):
+    """The content of a file was given in place of its path. The error holds no part of it."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(REDACTED, cause, "write the content into a file, and give the path of that file")
+
+
+def content_kind(given: str) -> str:
+    """Return what ``given`` looks like, such as "a JWT", if that is the content of a file and not a path."""
+    text = given.strip()[:_CONTENT_MAX]
+    return next((kind for pattern, kind in _CONTENTS if re.search(pattern, text)), "")
+
+
+def checked_path(given: str | Path, *, any_form: bool = False, within: Path | None = None) -> Path:
+    """Return a path that messages may repeat; NotAPath if there is no such file, and it may be the secret itself.
+
+    ``any_form`` is for passwords, PINs and other secrets without a form of their own. A missing file then needs a
+    directory: an existing one, or one that is absolute and below the root. A relative path begins at ``within``.
+    """
+    path, kind = Path(within or "", given), content_kind(str(given))
+    is_placed = path.parent.name and (path.is_absolute() or os.path.isdir(path.parent))  # noqa: PTH112 - never raises
+    if (kind or "\n" in str(given).strip() or (any_form and not is_placed)) and not os.path.lexists(path):
+        raise NotAPath(
+            f"this looks like {kind}: it is the content, not a file"
+            if kind
+            else "there is no such file, and the value may be the secret itself"
+        ) from None  # a traceback would show the path in the error of ``open``
+    return path
+
+
+def path_setting(fields: Fields, key: str, *, any_form: bool = False) -> Path | None:
+    """Return the ``checked_path`` in a setting; None if there is none, or after a fault."""
+    text = fields.text(key)
+    try:
+        return checked_path(text, any_form=any_form) if text else None
+    except NotAPath as exc:
+        fields.fault(key, str(exc.strerror), exc.remedy)
+        return None
+
+
+def open_binary(file: Path) -> BinaryIO:
+    """Open a file; Unreadable."""
+    try:
+        return file.open("rb")
+    except OSError as exc:
+        _refuse(file, exc)
+
+
+def _refuse(path: Path | str, exc: OSError) -> NoReturn:
+    checked_path(path)
+    raise Unreadable(path, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
+
+
+def read_bytes(file: Path | None, limit: int = MAX_BYTES) -> bytes:
+    """Return the content of a file or, for None, of standard input; Unreadable. ``limit`` is a multiple of 1 MiB."""
     path = file or "standard input"
     try:
         with nullcontext(sys.stdin.buffer) if file is None else file.open("rb") as source:
             raw = source.read(limit + 1)
     except OSError as exc:
-        raise Unreadable(path, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
+        _refuse(path, exc)
     if len(raw) > limit:
         raise Unreadable(path, f"larger than {limit >> 20} MiB", "check that this is the right file")
+    return raw
+
+
+def read_text(
+    file: Path | None, *, may_be_empty: bool = False, limit: int = MAX_BYTES, may_be_der: bool = False
+) -> str:
+    """Return the text of a file or, for None, of standard input; Unreadable. ``limit`` is in bytes, a multiple of 1 MiB."""
+    path, raw = file or "standard input", read_bytes(file, limit)
     text = (may_be_der and der_as_pem(raw)) or decode(raw)
     if problem := _encoding_problem(text):
         if raw.startswith(_DER):
@@ -104,7 +178,7 @@ def read_directory(directory: Path) -> str:
     try:
         files = sorted(each for each in directory.iterdir() if each.is_file())
     except OSError as exc:
-        raise Unreadable(directory, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
+        _refuse(directory, exc)
     texts = ((each, read_text(each, may_be_empty=True)) for each in files)
     return "".join(_certificates(path, text) for path, text in texts if pem.has_certificate(text))
 

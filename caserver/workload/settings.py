@@ -21,6 +21,7 @@ from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.net.unix_socket import PATH_MAX, UnixSocket
 from caserver.pki.spiffe import check_service_name
 from caserver.text.fields import Fault, Fields
+from caserver.text.text_files import path_setting
 from caserver.workload.access import Access, HostKey, JoinedHost, PlatformLogin
 
 _KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables
@@ -29,6 +30,8 @@ _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+")  # SPIFFE-ID 2.1
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 # Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
 _OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")
+_PASSWORD_FILE = "pkcs12_password_file"  # noqa: S105 - a key
+_SECRET_FILES = ("token_file", "join_file", "bearer_token_file", "key_file", _PASSWORD_FILE)
 _KEY_MODE = 0o600
 _SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
@@ -100,7 +103,8 @@ def read_settings(
     merged = sources.gather(paths, flags=flags or {}, environ={}, keys=_KEYS)
     merged.merge((), {"workload": workloads} if workloads else {}, lambda _: "flag")
     top = Fields(merged.values, exact=True)
-    credentials = _credentials(top) or (Path(token_file) if token_file else None)
+    variables = Fields({"CONSUL_HTTP_TOKEN_FILE": token_file})
+    credentials = _credentials(top) or path_setting(variables, "CONSUL_HTTP_TOKEN_FILE")
     own_state = None
     if isinstance(credentials, JoinedHost):
         own_state, client = credentials.state_dir / "state", replace(client, https=True, verify=True)
@@ -126,7 +130,7 @@ def read_settings(
         remedy = 'use -service and -out, or describe each service in a file: workload "web" { directory = "..." }'
         top.fault("workload", "missing", remedy)
     _check_together(top, settings)
-    if faults := [*merged.faults, *map(merged.located, top.faults)]:
+    if faults := [*merged.faults, *variables.faults, *map(merged.located, top.faults)]:
         raise InvalidConfig("\n".join(map(str, faults)))
     return settings
 
@@ -278,8 +282,12 @@ def _path(fields: Fields, key: str) -> Path | None:
     text = fields.text(key)
     if not text:
         return None
+    may_be_secret = key in _SECRET_FILES
+    if key in (*_SECRET_FILES, "ca_file") and not path_setting(fields, key, any_form=key == _PASSWORD_FILE):
+        return Path("/")  # there is a fault; the setting still counts as given
     if not Path(text).is_absolute():
-        fields.fault(key, f'"{text}" is not absolute', "write the whole path")
+        shown = "the value" if may_be_secret else f'"{text}"'
+        fields.fault(key, f"{shown} is not absolute", "write the whole path" + " of the file" * may_be_secret)
     return Path(text)
 
 

@@ -17,6 +17,7 @@ from caserver.cli.output import as_json, complain, escaped, format_flag, say, ta
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.text import untrusted_json
 from caserver.text.fields import fold, nearest
+from caserver.text.text_files import content_kind
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _WARNING_WAIT = 5  # seconds in which an operator can stop a withdrawal
@@ -137,7 +138,8 @@ def _setting(word: str) -> tuple[str, object]:
     """Return key and value of ``KEY=VALUE``; ``KEY=@FILE`` reads a file, ``KEY=`` returns to the default."""
     key, equals, value = word.partition("=")
     if not equals or not key:
-        raise UsageError(f'"{word}" is not a setting: write KEY=VALUE')
+        shown = f"the argument that looks like {kind}" if (kind := content_kind(word)) else f'"{word}"'
+        raise UsageError(f"{shown} is not a setting: write KEY=VALUE")
     if fold(key) == fold("Provider"):
         raise UsageError("another provider needs other settings: use set-config")
     if value.startswith("@"):

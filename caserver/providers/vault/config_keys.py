@@ -29,6 +29,7 @@ from caserver.providers.vault.settings import (
 from caserver.state.config_reader import ConfigReader, quoted
 from caserver.text import pem
 from caserver.text.fields import REDACTED, Fields, Secret, fold
+from caserver.text.text_files import NotAPath, checked_path
 
 _SLASHED = ("root_pki_path", "intermediate_pki_path", "namespace", "root_pki_namespace", "intermediate_pki_namespace")
 AUTH_KEYS = ("Type", "MountPath", "Params")
@@ -299,13 +300,23 @@ class Completion(Struct, frozen=True):
     def _check_files(self, complete: VaultConfiguration) -> None:
         stored = {} if self.stored is None else self.stored.files
         for key, name in complete.files.items():
-            if self.over_http:
+            if not self.over_http and stored.get(key) != name and (problem := self._content_problem(name)):
+                self.reader.fault(key, problem, "give the name of a file below connect { file_dir }")
+            elif self.over_http:
                 self._check_stored_file(key, name, stored, complete)
             elif self.local.file_dir is None:
                 remedy = 'set connect { file_dir = "..." } to the directory of such files on every server'
                 self.reader.fault(key, "names a file, and connect { file_dir } is not set", remedy)
             elif not _is_file_name(name):
                 self.reader.fault(key, f"{quoted(name)} does not name a file below file_dir", _REMEDY_FILE)
+
+    def _content_problem(self, name: str) -> str:
+        """A secret in place of a name must not be stored, because names are shown and logged."""
+        try:
+            checked_path(name, within=self.local.file_dir)
+        except NotAPath as exc:
+            return str(exc.strerror)
+        return ""
 
     def _check_stored_file(self, key: str, name: str, stored: Mapping[str, str], complete: VaultConfiguration) -> None:
         if stored.get(key) != name:

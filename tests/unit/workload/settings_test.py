@@ -112,7 +112,7 @@ def test_a_login_needs_all_its_settings(tmp_path: Path) -> None:
 
     assert faults(tmp_path, web + 'login { bearer_token_file = "token" }') == [
         'workload.hcl:2: login.auth_method: missing; add auth_method = "..."',
-        'workload.hcl:2: login.bearer_token_file: "token" is not absolute; write the whole path',
+        "workload.hcl:2: login.bearer_token_file: the value is not absolute; write the whole path of the file",
     ]
     assert faults(tmp_path, web + 'join { token_file = "/t" key = "/k" }') == [
         'workload.hcl:2: join.key_file: missing; add key_file = "..."',

@@ -265,6 +265,15 @@ class TestLocal:
         with pytest.raises(InvalidConfig, match="does not name a file below file_dir"):
             seeded({"address": URL, "token_file": name, "root_pki_path": "r", "intermediate_pki_path": "i"})
 
+    @pytest.mark.parametrize("key", ["token_file", "key_file", "secret_id_file_path"])
+    def test_a_secret_in_place_of_a_name_is_neither_stored_nor_repeated(self, key: str):
+        secret = key_pem("ec-256") if key == "key_file" else "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"
+        auth = {"auth_method": {"type": "approle", "params": {"role_id": "r", key: secret}}}
+        given = auth if key.endswith("path") else {key: secret}
+        with pytest.raises(InvalidConfig, match="the content, not a file") as caught:
+            seeded({"address": URL, "root_pki_path": "r", "intermediate_pki_path": "i", **given})
+        assert not leaks(caught.value.detail, secret)
+
     def test_files_need_file_dir(self):
         local = structs.replace(HOME, file_dir=None)
         auth = {"type": "kubernetes", "params": {"role": "r", "token_path": "token"}}
