@@ -26,6 +26,7 @@ from caserver.internode.keyring import Keyring
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.node.archive import Meta, read
 from caserver.node.snapshots import verified
+from caserver.node.unpacking import open_snapshot
 from caserver.pki.certificates import format_time
 from caserver.providers.registry import config_formats
 from caserver.raft.storage import recovery
@@ -94,7 +95,7 @@ def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Met
     """Verify a snapshot; return its description, and the function that gives its state."""
     records = Records()
     try:
-        with file.open("rb") as source:
+        with open_snapshot(file) as source:
             meta, own = read(source, records.load)
         if not own:
             return meta, _of_consul(meta, records, config)

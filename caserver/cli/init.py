@@ -345,9 +345,14 @@ def _lost(parsed: Parsed) -> dict[str, object]:
 def _verified(data: bytes, keyring: Keyring) -> Verified:
     """Check a backup as the servers will; InvalidArchive."""
     from caserver.internode.keyring import sealed_key_id  # noqa: PLC0415 - as above
-    from caserver.node.archive import read_meta  # noqa: PLC0415
+    from caserver.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
     from caserver.node.snapshots import verify  # noqa: PLC0415
 
+    if len(data) > ARCHIVE_MAX:
+        raise InvalidArchive(
+            f"it is larger than {ARCHIVE_MAX >> 20} MiB; compress it with gzip if it is a plain tar, or see "
+            "`caserver help consul` if Consul saved it"
+        )
     seal = read_meta(io.BytesIO(data)).seal
     if not seal:
         raise InvalidArchive("caserver did not save it; for a snapshot of Consul, see `caserver help consul`")
@@ -361,13 +366,15 @@ def _verified(data: bytes, keyring: Keyring) -> Verified:
 
 def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]:
     """Verify the backup; return its copies by their paths, and a description."""
-    from caserver.node.backup_files import content  # noqa: PLC0415 - as above
+    from caserver.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
+    from caserver.node.unpacking import open_snapshot  # noqa: PLC0415
     from caserver.pki.certificates import format_time  # noqa: PLC0415
     from caserver.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415
 
     path = parsed.text("restore")
     try:
-        data = content(Path(path))
+        with open_snapshot(Path(path)) as file:
+            data = file.read(ARCHIVE_MAX + 1)
         snapshot = _verified(data, _keyring(config))
     except OSError as exc:
         raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc

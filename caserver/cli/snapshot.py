@@ -11,6 +11,8 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, opti
 from caserver.cli.output import complain, format_flag, say, show, table
 from caserver.client.files import replacing
 from caserver.errors import InvalidArchive
+from caserver.node.unpacking import open_snapshot
+from caserver.text.text_files import NotAPath
 
 if TYPE_CHECKING:
     from caserver.consul_snapshot.records import Records
@@ -42,12 +44,14 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
     path, query = ("/v1/snapshot/plan", {}) if dry_run else ("/v1/snapshot", {"report": "true"})
     failure = "Error planning the restore" if dry_run else "Error restoring snapshot"
     try:
-        with source.open("rb") as file:
+        with open_snapshot(source) as file:
             answer = API(parsed, environ, read_timeout=_RESTORE_SECONDS).call(
                 failure, "PUT", path, query=query, body=file
             )
     except OSError as exc:
         raise _unopened(source, exc) from exc
+    except InvalidArchive as exc:
+        raise CommandFailed(f"{failure}: {exc.detail}") from exc
     say("Nothing has changed yet. The plan:" if dry_run else "Restored snapshot")
     if not answer.body:  # Consul and earlier releases send no report
         return
@@ -66,7 +70,7 @@ def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
 
     source, records = _file(parsed), Records()
     try:
-        with source.open("rb") as file:
+        with open_snapshot(source) as file:
             meta, state = read(file, records.load)
         facts = _facts(meta) | (_content(meta, state) if state else _consul_content(meta, records))
     except OSError as exc:
@@ -165,6 +169,8 @@ def _file(parsed: Parsed) -> Path:
 
 
 def _unopened(source: Path, exc: OSError) -> CommandFailed:
+    if isinstance(exc, NotAPath):
+        return CommandFailed(f"Error opening snapshot file: {exc}")
     return CommandFailed(f"Error opening snapshot file: open {source}: {(exc.strerror or str(exc)).lower()}")
 
 

@@ -2,7 +2,7 @@
 
 A stock Consul client can save, inspect and restore them. ``state.bin`` holds our encoded state in records of a type that
 Consul does not have. ``meta.json`` has one more key than Consul's: the ``Seal``, the hash of the state, sealed with the
-cluster secret. A reader checks every size before it reads.
+cluster secret. A reader checks every size before it reads; ``unpacking`` finds the files for it.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ import msgspec
 
 from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Sealed
+from caserver.node.unpacking import BLOCK, META, SMALL_MAX, STATE, SUMS, Tar, damaged
+from caserver.text.text_files import decode
 
 VERSION = 1  # of Consul's meta.json
 STATE_MAX = 256 << 20  # bytes of state.bin
 ARCHIVE_MAX = STATE_MAX  # bytes, compressed; random descriptions shrink only a little
 CONSUL_STATE_MAX = 8 << 30  # bytes of Consul's state.bin, which is never in memory as a whole
 _PIECE = 1 << 20
-_SMALL_MAX = 64 << 10  # bytes of meta.json, and of SHA256SUMS
-_META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
-_LIMITS = {_META: _SMALL_MAX, _STATE: CONSUL_STATE_MAX, _SUMS: _SMALL_MAX}
-_BLOCK = 512  # bytes of tar
+_LIMITS = {META: SMALL_MAX, STATE: CONSUL_STATE_MAX, SUMS: SMALL_MAX}
 _GZIP = 31  # wbits of zlib for a gzip member
 _GZIP_HEAD = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\xff"  # Go's; `snapshot save` of the first release accepts no other
 # state.bin begins with the msgpack map {"LastIndex": uint64}. Records follow: one byte for the type, and a msgpack value.
 _LAST_INDEX = b"\x81\xa9LastIndex\xcf"
 _RECORD = b"\x64\xdb"  # our type, and a string with a length of 32 bits
 _RECORD_HEAD = len(_RECORD) + 4
+_SUM = re.compile(r"([0-9a-fA-F]{64}) [ *](?:\./)?(.*)")  # as the kinds of sha256sum write it
 _HEAD = len(_LAST_INDEX) + 9  # bytes of state.bin that tell who wrote it
 
 Consumer = Callable[[Callable[[int], bytes]], None]  # gets the function that reads Consul's state.bin
@@ -128,9 +128,9 @@ class Making:
             seal=seal,
         )
         described = msgspec.json.encode(meta) + b"\n"
-        sums = _sums({_META: hashlib.sha256(described).hexdigest(), _STATE: self._file_hash.hexdigest()})
-        before = _tar_file(_META, described, at) + _tar_head(_STATE, self._size, at)
-        after = _padding(self._size) + _tar_file(_SUMS, b"".join(sums), at) + bytes(2 * _BLOCK)
+        sums = _sums({META: hashlib.sha256(described).hexdigest(), STATE: self._file_hash.hexdigest()})
+        before = _tar_file(META, described, at) + _tar_head(STATE, self._size, at)
+        after = _padding(self._size) + _tar_file(SUMS, b"".join(sums), at) + bytes(2 * BLOCK)
         # Three gzip members in a row are one gzip file.
         members = (
             [gzip.compress(before, mtime=0)],
@@ -178,15 +178,15 @@ class Undecodable(InvalidArchive):
 class _Member:
     """One file of the archive, which is hashed while it is read."""
 
-    def __init__(self, plain: gzip.GzipFile, size: int) -> None:
+    def __init__(self, tar: Tar, size: int) -> None:
         self.size = size
-        self.head = _some(plain, min(size, _HEAD))
+        self.head = tar.take(min(size, _HEAD))
         self.hash = hashlib.sha256(self.head)
-        self._plain, self._unread, self._left = plain, self.head, size - len(self.head)
+        self._tar, self._unread, self._left = tar, self.head, size - len(self.head)
 
     def read(self, count: int) -> bytes:
         first, self._unread = self._unread[:count], self._unread[count:]
-        rest = _take(self._plain, min(count - len(first), self._left))
+        rest = self._tar.take(min(count - len(first), self._left))
         self._left -= len(rest)
         self.hash.update(rest)
         return b"".join((first, rest))  # unlike ``+``, it lets other threads run
@@ -203,40 +203,47 @@ def unpack(source: BinaryIO, of_consul: Consumer | None = None) -> tuple[Meta, b
 def _unpack(source: BinaryIO, of_consul: Consumer | None, of_state: _Reader) -> tuple[Meta, bytes]:
     files: dict[str, bytes] = {}
     members: dict[str, _Member] = {}
-    refusal = None
-    with gzip.GzipFile(fileobj=source) as plain:
-        while (found := _tar_entry(_take(plain, _BLOCK))) is not None:
-            name, size = found
-            if name in files:
-                raise _damaged(f"it contains {name} twice")
-            member = members[name] = _Member(plain, size)
-            files[name], is_sealed = b"", b'"Seal"' in files.get(_META, b"")
-            try:
-                if of_consul and name == _STATE and not is_sealed and _is_consuls(member.head):
-                    of_consul(member.read)
-                elif size > STATE_MAX:
-                    raise InvalidArchive(f"{name} has {size} bytes; at most {STATE_MAX} are allowed")
-                else:
-                    files[name] = _joined((of_state if name == _STATE else _pieces)(member.read))
-            except Undecodable as exc:
-                refusal = exc
-            while member.read(_PIECE):
-                pass
-            _take(plain, len(_padding(size)))
-        if _some(plain, _BLOCK + 1) != bytes(_BLOCK):  # the second empty block ends the tar
-            raise _damaged("data follows its end")
+    tar, refusal, is_consuls = Tar(source), None, False
+    for name, size in tar.files():
+        _require_room(name, size, files)
+        member = members[name] = _Member(tar, size)
+        files[name], is_sealed = b"", b'"Seal"' in files.get(META, b"")
+        try:
+            if of_consul and name == STATE and not is_sealed and _is_consuls(member.head):
+                is_consuls = True
+                of_consul(member.read)
+            elif size > STATE_MAX:
+                raise InvalidArchive(f"{name} has {size} bytes; at most {STATE_MAX} are allowed")
+            else:
+                files[name] = _joined((of_state if name == STATE else _pieces)(member.read))
+        except Undecodable as exc:
+            refusal = exc
+        while member.read(_PIECE):
+            pass
     _require_whole(files, members)
+    tar.require_end()
     if refusal is not None:
         raise refusal
-    return _decode_meta(files[_META], members[_STATE].size), files[_STATE]
+    meta = _decode_meta(files[META], members[STATE].size)
+    if is_consuls and meta.seal:  # meta.json came after the state
+        raise InvalidArchive(f"{META} is caserver's, but {STATE} is Consul's; pack the files of one snapshot")
+    return meta, files[STATE]
+
+
+def _require_room(name: str, size: int, files: dict[str, bytes]) -> None:
+    if name in files:
+        raise InvalidArchive(f"the file contains {name} twice; unpack it, and pack the files of one snapshot")
+    if size > _LIMITS[name]:
+        raise InvalidArchive(f"{name} has {size} bytes; at most {_LIMITS[name]} are allowed")
 
 
 def _require_whole(files: dict[str, bytes], members: dict[str, _Member]) -> None:
     if missing := [name for name in _LIMITS if name not in files]:
         raise InvalidArchive(f"the file contains no {', no '.join(missing)}: it is not a complete snapshot")
-    expected = _sums({name: members[name].hash.hexdigest() for name in (_META, _STATE)})
-    if sorted(files[_SUMS].splitlines(keepends=True)) != sorted(expected):
-        raise _damaged(f"its files do not match {_SUMS}")
+    expected = [(members[name].hash.hexdigest(), name) for name in (META, STATE)]
+    lines = (_SUM.fullmatch(each) for each in decode(files[SUMS]).splitlines())
+    if sorted((each[1].lower(), each[2]) if each else ("", "") for each in lines) != sorted(expected):
+        raise damaged(f"its files do not match {SUMS}")
 
 
 def _is_consuls(state: bytes) -> bool:
@@ -251,52 +258,17 @@ def _refuse_consul(_: object) -> None:
     )
 
 
-def _take(plain: gzip.GzipFile, count: int) -> bytes:
-    """Read exactly ``count`` bytes."""
-    found = _some(plain, count)
-    if len(found) < count:
-        raise _cut_short()
-    return found
-
-
-def _some(plain: gzip.GzipFile, count: int) -> bytes:
-    """Read ``count`` bytes, or fewer at the end."""
-    try:
-        return plain.read(count)
-    except EOFError as exc:
-        raise _cut_short() from exc
-    except (gzip.BadGzipFile, zlib.error) as exc:
-        raise _damaged(f"it cannot be decompressed ({exc})") from exc
-
-
-def _tar_entry(block: bytes) -> tuple[str, int] | None:
-    """Return name and size of the next file; None at the end of the archive."""
-    if not any(block):
-        return None
-    try:
-        entry = tarfile.TarInfo.frombuf(block, "utf-8", "strict")
-    except (tarfile.HeaderError, ValueError) as exc:
-        raise _damaged("a tar header is invalid") from exc
-    if entry.name not in _LIMITS or not entry.isreg() or entry.type == tarfile.GNUTYPE_SPARSE:
-        raise InvalidArchive(
-            f"the file contains {entry.name[:100]!r}; a snapshot contains only the plain files {', '.join(_LIMITS)}"
-        )
-    if not 0 <= entry.size <= _LIMITS[entry.name]:
-        raise InvalidArchive(f"{entry.name} has {entry.size} bytes; at most {_LIMITS[entry.name]} are allowed")
-    return entry.name, entry.size
-
-
 def _decode_meta(text: bytes, size: int) -> Meta:
     try:
         meta = msgspec.json.decode(text, type=Meta)
     except (msgspec.DecodeError, RecursionError) as exc:
-        raise _damaged(f"{_META} is invalid ({exc})") from exc
+        raise damaged(f"{META} is invalid ({exc})") from exc
     if meta.version != VERSION:
         raise InvalidArchive(
             f"the snapshot has version {meta.version}, this release reads {VERSION}; use the release that saved it"
         )
     if meta.size != size:
-        raise _damaged(f"{_META} says that {_STATE} has {meta.size} bytes, but it has {size}")
+        raise damaged(f"{META} says that {STATE} has {meta.size} bytes, but it has {size}")
     return meta
 
 
@@ -315,11 +287,11 @@ def _records(read_next: Callable[[int], bytes]) -> Iterator[bytes]:
         _refuse_consul(start)
     while head:
         if not head.startswith(_RECORD) or len(head) < _RECORD_HEAD:
-            raise _damaged(f"{_STATE} contains a record of an unknown type", Undecodable)
+            raise damaged(f"{STATE} contains a record of an unknown type", Undecodable)
         left = int.from_bytes(head[len(_RECORD) :], "big")
         while left:
             if not (piece := read_next(min(left, _PIECE))):
-                raise _damaged(f"{_STATE} ends within a record", Undecodable)
+                raise damaged(f"{STATE} ends within a record", Undecodable)
             left -= len(piece)
             yield piece
         head = read_next(_RECORD_HEAD)
@@ -358,12 +330,4 @@ def _tar_file(name: str, content: bytes, at: int) -> bytes:
 
 
 def _padding(size: int) -> bytes:
-    return bytes(-size % _BLOCK)
-
-
-def _damaged(reason: str, kind: type[InvalidArchive] = InvalidArchive) -> InvalidArchive:
-    return kind(f"the snapshot is damaged: {reason}; use another one")
-
-
-def _cut_short() -> InvalidArchive:
-    return InvalidArchive("the snapshot is cut short: it was not saved or copied completely; use another one")
+    return bytes(-size % BLOCK)

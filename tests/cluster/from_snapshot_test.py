@@ -79,7 +79,7 @@ def test_a_server_that_lost_its_disk_again_does_not_vote_with_the_snapshot(tmp_p
         ({}, "backup.snap", "set cluster_secret"),
         ({"cluster_secret": OTHER_SECRET}, "backup.snap", "is sealed with key"),
         (SINGLE, "missing.snap", "No such file"),
-        (SINGLE, "old.json", "is damaged"),
+        (SINGLE, "old.json", "is not a snapshot"),
         (SINGLE, "", "needs the path"),
     ],
     ids=["no secret", "other secret", "no file", "no snapshot", "empty"],

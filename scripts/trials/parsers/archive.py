@@ -10,6 +10,7 @@ import gzip
 import hashlib
 import io
 import json
+import re
 import tarfile
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -17,9 +18,11 @@ from datetime import UTC, datetime
 from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Sealed
 from caserver.node import archive
+from caserver.text.text_files import decode
 from scripts.trials.parsers.checks import ROOT, expand, repeated, require, require_equal, require_message
 
 WORDS = (
+    *(b"./", b"._", b" path=", b" size=", b" GNU.sparse.name="),
     *(b"meta.json", b"state.bin", b"SHA256SUMS", b"ustar\x0000", b"ustar  \x00", b"00000000000\x00", b"\x1f\x8b\x08"),
     *(b'"Version":', b'"Index":', b'"Size":', b'"Seal":', b'"ID":', b"null", b"1e400", b"\\ud800", b"\x64\xdb\0\0\0"),
 )
@@ -36,6 +39,8 @@ def seeds() -> list[bytes]:
     return [
         b"\0" + _SMALL,
         b"\1" + gzip.decompress(_SMALL),
+        b"\1" + _SMALL,
+        *(b"\0" + _repacked(files, each) for each in (tarfile.PAX_FORMAT, tarfile.GNU_FORMAT)),
         # Name, size, type, format and prefix, each with a value that changes nothing.
         *(
             b"\2\1" + at.to_bytes(2) + new
@@ -108,7 +113,8 @@ def _compare(file: bytes, meta: archive.Meta, state: bytes) -> None:
     files = _members(file)
     require_equal(sorted(files), ["SHA256SUMS", "meta.json", "state.bin"], "tarfile finds other files")
     require_equal(state, files["state.bin"], "tarfile reads another state.bin")
-    require_equal(sorted(files["SHA256SUMS"].split()), sorted(_sums(files).split()), "the hashes are wrong")
+    listed = re.findall(r"([0-9a-f]{64}) [ *](?:\./)?(\S+)", decode(files["SHA256SUMS"]).lower())
+    require_equal(sorted(listed), sorted(re.findall(r"(\S+)  (\S+)", _sums(files).decode())), "the hashes are wrong")
     with suppress(RecursionError):  # in an unknown member; the two decoders give up at different depths
         # Unknown members are skipped unread, as in Go: their text and the size of their numbers do not matter.
         described = json.loads(files["meta.json"].decode(errors="replace"), parse_int=lambda text: int(text[:4000]))
@@ -120,11 +126,29 @@ def _compare(file: bytes, meta: archive.Meta, state: bytes) -> None:
 
 def _members(file: bytes) -> dict[str, bytes]:
     files = {}
-    with tarfile.open(fileobj=io.BytesIO(gzip.decompress(file)), mode="r:") as tar:
+    while file.startswith(b"\x1f\x8b"):
+        file = gzip.decompress(file)
+    with tarfile.open(fileobj=io.BytesIO(file + bytes(2 * _BLOCK)), mode="r:") as tar:
         for entry in tar:
-            require(entry.isreg() and entry.name not in files, f"{entry.name} is repeated, or is not a plain file")
-            files[entry.name] = (tar.extractfile(entry) or io.BytesIO()).read()
+            name = entry.name.rpartition("/")[2]
+            if entry.isdir() or name.startswith("._") or name in (".DS_Store", "Thumbs.db", "desktop.ini"):
+                continue
+            require(entry.isreg() and name not in files, f"{entry.name} is repeated, or is not a plain file")
+            files[name] = (tar.extractfile(entry) or io.BytesIO()).read()
     return files
+
+
+def _repacked(files: dict[str, bytes], form: int) -> bytes:
+    """Return a tar with a directory, names that need extended headers, and a file of macOS."""
+    packed, folder = io.BytesIO(), tarfile.TarInfo("d" * 101)
+    folder.type = tarfile.DIRTYPE
+    with tarfile.open(fileobj=packed, mode="w", format=form, pax_headers={"comment": "x"}) as tar:
+        tar.addfile(folder)
+        for name, body in reversed({**files, "._meta.json": b"x"}.items()):
+            entry = tarfile.TarInfo(f"{folder.name}/{name}")
+            entry.size = len(body)
+            tar.addfile(entry, io.BytesIO(body))
+    return packed.getvalue()
 
 
 def _joined_records(state: bytes) -> bytes:

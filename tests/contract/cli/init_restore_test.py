@@ -78,7 +78,7 @@ async def test_a_backup_that_admits_everybody_causes_a_warning(lost, tmp_path, c
         ("-restore=backup.snap -secret-file=lost/management.token", "-secret-file: "),
         ("-restore=backup.snap -secret-file=other", "is sealed with key"),
         ("-restore=missing -config-dir=lost/ca1", "No such file"),
-        ("-restore=other -config-dir=lost/ca1", "is damaged"),
+        ("-restore=other -config-dir=lost/ca1", "is not a snapshot"),
         ("-restore=consul.snap -config-dir=lost/ca1", "caserver help consul"),
         ("-restore=backup.snap -config-dir=lost/ca1 -out=lost", "is not empty"),
     ],

@@ -93,7 +93,7 @@ def test_save_writes_a_verified_private_file(tmp_path: Path, capsys: pytest.Capt
 @pytest.mark.parametrize(
     ("data", "status", "said"),
     [
-        (b"damaged", 200, "Error verifying snapshot: the snapshot is damaged"),
+        (b"hello", 200, "Error verifying snapshot: the file is not a snapshot"),
         (made()[:-1], 200, "Error verifying snapshot: the snapshot is cut short"),
         (b"Permission denied", 403, "Error saving snapshot: Unexpected response code: 403 (Permission denied)\n"),
     ],

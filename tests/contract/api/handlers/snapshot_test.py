@@ -195,7 +195,7 @@ async def test_a_stale_snapshot_comes_from_this_server() -> None:
     ("data", "reason"),
     [
         (b"", "the snapshot is cut short"),
-        (b"hello", "cannot be decompressed"),
+        (b"hello", "is not a snapshot"),
         (CONSULS.read_bytes(), "a snapshot of Consul itself"),
     ],
 )
