@@ -16,9 +16,18 @@ from caserver.client.leaf import Identities, Leaf, TrustBundle
 from caserver.client.model.answer import fingerprint
 from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.certificates import format_time
+from caserver.text.text_files import Unreadable
 from caserver.workload.attestation import Source
 from caserver.workload.commands import Commands
-from caserver.workload.files import are_written, is_applied, read_files, roots_change, set_applied, write_files
+from caserver.workload.files import (
+    are_written,
+    is_applied,
+    keystore_password,
+    read_files,
+    roots_change,
+    set_applied,
+    write_files,
+)
 from caserver.workload.settings import Workload
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
@@ -46,11 +55,14 @@ class Delivery:
         self.workloads: Sequence[Workload] = ()
         self.outdated: Collection[Leaf] = ()  # leaves that do not count as the newest
         self.complete = asyncio.Event()  # every service has the newest leaf
+        self.settled = asyncio.Event()  # the same, but for those whose password file is refused
         self._source = source
         self._commands = commands
         self._clock, self._workers = clock, workers
         self._held: dict[Workload, Held] = {}
         self._revisions: dict[str, str] = {}  # of the roots in the files of each service
+        self._refused: set[str] = set()  # services whose password file is refused
+        self._warnings: dict[str, str] = {}  # about the password file of each service
         self._tasks: dict[str, asyncio.Task[Held]] = {}  # the latest delivery to each service
 
     async def run(self) -> None:
@@ -59,10 +71,12 @@ class Delivery:
             while True:
                 identities = self._source.identities
                 await self._deliver_all(self.workloads, identities)
-                if self.missing():
-                    self.complete.clear()
-                else:
-                    self.complete.set()
+                missing = set(self.missing())
+                for event, awaited in ((self.complete, missing), (self.settled, missing - self._refused)):
+                    if awaited:
+                        event.clear()
+                    else:
+                        event.set()
                 await wait_at_most(self._clock, CHECK, self._source.changed(identities.version))
         finally:
             for task in self._tasks.values():
@@ -109,6 +123,8 @@ class Delivery:
     async def _deliver(self, workload: Workload, identities: Identities) -> Held:
         leaf, bundle, before = identities.leaves.get(workload.service), identities.bundle, self.held(workload)
         directory = workload.directory
+        if error := await self._password_error(workload):  # at once, not only when there is a leaf
+            return await self._failed(workload, identities, error)
         if directory is not None and leaf is None and identities.trust is not None:
             found = await self._workers.run(read_files, workload)
             if found and found[0].trust_domain == identities.trust.trust_domain:
@@ -117,14 +133,33 @@ class Delivery:
             return await self._workers.run(_found, workload, identities, "")
         revision = identities.trust.revision if identities.trust else ""
         if directory is not None and (error := await self._write(workload, directory, leaf, bundle, revision)):
-            if error != before.error:
-                _log.error("cannot write the files", service=workload.service, directory=directory, error=error)
-            return await self._workers.run(_found, workload, identities, error)
+            return await self._failed(workload, identities, error)
         if (before.leaf, before.bundle) == (leaf, bundle):
             return before
         is_sound = bundle.accepts(leaf)
         _log_change(workload, before, leaf, is_sound=is_sound)
         return Held(leaf, bundle, is_sound)
+
+    async def _failed(self, workload: Workload, identities: Identities, error: str) -> Held:
+        if error != self.held(workload).error:
+            _log.error("cannot write the files", service=workload.service, directory=workload.directory, error=error)
+        return await self._workers.run(_found, workload, identities, error)
+
+    async def _password_error(self, workload: Workload) -> str:
+        """Return why the password file of a service is refused, or an empty text."""
+        service, fault = workload.service, None
+        try:
+            if workload.pkcs12_password_file is not None:
+                _, fault = await self._workers.run(keystore_password, workload)
+        except Unreadable as exc:
+            self._refused.add(service)
+            return str(exc)
+        self._refused.discard(service)
+        warning = f"{fault.filename}: {fault.strerror}; {fault.remedy}" if fault else ""
+        if warning not in ("", self._warnings.get(service)):
+            _log.warning("the keystores keep a password that Java may reject", service=service, warning=warning)
+        self._warnings[service] = warning
+        return ""
 
     async def _write(self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str) -> str:
         """Write the files if they are new or damaged; return why that failed, or an empty text."""

@@ -30,7 +30,8 @@ from caserver.client.leaf import Leaf, TrustBundle, read_leaf
 from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
 from caserver.text.fields import Secret
-from caserver.text.text_files import read_text
+from caserver.text.text_files import Unreadable
+from caserver.workload.password import read_password
 from caserver.workload.settings import Workload
 
 CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"
@@ -96,7 +97,7 @@ def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
 def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str = "") -> str:
     """Write the files unless they are there, and return the name of their version.
 
-    OSError if the files cannot be written, or the password not be read; ValueError if it is empty.
+    OSError if the files cannot be written, or the password not be used.
     """
     texts, password = _content(workload, leaf, bundle)
     version = _version(workload, password, texts.values())
@@ -174,15 +175,31 @@ def _version(workload: Workload, password: bytes | None, texts: Iterable[bytes])
 
 def _content(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> tuple[dict[str, bytes], bytes | None]:
     """Return the PEM files by name, and the password of the keystores."""
-    file = workload.pkcs12_password_file
     texts = {
         CERT: leaf.chain_pem,
         KEY: leaf.key.reveal(),
         ROOTS: bundle.pem,
         COMBINED: leaf.key.reveal() + leaf.chain_pem,
     }
-    password = None if file is None else read_text(file, may_be_empty=True).rstrip("\n").encode()
-    return {name: text.encode() for name, text in texts.items()}, password
+    return {name: text.encode() for name, text in texts.items()}, keystore_password(workload)[0]
+
+
+def keystore_password(workload: Workload) -> tuple[bytes | None, Unreadable | None]:
+    """Return the password of the keystores, and its fault; Unreadable if the fault rules it out.
+
+    A password that Java may reject stays in use if the present keystore has it: the service may work with that store.
+    """
+    if workload.pkcs12_password_file is None or workload.directory is None:
+        return None, None
+    password, fault = read_password(workload.pkcs12_password_file)
+    if fault is not None:
+        try:
+            _check_keystore(read_regular(workload.directory / _CURRENT / KEYSTORE), password)
+        except (OSError, ValueError):
+            raise fault from None
+        if not password:
+            raise fault
+    return password, fault
 
 
 def _holds(version: Path, texts: Mapping[str, bytes], password: bytes | None) -> bool:

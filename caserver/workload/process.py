@@ -267,9 +267,11 @@ class Agent:
         self._start_feed(settings, found, renew=True)
         delivering = asyncio.create_task(self._delivery.run())
         try:
-            await wait_at_most(self._clock, ONCE_WITHIN, self._delivery.complete.wait())
+            began = self._clock.monotonic()
+            await wait_at_most(self._clock, ONCE_WITHIN, self._delivery.settled.wait())
             if missing := ", ".join(self._delivery.missing()):
-                _log.error("services have no new certificate yet", services=missing, waited_seconds=ONCE_WITHIN)
+                waited = round(self._clock.monotonic() - began)
+                _log.error("services have no new certificate yet", services=missing, waited_seconds=waited)
             await self._save_state()
             succeeded = await self._commands.run_once()  # also for roots alone
             return 0 if succeeded and not missing and not self._is_unsaved else EXIT_FAILED

@@ -250,6 +250,19 @@ def test_one_certificate_is_written_once(tmp_path: Path) -> None:
     assert failed.returncode == 1
 
 
+def test_once_does_not_wait_for_a_service_whose_password_file_is_empty(tmp_path):
+    file, password = tmp_path / "workload.hcl", tmp_path / "password"
+    password.touch()
+    file.write_text(f'workload "java" {{ directory = "{tmp_path}/java" pkcs12_password_file = "{password}" }}')
+    with serving(FakeCA()) as address:
+        web = ("-service=web", f"-out={tmp_path}/web")
+        done = run_cli("workload", "-once", f"-http-addr={address}", f"-config-file={file}", *web)
+
+    assert done.returncode == 1
+    assert f"{password} (it is empty)" in done.stdout + done.stderr
+    assert (tmp_path / "web/cert.pem").exists()
+
+
 def test_hanging_files_of_many_services_do_not_stop_another_one(tmp_path):
     ca, file, passwords = FakeCA(), tmp_path / "workload.hcl", [tmp_path / f"password{each}" for each in range(8)]
     with serving(ca) as address:

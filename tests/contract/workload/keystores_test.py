@@ -1,0 +1,82 @@
+"""keytool opens the keystores with their password file, or the agent refuses that file by its name."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
+from structlog.testing import capture_logs
+
+from caserver.pki.keys import load_private_key
+from caserver.workload.files import read_files, write_files
+from caserver.workload.settings import Workload
+from tests.testkit.doubles.identities import Host
+from tests.unit.workload.delivery_test import delivering, web
+from tests.unit.workload.files_test import identity
+
+
+def java(tmp_path: Path, password: bytes) -> Workload:
+    (tmp_path / "password").write_bytes(password)
+    return Workload("java", directory=tmp_path / "java", pkcs12_password_file=tmp_path / "password")
+
+
+@pytest.mark.skipif(shutil.which("keytool") is None, reason="keytool is not installed")
+def test_keytool_opens_both_stores_with_the_same_file(tmp_path: Path) -> None:
+    workload = java(tmp_path, bytes(range(0x20, 0x7F)) + b" \r\n  \r\n")
+    write_files(workload, tmp_path / "java", *identity(Host("java"), "java"))
+    for name, entry in (("keystore.p12", "PrivateKeyEntry"), ("truststore.p12", "trustedCertEntry")):
+        command = ["keytool", "-list", "-keystore", tmp_path / "java" / name, "-storepass:file", tmp_path / "password"]
+        assert entry in subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+@pytest.mark.parametrize(
+    ("password", "causes"),
+    [
+        (b"", ["empty"]),
+        (b" \r\n", ["empty"]),
+        ("grün-secret\n".encode(), ["ASCII, which Java"]),
+        ("grün-secret\n".encode("latin-1"), ["ASCII, which Java"]),
+        (b"tab\tsecret", ["ASCII, which Java"]),
+        ("a-secret".encode("utf-8-sig"), ["mark, which keytool"]),
+        (b"# comment\na-secret\n", ["several lines"]),
+        ("grün-secret\nx".encode("utf-16"), ["UTF-16", "several lines", "ASCII, which Java"]),
+    ],
+)
+async def test_another_file_is_refused_once_with_every_cause(
+    tmp_path: Path, password: bytes, causes: list[str]
+) -> None:
+    with capture_logs() as logged:
+        async with delivering(Host("java", "web"), java(tmp_path, password), web(tmp_path)) as rig:
+            await rig.clock.advance(30)
+
+            assert (rig.delivery.settled.is_set(), rig.delivery.missing()) == (True, ["java"])
+    (error,) = (each["error"] for each in logged if "error" in each)
+    assert all(each in error for each in (str(tmp_path / "password"), *causes))
+    assert "secret" not in error.replace(str(tmp_path), "")
+    assert not (tmp_path / "java").exists()
+
+
+async def test_a_corrected_file_is_used_without_a_reload(tmp_path: Path) -> None:
+    async with delivering(Host("java"), java(tmp_path, b"")) as rig:
+        java(tmp_path, b"changeit")
+        await rig.clock.advance(30)
+
+        assert rig.delivery.complete.is_set()
+
+
+async def test_a_password_that_the_present_keystore_has_stays_in_use_with_a_warning(tmp_path: Path) -> None:
+    host, password, store = Host("java"), "grün".encode(), tmp_path / "java/current/keystore.p12"
+    store.parent.with_name("former").mkdir(parents=True)
+    store.parent.symlink_to("former")
+    key = load_private_key(host.identities.leaves["java"].key)
+    store.write_bytes(pkcs12.serialize_key_and_certificates(b"x", key, None, None, BestAvailableEncryption(password)))
+    with capture_logs() as logged:
+        async with delivering(host, workload := java(tmp_path, password)) as rig:
+            await rig.clock.advance(30)
+
+    assert read_files(workload) == (host.identities.leaves["java"], host.identities.bundle)
+    assert pkcs12.load_pkcs12(store.read_bytes(), password).cert
+    assert ["Java" in each["event"] for each in logged if each["log_level"] == "warning"] == [True]
