@@ -106,7 +106,7 @@ def test_a_snapshot_is_saved_and_restored(consul: Any) -> None:
     after = consul.connect.ca.roots()
 
     assert [root["ID"] for root in after["Roots"]] == [root["ID"] for root in before["Roots"]]
-    with pytest.raises(BadRequest, match="cannot be decompressed"):
+    with pytest.raises(BadRequest, match="is not a snapshot"):
         consul.snapshot.restore(b"junk")
 
 
