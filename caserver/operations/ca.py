@@ -200,6 +200,7 @@ class MakeCSR(Request[CSRMade], frozen=True):
     """Return the CSR for an intermediate; create it with a new key if there is none."""
 
     discard: bool = False  # erase the key instead
+    subject: str | msgspec.UnsetType = msgspec.UNSET  # as typed; it also replaces that of a waiting CSR; level 3
 
 
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)

@@ -236,15 +236,19 @@ def describe(pem: str) -> CertificateFacts:
     )
 
 
+def _name_of(common_name: str) -> x509.Name:
+    # Vault encodes the name of a cross-signed root as Go does. Some verifiers compare names byte by byte, so use the same
+    # string type.
+    kind = _ASN1Type.PrintableString if _PRINTABLE.fullmatch(common_name) else _ASN1Type.UTF8String
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name, kind)])
+
+
 def make_root(
     key: PrivateKey, *, trust_domain: str, common_name: str, serial: int, not_before: datetime, not_after: datetime
 ) -> str:
     """Create a self-signed root for the trust domain."""
     public_key = key.public_key()
-    # Vault encodes the name of a cross-signed root as Go does. Some verifiers compare names byte by byte, so use the same
-    # string type.
-    kind = _ASN1Type.PrintableString if _PRINTABLE.fullmatch(common_name) else _ASN1Type.UTF8String
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name, kind)])
+    name = _name_of(common_name)
     key_identifier = x509.SubjectKeyIdentifier(keys.subject_key_id(public_key))
     builder = (
         x509.CertificateBuilder()
@@ -339,13 +343,28 @@ def make_root_csr(root_pem: str, key: PrivateKey) -> str:
     return sign_csr(builder, key)
 
 
-def make_intermediate_csr(key: PrivateKey, *, trust_domain: str, common_name: str) -> str:
-    """Create the CSR (PEM) for an intermediate with the name and the extensions of a generated root."""
-    never = datetime.fromtimestamp(0, UTC)
-    model = make_root(
-        key, trust_domain=trust_domain, common_name=common_name, serial=1, not_before=never, not_after=never
+def make_intermediate_csr(
+    key: PrivateKey, *, trust_domain: str, cluster_id: str, subject: x509.Name | None = None
+) -> str:
+    """Create the CSR (PEM) for an intermediate with the extensions of a generated root. Equal arguments give equal names.
+
+    A subject without a common name gets one that is made of the key: many CAs sign each subject only once. Of the key,
+    only ``public_key`` and one call of ``sign`` are used.
+    """
+    identifier = keys.subject_key_id(key.public_key())
+    subject = subject or x509.Name([])
+    if not subject.get_attributes_for_oid(NameOID.COMMON_NAME):
+        subject = x509.Name([*subject.rdns, *_name_of(intermediate_common_name(cluster_id, identifier)).rdns])
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(signing_uri(trust_domain))])
+    builder = (
+        x509.CertificateSigningRequestBuilder()
+        .subject_name(subject)
+        .add_extension(ROOT_KEY_USAGE, critical=True)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier(identifier), critical=False)
+        .add_extension(names, critical=False)
     )
-    return make_root_csr(model, key)
+    return sign_csr(builder, key)
 
 
 class LeafTemplate(Struct, frozen=True):

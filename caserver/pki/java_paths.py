@@ -72,6 +72,17 @@ def common_name_fault(path: Sequence[x509.Certificate]) -> str | None:
     return None
 
 
+def csr_warnings(pem: str) -> tuple[str, ...]:
+    """Return what to change in the CSR of an intermediate before somebody signs it."""
+    if not (host := _host_in(x509.load_pem_x509_csr(pem.encode()).subject)):
+        return ()
+    warning = (
+        f"Java takes the common name {host} for a host name, and rejects leaves if the Name Constraints of a higher CA "
+        'exclude it; a name with a space is safe: caserver connect ca csr -subject="/CN=Mesh CA"'
+    )
+    return (warning,)
+
+
 def java_warning(fault: str) -> str:
     """Return the warning of a plan. A mesh without Java works, so the change is not refused."""
     return f"Java services reject new leaves: {fault}"
@@ -84,10 +95,14 @@ def _has_other_encoding(certificate: x509.Certificate, issuer: x509.Certificate)
 
 def _host_in_subject(certificate: x509.Certificate) -> str:
     names = extension(certificate, x509.SubjectAlternativeName) or ()
-    common = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    if not common or certificate.subject == certificate.issuer or any(isinstance(each, x509.DNSName) for each in names):
+    if certificate.subject == certificate.issuer or any(isinstance(each, x509.DNSName) for each in names):
         return ""
-    return text if _HOST.fullmatch(text := str(common[-1].value)) else ""
+    return _host_in(certificate.subject)
+
+
+def _host_in(subject: x509.Name) -> str:
+    common = subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return text if common and _HOST.fullmatch(text := str(common[-1].value)) else ""
 
 
 def _extension_problem(authority: x509.Certificate) -> str | None:

@@ -142,6 +142,17 @@ class SetPendingKey(_Command, frozen=True):
     key: PendingKey | None
 
 
+class SetCSR(_Command, frozen=True):
+    """Replace the CSR of the key that waits."""
+
+    level: ClassVar[int] = 3
+
+    request_id: str
+    at: int
+    public_key: bytes  # ``PendingKey.public_key``
+    csr: str
+
+
 class AbortChange(_Command, frozen=True):
     """Give up the change in progress."""
 
@@ -414,7 +425,7 @@ class DeleteHost(_Command, frozen=True):
     host_id: str
 
 
-TrustCommand = SetDenied | DistrustRoot | DropLinks | SetPendingKey
+TrustCommand = SetDenied | DistrustRoot | DropLinks | SetPendingKey | SetCSR
 LoginCommand = SetAuthMethod | DeleteAuthMethod | SetBindingRule | DeleteBindingRule | SetHost | DeleteHost
 ACLCommand = (
     ACLInitialize | ACLBootstrap | SetACLMode | SetToken | DeleteToken | SetPolicy | DeletePolicy | LoginCommand

@@ -17,6 +17,7 @@ from caserver.state.commands import (
     Reason,
     Refused,
     Result,
+    SetCSR,
     SetDenied,
     SetPendingKey,
     TrustCommand,
@@ -39,6 +40,8 @@ def apply_trust(state: CAState, command: TrustCommand) -> Step:
             return drop_links(state, command)
         case SetPendingKey():
             return set_pending_key(state, command)
+        case SetCSR():
+            return set_csr(state, command)
         case _:
             assert_never(command)
 
@@ -110,6 +113,18 @@ def set_pending_key(state: CAState, command: SetPendingKey) -> Step:
     return replace(
         without_pending_key(state), index=index, pending_key=command.key or UNSET, requests=requests
     ), Applied(index)
+
+
+def set_csr(state: CAState, command: SetCSR) -> Step:
+    """Replace the CSR, and keep its key. So a certificate for the former CSR stays usable."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if state.pending_key is UNSET or state.pending_key.public_key != command.public_key:
+        return state, Refused(Reason.INVALID, "the CSR was used or discarded; ask for a new one")
+    index = state.next_index
+    requests = with_request(state, command.request_id, RequestRecord(command.at, index, "changed"))
+    pending = replace(state.pending_key, csr=command.csr)
+    return replace(state, index=index, pending_key=pending, requests=requests), Applied(index)
 
 
 def without_pending_key(state: CAState) -> CAState:

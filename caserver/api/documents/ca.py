@@ -214,6 +214,7 @@ class CSR(Document, frozen=True):
     """Request for the certificate of an intermediate."""
 
     csr: Annotated[str, Meta(description="PEM; empty after it was discarded.")]
+    warnings: Annotated[tuple[str, ...], Meta(description="What to change before it is signed.")]
 
 
 class Configuration(Document, frozen=True):

@@ -54,7 +54,9 @@ from caserver.operations.ca import (
 )
 from caserver.operations.request import Failure
 from caserver.pki.certificates import load_certificate
+from caserver.pki.java_paths import csr_warnings
 from caserver.pki.spiffe import check_service_name
+from caserver.state.commands import SetCSR
 from caserver.state.given_roots import stored_given
 from caserver.state.grants import grants_version
 from caserver.state.levels import GRANTS_LEVEL, require_level
@@ -217,10 +219,14 @@ async def rotate_root(node: NodeView, call: Call) -> Reply:
 async def make_csr(node: NodeView, call: Call) -> Reply:
     """Return the CSR for an intermediate below an external root; it stays the same until it is used or discarded."""
     check_ca(node, call)
-    call.options.only("discard")
-    request = MakeCSR(discard=call.options.flag("discard"))
+    call.options.only("discard", "subject")
+    request = MakeCSR(discard=call.options.flag("discard"), subject=call.options.flags.get("subject", UNSET))
+    if request.subject is not UNSET:
+        if request.discard:
+            raise InvalidRequest("give either subject, which keeps the key of the CSR, or discard, which erases it")
+        require_level(node.log.state, node.log.leadership, SetCSR.level, "a subject for the CSR")
     answer = await node.leader.execute(call.writer(node, request), request)
-    return json_reply(node, call, CSR.from_attributes(answer))
+    return json_reply(node, call, CSR(answer.csr, csr_warnings(answer.csr) if answer.csr else ()))
 
 
 async def install_chain(node: NodeView, call: Call) -> Reply:

@@ -163,6 +163,7 @@ ROUTES: tuple[Route, ...] = (
         ca.MakeCSR,
         CSR,
         Parameter("discard", "Erases its key instead.", _Flag),
+        Parameter("subject", "Its subject, as /C=DE/O=Example/CN=Mesh CA or by RFC 4514. A key that waits stays."),
     ),
     replace(
         _change(

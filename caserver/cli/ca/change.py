@@ -62,8 +62,12 @@ def _update(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
     query = {"discard": "true"} if parsed.switch("discard") else {}
-    answer = API(parsed, environ).call("Error with the CSR", "PUT", "/v1/connect/ca/csr", query=query)
-    say(answer.json()["CSR"].rstrip() or "CSR discarded!")
+    if "subject" in parsed.given:  # an empty one may be an empty variable of a script; the server refuses it
+        query["subject"] = parsed.text("subject")
+    made = API(parsed, environ).call("Error with the CSR", "PUT", "/v1/connect/ca/csr", query=query).json()
+    say(made["CSR"].rstrip() or "CSR discarded!")
+    for warning in made.get("Warnings") or ():
+        complain(f"Warning: {warning}")
     return 0
 
 
@@ -287,7 +291,13 @@ COMMANDS = (
         "CSR stays the same until install-chain has used it.",
         example="caserver connect ca csr > mesh.csr",
         flags=api_flags(
-            Flag("discard", "Erase the key instead; a certificate for it becomes useless.", takes=Takes.NOTHING)
+            Flag("discard", "Erase the key instead; a certificate for it becomes useless.", takes=Takes.NOTHING),
+            Flag(
+                "subject",
+                'Subject that the company requires, as "/C=DE/O=Example/CN=Mesh CA" or "CN=Mesh CA,O=Example,C=DE". '
+                "Without CN, a unique one is added. A CSR that waits keeps its key.",
+                placeholder="name",
+            ),
         ),
         run=_csr,
     ),

@@ -34,6 +34,22 @@ async def install(world, body):
     return json.loads(answer.text)["Effect"]
 
 
+async def test_a_subject_that_java_takes_for_a_host_name_gets_a_warning(world):
+    for query, warns in (("", False), ("?subject=/CN=ca.example", True), ("", True), ("?subject=CN=Mesh%20CA", False)):
+        answer = await put(world, f"{CA}/csr{query}")
+        assert (answer.status, "Java takes the common name ca.example" in answer.text) == (200, warns)
+    before = world.log.state
+    for query in ("subject=", "subject=/O=Example&discard"):
+        assert (await put(world, f"{CA}/csr?{query}")).status == 400
+    assert world.log.state is before
+
+
+async def test_a_subject_waits_for_level_3():
+    async with guarded(**LEVEL_1) as world:
+        answer = await put(world, f"{CA}/csr?subject=/O=Example")
+        assert (answer.status, "needs cluster level 3" in answer.text) == (409, True), answer.text
+
+
 async def test_pkcs7_is_read_in_every_form(world, company):
     for form, effect in (
         (lambda _, pem: pem, "rotate"),

@@ -36,6 +36,7 @@ from caserver.state.commands import (
     RestoreChunk,
     RestoreCommit,
     SetConfiguration,
+    SetCSR,
     SetDenied,
     SetIntermediate,
     SetOwnIntermediate,
@@ -235,6 +236,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     ),
     st.builds(AbortChange, request_ids, instants, texts, texts, st.one_of(st.none(), instants)),
     st.builds(EndCleanup, instants, root_ids, epochs, st.sampled_from(["", "r1", "r2"])),
+    st.builds(SetCSR, request_ids, instants, st.binary(max_size=2), texts),
     st.builds(DropLinks, request_ids, instants, indexes, tuples(st.tuples(root_ids, texts))),
     st.builds(
         BeginRevocation,

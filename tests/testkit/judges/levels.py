@@ -146,6 +146,7 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
             renewal = (name, at, state.ca_epoch, state.active_root.id, ("a2V5",), "cc", at, data.draw(states.backends))
             return [
                 commands.SetPendingKey(f"csr {name}", at, PendingKey(b"csr", chance.choice([b"key", b"other"]), "pem")),
+                commands.SetCSR(f"subject {name}", at, b"key", "other pem"),
                 commands.BeginChange(name, at, state.configuration_index, state.ca_epoch, states.stored(), renew=True),
                 chance.choice(
                     [
@@ -154,6 +155,8 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
                     ]
                 ),
             ]
+        case 20:
+            return [commands.InitializeWithDomain(at, states.CLUSTER_ID, states.stored(), b"sealed", "example.org")]
         case 19:
             return states.restores(chance.choice(earlier), request_id=name, at=at)
         case 17 | 18:

@@ -235,6 +235,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "SetAuthMethod",
         "SetBindingRule",
         "SetConfiguration",
+        "SetCSR",
         "SetDenied",
         "SetHost",
         "SetIntermediate",

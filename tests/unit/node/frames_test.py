@@ -66,6 +66,7 @@ REQUESTS: list[Request[Any]] = [
     ca.RenewIntermediate(dry_run=True),
     ca.UndoRotation(),
     ca.MakeCSR(discard=True),
+    ca.MakeCSR(subject="/O=Example"),
     ca.InstallChain("pem"),
     ca.DistrustRoot(root_id="aa"),
     ca.ShortenChains("aa", dry_run=True),

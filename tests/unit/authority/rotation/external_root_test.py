@@ -1,6 +1,7 @@
 """Below a company's root: the CSR, its chain, renewals, and the ways off that root. All proofs use real handshakes."""
 
 import itertools
+import re
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -27,7 +28,7 @@ from caserver.operations.ca import (
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, load_certificate
 from caserver.pki.keys import pkcs8_pem
 from caserver.state.apply import apply
-from caserver.state.commands import BeginChange, Reason, SetPendingKey
+from caserver.state.commands import BeginChange, Reason, SetCSR, SetPendingKey
 from caserver.state.sealing import sealed_values
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.doubles.fakes import FakeLog, settle
@@ -98,6 +99,26 @@ async def test_the_csr_stays_until_it_is_discarded_or_used(node, company):
     await install(node, company)
     assert not [name for name in sealed_values(node.state) if name.startswith("csr")]
     assert len({first, second, await csr(node)}) == 3
+
+
+async def test_a_csr_that_waits_gets_another_subject_and_keeps_its_key(node, company):
+    first = await csr(node, subject="/O=Example")
+    second = await csr(node, subject="CN=Mesh CA,O=Example,C=DE")
+    before = node.state
+    assert await csr(node) == await csr(node, subject="/C=DE/O=Example/CN=Mesh CA") == second
+    assert node.state is before
+    old, new = (x509.load_pem_x509_csr(each.encode()) for each in (first, second))
+    assert re.fullmatch(r"CN=pri-\w{8} mesh CA \w{8},O=Example", old.subject.rfc4514_string())
+    assert (new.subject.rfc4514_string(), new.is_signature_valid) == ("CN=Mesh CA,O=Example,C=DE", True)
+    assert (new.public_key(), list(new.extensions)) == (old.public_key(), list(old.extensions))
+
+    await node.change(InstallChain(company.sign(first) + company.pem))
+
+    assert await refusals(node) == []
+    late = SetCSR("late", 0, before.pending_key.public_key, second)
+    assert apply(node.state, late)[1].reason is Reason.INVALID
+    await csr(node)
+    assert apply(node.state, late)[1].reason is Reason.INVALID
 
 
 async def test_leaves_verify_under_the_company_root_and_the_former_one(node, company):
