@@ -17,6 +17,7 @@ from typing import TypeVar
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_der_public_key
 from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
@@ -28,6 +29,7 @@ from caserver.pki import keys
 from caserver.pki.csr import sign_csr
 from caserver.pki.spiffe import signing_uri
 from caserver.text.pem import certificates
+from caserver.text.quoting import printable
 
 ROOT_NAME_LETTERS = 8  # base 36, after "pri-"
 SERIAL_BYTES = 16
@@ -35,6 +37,18 @@ SERIAL_BYTES = 16
 _PRINTABLE = re.compile(r"[A-Za-z0-9 '()+,./:=?-]+")  # what an ASN.1 PrintableString may hold
 _BASE36 = "0123456789abcdefghijklmnopqrstuvwxyz"
 _PEM_LABEL = re.compile(r"-----BEGIN ([^-\n]+)-----")
+_NOT_PARSED = "error parsing root cert: asn1: structure error"  # Consul's text
+_OLD_NAME = (
+    "it is not UTF-8, as with an accented letter in a T61String; that CA needs a certificate with its name as "
+    "UTF8String (in openssl, string_mask=utf8only), and must then sign again"
+)
+_LATE_PARTS = {
+    "subject": ("subject", _OLD_NAME),
+    "issuer name": ("issuer", _OLD_NAME),
+    "list of extensions": ("extensions", "{}; have it signed again without that fault"),
+    "start": ("not_valid_before_utc", "{}; have it signed again"),
+    "end": ("not_valid_after_utc", "{}; have it signed again"),
+}
 # These extensions describe the issuer, so a cross-signed copy must not repeat them.
 _ISSUER_EXTENSIONS = frozenset(
     {
@@ -96,7 +110,7 @@ def generated_names(der: bytes, cluster_id: str = "") -> list[str]:
 
 
 def intermediate_common_name(cluster_id: str, raw: bytes) -> str:
-    """Return the name in a CSR. It is no host name: Java would apply the DNS constraints of higher CAs to it."""
+    """Return the name of an intermediate. It is no host name: Java would apply the DNS constraints of higher CAs to it."""
     return f"{root_common_name(cluster_id, raw).partition('.')[0]} mesh CA {cluster_id[:8]}"
 
 
@@ -112,12 +126,21 @@ def load_certificate(pem: str) -> x509.Certificate:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # about invalid serial numbers: ``operator_root`` refuses them
             certificate = x509.load_pem_x509_certificate(pem.encode())
-        # cryptography parses these at first use; parse them here, where errors are handled.
-        _ = (*certificate.extensions, certificate.subject, certificate.issuer)
-        _ = (certificate.not_valid_before_utc, certificate.not_valid_after_utc)
-    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as exc:
-        raise InvalidConfig("error parsing root cert: asn1: structure error: the block is not a certificate") from exc
+    except (ValueError, x509.InvalidVersion) as exc:
+        raise InvalidConfig(f"{_NOT_PARSED}: the block is not a certificate") from exc
+    if problem := unreadable_part(certificate):
+        raise InvalidConfig(f"{_NOT_PARSED}: {problem}")
     return certificate
+
+
+def unreadable_part(certificate: x509.Certificate) -> str | None:
+    """Parse the parts that cryptography parses at first use. Return which one it cannot read, and what helps."""
+    for part, (attribute, why) in _LATE_PARTS.items():
+        try:
+            getattr(certificate, attribute)
+        except (ValueError, TypeError, KeyError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as exc:
+            return f"the {part} of a certificate cannot be read: {why.format(printable(str(exc))[:200])}"
+    return None
 
 
 def read_first(pem: str) -> x509.Certificate:
@@ -322,6 +345,18 @@ def cross_sign(
     if authority is not None:
         builder = builder.add_extension(authority, critical=False)
     return to_pem(sign_certificate(builder, issuer_key, hashes.SHA256()))
+
+
+def with_name(root_pem: str, name: x509.GeneralName) -> str:
+    """Return a model for ``cross_sign``: the root with one more alternative name, and a worthless signature."""
+    root = load_certificate(root_pem)
+    times = root.not_valid_before_utc, root.not_valid_after_utc
+    builder = x509.CertificateBuilder(root.subject, root.subject, root.public_key(), 1, *times)
+    names = x509.SubjectAlternativeName([*(extension(root, x509.SubjectAlternativeName) or ()), name])
+    for each in root.extensions:
+        builder = builder if each.oid == names.oid else builder.add_extension(each.value, each.critical)
+    builder = builder.add_extension(names, critical=False)
+    return to_pem(sign_certificate(builder, ec.derive_private_key(1, ec.SECP256R1()), hashes.SHA256()))
 
 
 def _subject_extensions(certificate: x509.Certificate) -> list[x509.Extension[x509.ExtensionType]]:

@@ -13,15 +13,31 @@ from msgspec import Struct
 
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
-from caserver.pki.certificates import extension, format_time, is_issued_by, key_id, load_certificate, to_pem
+from caserver.pki.certificates import (
+    extension,
+    format_time,
+    is_issued_by,
+    key_id,
+    load_certificate,
+    to_pem,
+    unreadable_part,
+)
 from caserver.pki.chain import leads_to, named, path_between
-from caserver.pki.paths import has_strong_hash, path_fault
+from caserver.pki.java_paths import java_warning, reading_faults
+from caserver.pki.name_constraints import directory_names, is_readable, permits_name, shown
+from caserver.pki.paths import has_strong_hash, path_faults
 from caserver.pki.spiffe import signing_uri
 from caserver.text import pem
 from caserver.text.fields import format_go_duration
 
 CERTIFICATES_MAX = 20
-_UNREADABLE = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, InvalidConfig)
+_UNREADABLE = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion)
+# Stands for the subjects that we choose: of leaves, of generated roots, and of intermediates in Vault.
+_OUR_SUBJECT = x509.DirectoryName(x509.Name.from_rfc4514_string("CN=mesh"))
+
+
+class UnreadablePart(ValueError):
+    """A certificate is whole and in a known format, but a part of it cannot be read. The text has the remedy."""
 
 
 class GivenChain(Struct, frozen=True):
@@ -48,10 +64,11 @@ def read_chain(text: str) -> list[str]:
 def _unpacked(block: pem.Block) -> list[str]:
     try:
         found = _parsed(base64.b64decode(block.body, validate=True))
-        return [to_pem(load_certificate(to_pem(each))) for each in found]
     except _UNREADABLE:
-        problem = "a block is damaged, has a name that is not UTF-8, or is neither a certificate nor PKCS#7"
-        raise ValueError(problem) from None
+        raise ValueError("a block is damaged, or is neither a certificate nor PKCS#7") from None
+    if problem := next(filter(None, map(unreadable_part, found)), None):
+        raise UnreadablePart(problem)
+    return [*map(to_pem, found)]
 
 
 def _parsed(der: bytes) -> list[x509.Certificate]:
@@ -97,7 +114,8 @@ def _gap(start: x509.Certificate, pool: Sequence[x509.Certificate]) -> str:
         reached += [other for other in pool if other not in reached and leads_to(each, other)]
     last = reached[-1]
     if not has_strong_hash(last):
-        return f"{named(last)} is not signed with SHA-256, SHA-384 or SHA-512"
+        further = path_faults((last,), ()) if _key(last) else ()
+        return "; ".join((f"{named(last)} is not signed with SHA-256, SHA-384 or SHA-512", *further))
     issuer = last.issuer.rfc4514_string()
     if any(each.subject == last.issuer and each != last for each in pool):
         return f"{named(last)} was not signed by the given certificate {issuer}, but by another one of this name"
@@ -112,33 +130,59 @@ def chain_problems(
     found = [
         f"{named(each)} {problem}"
         for each in path
-        for problem in (key_problem(each), leaf_ttl and validity_problem(each, now, leaf_ttl))
+        for problem in (key_problem(each), leaf_ttl and validity_problem(each, now, leaf_ttl), _subject_limit(each))
         if problem
     ]
     ids = [each for each in map(key_id, path) if each]
     if len(set(ids)) < len(ids):
         found.append("two certificates have the same Subject Key Identifier")
-    if not found and (fault := path_fault(path, [x509.UniformResourceIdentifier(signing_uri(trust_domain))], below)):
-        found.append(fault)
-    return found
+    return [*found, *path_faults(path, [x509.UniformResourceIdentifier(signing_uri(trust_domain))], below)]
+
+
+def _subject_limit(authority: x509.Certificate) -> str | None:
+    """Verifiers accept leaves without a subject below such a CA. But the cluster could never leave it without an outage."""
+    limits = extension(authority, x509.NameConstraints)
+    if limits is None or not is_readable(limits) or permits_name(limits, _OUR_SUBJECT):
+        return None
+    return (
+        f"limits subjects with the Name Constraint {', '.join(map(shown, directory_names(limits)))}, so OpenSSL and Java "
+        "would reject leaves with a common name, and the next root that this cluster cross-signs; leave dirName out"
+    )
 
 
 def strict_warnings(intermediates: Sequence[str], root: str) -> Iterator[str]:
-    """Name what only the strict mode of OpenSSL rejects. Companies cannot change their roots for it."""
-    for text in (*intermediates, root):
-        each = load_certificate(text)
-        needs = {
-            "Key Usage": extension(each, x509.KeyUsage),
-            "critical Basic Constraints": any(
-                one.critical and one.oid == x509.BasicConstraints.oid for one in each.extensions
-            ),
-            "Subject Key Identifier": key_id(each),
-            "Authority Key Identifier": text == root or extension(each, x509.AuthorityKeyIdentifier),
-        }
-        if lacking := ", ".join(name for name, has in needs.items() if not has):
+    """Name what only some verifiers reject. A mesh without them works, and companies cannot change their roots for it."""
+    *path, anchor = map(load_certificate, (*intermediates, root))
+    for each in (*path, anchor):
+        if lacking := ", ".join(_strict_lacks(each, is_anchor=each == anchor)):
             yield f"{named(each)} lacks {lacking}, so strict verifiers reject the leaves, such as Python 3.13 by default"
-        if text != root and (fault := key_usage_fault(each)):
+        if each != anchor and (fault := key_usage_fault(each)):
             yield fault
+        if limits := directory_names(extension(each, x509.NameConstraints)):
+            yield f"{named(each)} has the Name Constraint {shown(limits[0])}, so programs with rustls may reject the leaves"
+    yield from map(java_warning, reading_faults((anchor, *path)))
+
+
+def _strict_lacks(authority: x509.Certificate, *, is_anchor: bool) -> list[str]:
+    needs = {
+        "Key Usage": extension(authority, x509.KeyUsage),
+        "critical Basic Constraints": any(
+            each.critical and each.oid == x509.BasicConstraints.oid for each in authority.extensions
+        ),
+        "Subject Key Identifier": key_id(authority),
+        "Authority Key Identifier": is_anchor or extension(authority, x509.AuthorityKeyIdentifier),
+    }
+    return [name for name, has in needs.items() if not has]
+
+
+def refused_before_level_3(intermediates: Sequence[str], *, root_cert: str | None) -> str | None:
+    """Return the property of an accepted chain that older servers refuse. With ``root_cert``, it signs leaves itself."""
+    chain = [*map(load_certificate, intermediates)]
+    chain += [each for each in map(load_certificate, read_chain(root_cert) if root_cert else ()) if is_root(each)]
+    if any(directory_names(extension(each, x509.NameConstraints)) for each in chain):
+        return "a chain with a Name Constraint for directory names"
+    lacking = _strict_lacks(chain[0], is_anchor=False) if root_cert else ()
+    return f"an intermediate without {', '.join(lacking)}" if lacking else None
 
 
 def key_usage_fault(intermediate: x509.Certificate) -> str | None:

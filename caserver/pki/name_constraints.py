@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 
 from cryptography import x509
+from cryptography.x509.oid import NameOID
+
+from caserver.text.quoting import printable
 
 _ADDRESS = re.compile(r"[0-9.]+|[0-9a-f]*:[0-9a-f:]*")
 _HOST = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")  # Go cannot read a name with a space or an empty label
+_MAIL = re.compile(r"[A-Za-z0-9_+-]+(\.[A-Za-z0-9_+-]+)*@[A-Za-z0-9-]+(\.[A-Za-z0-9-]+)*")
 _HOST_OF_URI = re.compile(r"[^:/]+://([^:/?#]+)")
-
-
-def permits(limits: x509.NameConstraints, uri: str) -> bool:
-    """Return whether a CA with these name constraints may issue a leaf for ``uri``."""
-    return permits_name(limits, x509.UniformResourceIdentifier(uri))
+_KINDS: dict[type, str] = {  # as in the configuration of OpenSSL
+    x509.DNSName: "DNS",
+    x509.UniformResourceIdentifier: "URI",
+    x509.RFC822Name: "email",
+    x509.IPAddress: "IP",
+    x509.DirectoryName: "dirName",
+    x509.RegisteredID: "RID",
+}
 
 
 def permits_name(limits: x509.NameConstraints, name: x509.GeneralName) -> bool:
@@ -24,13 +32,18 @@ def permits_name(limits: x509.NameConstraints, name: x509.GeneralName) -> bool:
     within, outside = ([each.value for each in given if type(each) is type(name)] for given in (permitted, excluded))
     if isinstance(name, x509.IPAddress):
         return not any(name.value in each for each in outside) and (not within or any(name.value in n for n in within))
+    if isinstance(name, x509.DirectoryName):
+        return not any(_begins(name.value, each) for each in outside) and (
+            not within or any(_begins(name.value, each) for each in within)
+        )
     host, is_dns = _host(name), isinstance(name, x509.DNSName)
     if host is None:
         return not isinstance(name.value, str)  # Go refuses these below any constraints
     # For a URI or a mail address, OpenSSL reads a constraint without a leading dot as one host. Go includes its subdomains.
     if any(_covers(each.rpartition("@")[2], host, subdomains=True) for each in outside):
         return False
-    return not within or any(each == name.value or _covers(each, host, subdomains=is_dns) for each in within)
+    is_listed = isinstance(name, x509.RFC822Name) and name.value in within
+    return not within or is_listed or any(_covers(each, host, subdomains=is_dns) for each in within)
 
 
 def permits_domain(limits: x509.NameConstraints, domain: str) -> bool:
@@ -42,25 +55,71 @@ def permits_domain(limits: x509.NameConstraints, domain: str) -> bool:
 
 
 def is_readable(limits: x509.NameConstraints) -> bool:
-    """Return whether Go and webpki can read the constraints; otherwise they reject the certificate."""
-    return all(map(_is_readable, _subtrees(limits)))
+    """Return whether Go can read the constraints; otherwise it rejects the certificate."""
+    return all(map(_is_readable, subtrees(limits)))
 
 
-def has_unknown_types(limits: x509.NameConstraints) -> bool:
-    """Return whether some constraints are of a type that Go ignores, unless they are critical."""
-    return any(isinstance(each, x509.OtherName | x509.RegisteredID) for each in _subtrees(limits))
+def form_problems(limits: x509.NameConstraints, *, critical: bool) -> Iterator[str]:
+    """Name each constraint for which Go rejects the certificate, whatever the names below it."""
+    for each in subtrees(limits):
+        if not _is_readable(each):
+            yield f"has the Name Constraint {shown(each)}, which Go cannot read"
+        elif critical and isinstance(each, x509.OtherName | x509.RegisteredID | x509.DirectoryName):
+            yield f"has the Name Constraint {shown(each)} in a critical extension, and Go does not know this type"
 
 
-def _subtrees(limits: x509.NameConstraints) -> tuple[x509.GeneralName, ...]:
-    return *(limits.permitted_subtrees or ()), *(limits.excluded_subtrees or ())
+def exclusion(limits: x509.NameConstraints, name: x509.GeneralName) -> str:
+    """Explain why readable constraints do not permit a name."""
+    within = [each for each in limits.permitted_subtrees or () if type(each) is type(name)]
+    outside = [each for each in limits.excluded_subtrees or () if type(each) is type(name)]
+    parts = (("permitted", within), ("excluded", outside))
+    why = [f"{word} {', '.join(map(shown, found))}" for word, found in parts if found]
+    if isinstance(name, x509.UniformResourceIdentifier) and within and (host := _host(name)):
+        why += [] if permits_name(x509.NameConstraints(within, None), name) else [f"write the bare name, URI:{host}"]
+    value = shown(name).partition(":")[2]
+    return f"has Name Constraints that exclude {value} ({'; '.join(why) or 'Go finds no host name in it'})"
+
+
+def directory_names(limits: x509.NameConstraints | None) -> list[x509.DirectoryName]:
+    """Return the constraints for subjects."""
+    return [each for each in subtrees(limits) if isinstance(each, x509.DirectoryName)]
+
+
+def subject_names(subject: x509.Name) -> list[x509.GeneralName]:
+    """Return the names in a subject to which OpenSSL applies the constraints of higher CAs."""
+    mails = (str(each.value) for each in subject.get_attributes_for_oid(NameOID.EMAIL_ADDRESS))
+    found = [x509.RFC822Name(each) for each in mails if _MAIL.fullmatch(each)]
+    return [x509.DirectoryName(subject), *found] if subject.rdns else []
+
+
+def subtrees(limits: x509.NameConstraints | None) -> tuple[x509.GeneralName, ...]:
+    """Return the permitted and the excluded names."""
+    return () if limits is None else (*(limits.permitted_subtrees or ()), *(limits.excluded_subtrees or ()))
+
+
+def shown(name: x509.GeneralName) -> str:
+    """Format a name or a constraint with its type."""
+    if isinstance(name, x509.OtherName):
+        return f"otherName:{name.type_id.dotted_string}"
+    text = name.value.rfc4514_string() if isinstance(name, x509.DirectoryName) else name.value
+    return f"{_KINDS[type(name)]}:{printable(str(getattr(text, 'dotted_string', text))) or '(empty)'}"
 
 
 def _is_readable(constraint: x509.GeneralName) -> bool:
     if not isinstance(value := constraint.value, str):
-        return not isinstance(constraint, x509.DirectoryName)
+        return True
     if value.startswith("@") or (isinstance(constraint, x509.UniformResourceIdentifier) and _ADDRESS.fullmatch(value)):
         return False
     return not value or _HOST.fullmatch(value.removeprefix(".")) is not None
+
+
+def _begins(subject: x509.Name, constraint: x509.Name) -> bool:
+    """Compare as OpenSSL does: without regard to string types, repeated spaces, and the case of ASCII letters."""
+    whole, start = (
+        [{(each.oid, b" ".join(str(each.value).encode().lower().split())) for each in part} for part in name.rdns]
+        for name in (subject, constraint)
+    )
+    return whole[: len(start)] == start
 
 
 def _host(name: x509.GeneralName) -> str | None:

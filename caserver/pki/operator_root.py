@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 
@@ -22,21 +22,35 @@ from caserver.pki.certificates import (
     extension,
     key_id,
     load_certificate,
+    path_length_limit,
     uri_sans,
 )
 from caserver.pki.chain import named, unknown_critical_extensions
 from caserver.pki.dns_names import template_of
 from caserver.pki.given_chain import (
     GivenChain,
+    UnreadablePart,
     chain_problems,
     in_order,
     is_root,
     key_problem,
+    key_usage_fault,
+    names_issuer_serial,
     read_chain,
+    strict_warnings,
     validity_problem,
     with_key,
 )
-from caserver.pki.name_constraints import permits, permits_domain
+from caserver.pki.java_paths import common_name_fault, java_warning
+from caserver.pki.name_constraints import (
+    directory_names,
+    exclusion,
+    form_problems,
+    is_readable,
+    permits_domain,
+    permits_name,
+    shown,
+)
 from caserver.pki.paths import has_strong_hash
 from caserver.pki.spiffe import normalise_cluster_id, signing_uri
 from caserver.text.fields import Fault
@@ -70,27 +84,40 @@ def operator_chain(pem: str, key: PrivateKey | None) -> GivenChain:
 
 
 def operator_root_faults(
-    pem: str, key: PrivateKey | None, *, trust_domain: str, now: datetime, leaf_ttl: int | None, needs_uri: bool = True
+    pem: str,
+    key: PrivateKey | None,
+    *,
+    trust_domain: str,
+    now: datetime,
+    leaf_ttl: int | None,
+    needs_uri: bool = True,
+    domains: Sequence[str] = (),
 ) -> list[Fault]:
     """Return every reason to refuse the root or the chain; an empty list accepts it.
 
-    Without ``key``, the key is not compared. Without ``leaf_ttl`` (seconds), the validity is not checked. The remedy of the
-    last fault of a root contains the commands that create an accepted one.
+    Without ``key``, the key is not compared. Without ``leaf_ttl`` (seconds), the validity is not checked. A chain must
+    permit the ``domains`` of LeafDNSNames. The remedy of the last fault of a root contains the commands that create an
+    accepted one.
     """
     try:
         load_certificate(pem)
         chain = operator_chain(pem, key)
     except InvalidConfig as exc:
-        faults = [Fault(_FIELD, "is not a readable certificate", "give one root certificate in PEM", exc.detail)]
+        faults = [Fault(_FIELD, "is not a readable certificate", _reading_remedy(pem), exc.detail)]
     except ValueError as exc:
-        return [Fault(_FIELD, str(exc), "give the certificate of the key, every CA above it, and the root")]
+        remedy = (
+            ""
+            if isinstance(exc, UnreadablePart)
+            else "give the certificate of the key, every CA above it, and the root"
+        )
+        return [Fault(_FIELD, str(exc), remedy)]
     else:
         certificate, uri = load_certificate(chain.signer), signing_uri(trust_domain)
         faults = [*_signer_faults(certificate), *_uri_faults(chain, uri, needs_uri=needs_uri)]
         if chain.intermediates:
             problems = chain_problems(chain, trust_domain=trust_domain, now=now, leaf_ttl=leaf_ttl)
-            return _intermediate_faults(certificate, faults, problems)
-        faults = [*_key_faults(certificate, key), *faults, *_root_faults(certificate, uri)]
+            return _chain_faults(chain, faults, problems, domains)
+        faults = [*_key_faults(certificate, key), *_ca_faults(certificate), *faults, *_root_faults(certificate, uri)]
         if leaf_ttl is not None and (problem := validity_problem(certificate, now, leaf_ttl)):
             faults.append(Fault(_FIELD, problem, "check the clocks and LeafCertTTL, or create a new one"))
     if faults:
@@ -101,6 +128,15 @@ def operator_root_faults(
         )
         faults[-1] = replace(last, remedy=f"{last.remedy}; {guide}")
     return faults
+
+
+def _reading_remedy(pem: str) -> str:
+    try:
+        read_chain(pem)
+    except ValueError as exc:
+        if isinstance(exc, UnreadablePart):
+            return "use another one"
+    return "give one root certificate in PEM"
 
 
 def _commands(trust_domain: str, now: datetime) -> str:
@@ -119,21 +155,44 @@ def _commands(trust_domain: str, now: datetime) -> str:
 
 def _signer_faults(certificate: x509.Certificate) -> list[Fault]:
     """Return the faults of any certificate that is to sign leaves."""
-    faults = [*_version_faults(certificate), *_subject_faults(certificate), *_ca_faults(certificate)]
+    faults = [*_version_faults(certificate), *_subject_faults(certificate)]
     if not key_id(certificate):
         faults.append(Fault(_FIELD, "has no Subject Key Identifier", "create it with subjectKeyIdentifier=hash"))
     return faults
 
 
-def _intermediate_faults(certificate: x509.Certificate, own: list[Fault], problems: list[str]) -> list[Fault]:
-    """Name the intermediate in its ``own`` faults, and add the problems of its chain."""
-    if extension(certificate, x509.AuthorityKeyIdentifier) is None:  # Python 3.13 demands it
-        own = [*own, Fault(_FIELD, "has no Authority Key Identifier", "create it with authorityKeyIdentifier=keyid")]
-    faults = [replace(each, problem=f"{named(certificate)}: {each.problem}") for each in own]
-    return [
-        *faults,
-        *(Fault(_FIELD, each, "have it signed as `caserver help company-chain` says") for each in problems),
-    ]
+def _chain_faults(chain: GivenChain, own: list[Fault], problems: list[str], domains: Sequence[str]) -> list[Fault]:
+    """Name the intermediate in its ``own`` faults, and add those of its chain.
+
+    The next signature may take weeks. So a refusal also names what a later step would refuse, or warn of.
+    """
+    faults = [replace(each, problem=f"{named(load_certificate(chain.signer))}: {each.problem}") for each in own]
+    faults += [Fault(_FIELD, each) for each in problems]
+    if no_usage := key_usage_fault(load_certificate(chain.signer)):
+        faults.append(Fault(_FIELD, no_usage, "create it with keyUsage=critical,keyCertSign,cRLSign"))
+    for pem in (*chain.intermediates, chain.root):
+        limits = extension(load_certificate(pem), x509.NameConstraints)
+        faults += dns_name_faults(pem, domains) if limits is not None and is_readable(limits) else []
+    if not faults:
+        return []
+    if problems:
+        faults.append(Fault(_FIELD, "have the chain corrected as `caserver help company-chain` says"))
+    notes = (each for each in _advice(chain) if each != no_usage)
+    return [*faults, *(Fault(_FIELD, f"note for the next signature: {each}") for each in notes)]
+
+
+def _advice(chain: GivenChain) -> Iterator[str]:
+    if names_issuer_serial(highest := chain.intermediates[-1]):
+        yield (
+            f"{named(load_certificate(highest))} names the serial number of its issuer, which is refused while a former "
+            "root cross-signs; use authorityKeyIdentifier=keyid, without issuer:always"
+        )
+    for below, pem in enumerate((*chain.intermediates, chain.root)):
+        if path_length_limit(pem) == below:
+            yield f"the path length of {named(load_certificate(pem))} leaves no room to cross-sign another root"
+    yield from strict_warnings(chain.intermediates, chain.root)
+    if fault := common_name_fault([*map(load_certificate, (*chain.intermediates, chain.root))]):
+        yield java_warning(fault)
 
 
 def _version_faults(certificate: x509.Certificate) -> list[Fault]:
@@ -203,11 +262,20 @@ def _root_faults(certificate: x509.Certificate, uri: str) -> list[Fault]:
     if unknown := unknown_critical_extensions(certificate):
         problem = f"has critical extensions that proxies may not know ({', '.join(unknown)})"
         faults.append(Fault(_FIELD, problem, "create it without them"))
-    limits = extension(certificate, x509.NameConstraints)
-    if limits is not None and not permits(limits, uri):
-        problem = "its Name Constraints exclude the leaves of this cluster"
-        faults.append(Fault(_FIELD, problem, "create it without them"))
-    return faults
+    return [
+        *faults,
+        *(Fault(_FIELD, each, "create it without them") for each in _constraint_problems(certificate, uri)),
+    ]
+
+
+def _constraint_problems(root: x509.Certificate, uri: str) -> list[str]:
+    limits, name = extension(root, x509.NameConstraints), x509.UniformResourceIdentifier(uri)
+    if limits is None:
+        return []
+    found = [f"has the Name Constraint {shown(each)}, which not all proxies know" for each in directory_names(limits)]
+    if not is_readable(limits):
+        return [*found, *form_problems(limits, critical=False)]
+    return found if permits_name(limits, name) else [*found, exclusion(limits, name)]
 
 
 def _uri_faults(chain: GivenChain, uri: str, *, needs_uri: bool) -> list[Fault]:

@@ -8,7 +8,7 @@ Step 3 of a rotation: prepare the new root.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -19,7 +19,7 @@ from cryptography.x509.oid import ExtensionOID
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
 from caserver.pki.keys import STRONG_HASHES
-from caserver.pki.name_constraints import has_unknown_types, is_readable, permits_name
+from caserver.pki.name_constraints import exclusion, form_problems, is_readable, permits_name, subject_names
 from caserver.pki.spiffe import signing_uri
 
 _CANDIDATES_MAX = 100  # Go gives up after so many signature checks
@@ -32,7 +32,7 @@ def leaf_refusal(
 ) -> str | None:
     """Return why a verifier that trusts ``roots`` rejects the leaf with this chain, or None. Times are not checked."""
     issuers = [each for each in (*roots, *chain) if leads_to(leaf, each)]
-    return _refusal(issuers, chain, roots, _names(leaf))
+    return _refusal(issuers, chain, roots, [*_names(leaf), *subject_names(leaf.subject)])
 
 
 def refusal(
@@ -53,14 +53,14 @@ def _refusal(
 ) -> str | None:
     for each in chain:  # Go parses all of them, also those beside the path
         if (limits := extension(each, x509.NameConstraints)) is not None and not is_readable(limits):
-            return f"{named(each)} has Name Constraints that Go cannot read"
+            return f"{named(each)} {next(form_problems(limits, critical=False))}"
     pool = (*roots, *chain)
     faults, open_paths = list[str](), list[_Path]((each,) for each in reversed(issuers))
     budget = _CANDIDATES_MAX - sum(each.subject in {issuer.subject for issuer in issuers} for each in pool)
     while open_paths and budget >= 0:
         path = open_paths.pop()  # depth first, as Go searches
         if path[-1] in roots:
-            if (fault := path_fault(path, names)) is None:
+            if (fault := next(path_faults(path, names), None)) is None:
                 return None
             faults.append(fault)
             continue
@@ -71,33 +71,34 @@ def _refusal(
     return faults[0] if faults else "Go finds no path to a root; each issuer name must equal a subject byte by byte"
 
 
-def path_fault(path: _Path, names: Sequence[x509.GeneralName], further: int = 0) -> str | None:
-    """Return why a leaf with these names does not verify, with ``further`` CAs between it and the path."""
+def path_faults(path: _Path, names: Sequence[x509.GeneralName], further: int = 0) -> Iterator[str]:
+    """Name every reason why a leaf with these names does not verify, with ``further`` CAs between it and the path."""
     for below, (authority, issuer) in enumerate(zip(path, (*path[1:], None), strict=True), further):
         names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
-        problem = _encoding_problem(authority) or limit_problem(authority, below, names) or _purpose_problem(authority)
-        if problem := problem or (None if issuer is None else _link_problem(authority, issuer, below)):
-            return f"{named(authority)} {problem}"
-    return None
+        problems = (
+            *_encoding_problems(authority),
+            *limit_problems(authority, below, names),
+            _purpose_problem(authority),
+            *(() if issuer is None else (policy_problem(authority, below), _signature_problem(authority, issuer))),
+        )
+        yield from (f"{named(authority)} {each}" for each in problems if each)
+        names += subject_names(authority.subject) if authority.subject != authority.issuer else []
 
 
-def _encoding_problem(authority: x509.Certificate) -> str | None:
+def _encoding_problems(authority: x509.Certificate) -> Iterator[str]:
     if public_key_der(authority) not in authority.tbs_certificate_bytes:
-        return "has its key in a form that Go cannot read, such as a compressed point"
+        yield "has its key in a form that Go cannot read, such as a compressed point"
     for policy in extension(authority, x509.CertificatePolicies) or ():
         if any(int(arc) >> 31 for arc in policy.policy_identifier.dotted_string.split(".")):
-            return f"has the policy {policy.policy_identifier.dotted_string}, whose numbers Go 1.19 cannot read"
-    unknown = set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}
+            yield f"has the policy {policy.policy_identifier.dotted_string}, whose numbers Go 1.19 cannot read"
+    if unknown := set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}:
+        yield f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})"
     for each in authority.extensions:
-        if each.critical and isinstance(each.value, x509.NameConstraints) and has_unknown_types(each.value):
-            unknown.add(each.oid.dotted_string)
-    return f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})" if unknown else None
+        if isinstance(each.value, x509.NameConstraints):
+            yield from form_problems(each.value, critical=each.critical)
 
 
-def _link_problem(authority: x509.Certificate, issuer: x509.Certificate, below: int) -> str | None:
-    """Return a problem that verifiers ignore in a root."""
-    if problem := policy_problem(authority, below):
-        return problem
+def _signature_problem(authority: x509.Certificate, issuer: x509.Certificate) -> str | None:
     if not has_strong_hash(authority):
         return "is not signed with SHA-256, SHA-384 or SHA-512"
     key, digest = issuer.public_key(), authority.signature_hash_algorithm
@@ -114,7 +115,7 @@ def _link_problem(authority: x509.Certificate, issuer: x509.Certificate, below: 
 def _purpose_problem(authority: x509.Certificate) -> str | None:
     purposes = extension(authority, x509.ExtendedKeyUsage)
     if purposes is not None and not set(LEAF_EXTENDED_KEY_USAGE) <= set(purposes):
-        return "has an Extended Key Usage without clientAuth or serverAuth"
+        return "has an Extended Key Usage that lacks clientAuth or serverAuth"
     return None
 
 
@@ -126,16 +127,18 @@ def policy_problem(authority: x509.Certificate, below: int) -> str | None:
     return None
 
 
-def limit_problem(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> str | None:
-    """Return why a CA certificate cannot stand above ``below`` others and these names."""
+def limit_problems(authority: x509.Certificate, below: int, names: Iterable[x509.GeneralName]) -> Iterator[str]:
+    """Name every reason why a CA certificate cannot stand above ``below`` others and these names."""
     constraints, usage = extension(authority, x509.BasicConstraints), extension(authority, x509.KeyUsage)
-    limits = extension(authority, x509.NameConstraints)
-    if constraints is None or not constraints.ca or (usage is not None and not usage.key_cert_sign):
-        return "may not sign certificates"
-    if constraints.path_length is not None and below > constraints.path_length:
-        return f"limits the path length to {constraints.path_length}, but this path has the length {below}"
-    refused = next((each for each in names if limits is not None and not permits_name(limits, each)), None)
-    return None if refused is None else f"has Name Constraints that exclude {refused.value}"
+    if constraints is None or not constraints.ca:
+        lack = "has no Basic Constraints" if constraints is None else "is not a CA"
+        yield f"may not sign certificates: it {lack} (it needs basicConstraints=critical,CA:TRUE)"
+    elif constraints.path_length is not None and below > constraints.path_length:
+        yield f"limits the path length to {constraints.path_length}, but this path has the length {below}"
+    if usage is not None and not usage.key_cert_sign:
+        yield "may not sign certificates: its Key Usage lacks keyCertSign"
+    if (limits := extension(authority, x509.NameConstraints)) is not None and is_readable(limits):
+        yield from (exclusion(limits, each) for each in dict.fromkeys(names) if not permits_name(limits, each))
 
 
 def _names(certificate: x509.Certificate) -> list[x509.GeneralName]:

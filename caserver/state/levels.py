@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from caserver.errors import Conflict
 from caserver.internode.releases import FIRST_LEVEL, Release
+from caserver.pki.given_chain import refused_before_level_3
 from caserver.raft.ports import Leadership
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.state.model import CAState
@@ -14,6 +15,7 @@ from caserver.text.pem import blocks
 
 CHAIN_LEVEL = 2
 GRANTS_LEVEL = 3
+LENIENT_CHAIN_LEVEL = 3
 
 _FINISH = "run `caserver operator upgrade finish`"
 
@@ -37,6 +39,8 @@ def require_level_for(
             require_level(state, leadership, GRANTS_LEVEL, key)
     if chain or len(blocks(configuration.root_cert or "")) > 1:
         require_level(state, leadership, CHAIN_LEVEL, "a chain of certificates")
+    if chain and (feature := refused_before_level_3(chain, root_cert=configuration.root_cert)):
+        require_level(state, leadership, LENIENT_CHAIN_LEVEL, feature)
 
 
 def require_known(leadership: Leadership, level: int) -> None:

@@ -11,6 +11,8 @@ from collections.abc import Container
 
 from msgspec import Struct
 
+from caserver.text.quoting import first_few
+
 CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE")
 PKCS7_LABELS = ("PKCS7", "CMS", "PKCS #7 SIGNED DATA")
 REQUEST_LABELS = ("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")
@@ -19,6 +21,7 @@ KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRI
 # A block in a comment is disabled; base64 may begin with //. For OpenSSL and Go, any text before BEGIN disables a certificate.
 _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
 _DISABLED = re.compile(r"""^(?![ \t\ufeff"']*+-----[BE]).*-----BEGIN [^-\n]*+-----[ \t\r]*+$""", re.MULTILINE)
+_TABLE_KEY = re.compile(r"^[ \t]*+(?:certificate|issuing_ca|ca_chain)[ \t]++\[?(?=-----BEGIN )", re.MULTILINE)
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
 _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
@@ -66,13 +69,33 @@ def has_certificate(text: str) -> bool:
 
 def certificates(text: str) -> list[str]:
     """Return the certificates of a text in their order; ValueError if there is none, or if one is cut off."""
-    found = _of_kind(_enabled(text), CERTIFICATE_LABELS, "certificate")
-    return [Block("CERTIFICATE", each.body).pem for each in found]
+    return [Block("CERTIFICATE", each.body).pem for each in _certificates(text, CERTIFICATE_LABELS)]
 
 
 def certificate_blocks(text: str) -> list[Block]:
-    """Like ``certificates``, but return the blocks, and also those of PKCS#7."""
-    return _of_kind(_enabled(text), (*CERTIFICATE_LABELS, *PKCS7_LABELS), "certificate")
+    """Return the blocks of a chain. Unlike ``certificates``, also read PKCS#7, and the table that Vault prints."""
+    return _certificates(_TABLE_KEY.sub("", text), (*CERTIFICATE_LABELS, *PKCS7_LABELS))
+
+
+def ignored_in_chain(text: str) -> str | None:
+    """Return which certificates ``certificate_blocks`` ignores, and why."""
+    return _ignored(_TABLE_KEY.sub("", text))
+
+
+def _certificates(text: str, labels: Container[str]) -> list[Block]:
+    found = _enabled(text)
+    if not any(each.label in labels for each in found) and (ignored := _ignored(text)):
+        raise ValueError(ignored)
+    return _of_kind(found, labels, "certificate")
+
+
+def _ignored(text: str) -> str | None:
+    marks = tuple(f"-----BEGIN {label}-----" for label in (*CERTIFICATE_LABELS, *PKCS7_LABELS))
+    lines = enumerate(text.split("\n"), 1)
+    found = [str(number) for number, line in lines if line.rstrip().endswith(marks) and _DISABLED.match(line)]
+    if not found:
+        return None
+    return f"a certificate is ignored because text stands before its BEGIN, in line {first_few(found)}"
 
 
 def private_key(text: str) -> str:

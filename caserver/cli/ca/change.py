@@ -17,6 +17,7 @@ from caserver.cli.output import as_json, complain, escaped, format_flag, say, ta
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.text import untrusted_json
 from caserver.text.fields import fold, nearest
+from caserver.text.pem import ignored_in_chain
 from caserver.text.text_files import content_kind
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
@@ -72,17 +73,21 @@ def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 
 def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    from caserver.pki.given_chain import read_chain  # noqa: PLC0415 - slow to load
+    from caserver.pki.given_chain import UnreadablePart, read_chain  # noqa: PLC0415 - slow to load
 
     if not parsed.arguments:
         raise UsageError("name the file with the certificates: caserver connect ca install-chain chain.pem")
     chain: list[str] = []
     for name in parsed.arguments:
+        text = text_of(name, "chain", may_be_der=True)
         try:
-            chain += read_chain(text_of(name, "chain", may_be_der=True))  # a key in the file stays on this machine
+            chain += read_chain(text)  # a key in the file stays on this machine
         except ValueError as exc:
-            remedy = "give certificates as PEM, DER or PKCS#7; `openssl pkcs12 -nokeys` converts PKCS#12"
-            raise CommandFailed(f"Error parsing {name}: {exc}; {remedy}") from exc
+            remedy = "; give certificates as PEM, DER or PKCS#7; `openssl pkcs12 -nokeys` converts PKCS#12"
+            is_clear = isinstance(exc, UnreadablePart) or str(exc) == ignored_in_chain(text)
+            raise CommandFailed(f"Error parsing {name}: {exc}{'' if is_clear else remedy}") from exc
+        if ignored := ignored_in_chain(text):
+            complain(f"Warning: {name}: {ignored}")
     return _change(Parsed(parsed.given, ()), environ, "install-chain", "Chain installed!", body="".join(chain).encode())
 
 

@@ -24,6 +24,7 @@ from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, Provi
 from caserver.pki.certificates import (
     describe,
     format_time,
+    intermediate_common_name,
     is_issued_by,
     load_certificate,
     read_first,
@@ -317,7 +318,7 @@ class VaultProvider:
             await engine.create(naming.root_engine_description(self._cluster_id))
         await engine.generate_root(
             name=naming.epoch_name(self._cluster_id, epoch),
-            common_name=self._new_common_name(engine),
+            common_name=root_common_name(self._cluster_id, self._name_seed(engine), provider="vault"),
             uri=signing_uri(self._trust_domain),
             key_type=effective.private_key_type,
             key_bits=effective.private_key_bits,
@@ -360,7 +361,7 @@ class VaultProvider:
         return await self._intermediate_engine.make_intermediate_csr(
             key_id=key_id,
             name=naming.epoch_name(self._cluster_id, epoch),
-            common_name=self._new_common_name(self._intermediate_engine),
+            common_name=intermediate_common_name(self._cluster_id, self._name_seed(self._intermediate_engine)),
             uri=signing_uri(self._trust_domain),
             key_type=effective.private_key_type,
             key_bits=effective.private_key_bits,
@@ -376,10 +377,9 @@ class VaultProvider:
                 return pem, issuer
         return None
 
-    def _new_common_name(self, engine: PKIEngine) -> str:
-        """Return a name that no other CA has. Go and OpenSSL count path lengths differently if two names are equal."""
-        raw = hashlib.sha256(f"{engine.full_path} {self._clock.now()}".encode()).digest()
-        return root_common_name(self._cluster_id, raw, provider="vault")
+    def _name_seed(self, engine: PKIEngine) -> bytes:
+        """Return the bytes for a name that no other CA has. Go and OpenSSL count path lengths differently for equal names."""
+        return hashlib.sha256(f"{engine.full_path} {self._clock.now()}".encode()).digest()
 
     def _backend(self, issuers: _Issuers) -> Backend:
         """Return what the replicated state stores; ``_issuers_of`` reads it."""

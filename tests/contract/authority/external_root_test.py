@@ -3,10 +3,13 @@
 import json
 
 import pytest
+from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 
 from caserver.pki.certificates import load_certificate
 from caserver.pki.keys import pkcs8_pem
+from caserver.state.commands import RaiseLevel
+from caserver.state.log import commit
 from caserver.state.sealing import sealed_values
 from caserver.text.pem import Block, blocks
 from tests.contract.acl_world import get, guarded, put
@@ -48,6 +51,16 @@ async def test_a_subject_waits_for_level_3():
     async with guarded(**LEVEL_1) as world:
         answer = await put(world, f"{CA}/csr?subject=/O=Example")
         assert (answer.status, "needs cluster level 3" in answer.text) == (409, True), answer.text
+
+
+async def test_a_chain_that_older_servers_refuse_waits_for_level_3():
+    async with guarded(**LEVEL_1) as world:
+        await commit(world.log, RaiseLevel(0, 2))
+        company, request = Company.root(world.clock.now()), await csr(world)
+        lax = company.sign(request, extensions=[(x509.BasicConstraints(ca=True, path_length=None), False)])
+        answer = await world.fetch("PUT", f"{CA}/install-chain", AS_MASTER, (lax + company.pem).encode())
+        assert (answer.status, "critical Basic Constraints needs cluster level 3" in answer.text) == (409, True)
+        assert await install(world, company.sign(request) + company.pem) == "rotate"
 
 
 async def test_pkcs7_is_read_in_every_form(world, company):

@@ -105,7 +105,7 @@ async def test_granted_names_stay_within_the_constraints_of_the_company(vault):
     config = {"Address": server.address, "Token": server.token, "RootPKIPath": path, "IntermediatePKIPath": unique("i")}
     config |= dict.fromkeys(("LeafDNSNames", "LeafCommonName"), "{service}.mesh.example.org")
     async with leading(vault) as leader:
-        await leader.put(config)
+        assert "Java" not in str((await leader.put(config)).warnings)
         for outside in (Names(("www.example.com",)), Names(None, ("192.0.2.1",))):
             with pytest.raises(InvalidRequest, match="Name Constraints"):
                 await leader.change(ChangeGrant("web", outside, None))

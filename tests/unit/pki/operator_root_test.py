@@ -169,11 +169,11 @@ FAULTY: dict[str, tuple[Callable[[Builder], object], str]] = {
     ),
     "excluded": (
         with_extension("limits", x509.NameConstraints([uri(".example.com")], None), critical=True),
-        "Name Constraints exclude",
+        f"Name Constraints that exclude {URI} (permitted URI:.example.com",
     ),
     "directory name constraint": (
         with_extension("limits", x509.NameConstraints(None, [x509.DirectoryName(x509.Name([]))]), critical=False),
-        "Name Constraints exclude",
+        "has the Name Constraint dirName:(empty)",
     ),
     "other AKI": (
         with_extension("aki", x509.AuthorityKeyIdentifier(b"x" * 20, None, None), critical=False),
@@ -262,7 +262,7 @@ def test_the_key_chooses_among_several_certificates():
 
     assert faults_of(pem) == ""
     assert "no certificate belongs to PrivateKey" in faults_of(pem, key_name="rsa-2048")
-    assert "RootCert: no PEM-encoded data found" in faults_of("# " + Builder().pem())
+    assert "RootCert: a certificate is ignored" in faults_of("# " + Builder().pem())
 
 
 def test_the_cluster_id_is_read_from_the_uri_of_a_root():

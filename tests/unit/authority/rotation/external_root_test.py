@@ -229,7 +229,6 @@ WRONG = {
     "usage": (_with(LEAF_KEY_USAGE), "lacks keyCertSign"),
     "servers only": (_with(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])), "lacks clientAuth"),
     "no key ID": (_terms(without=[x509.SubjectKeyIdentifier]), "has no Subject Key Identifier"),
-    "no issuer ID": (_terms(without=[x509.AuthorityKeyIdentifier]), "has no Authority Key Identifier"),
     "names": (_below(extensions=[(_OTHER_MESH, True)]), "Name Constraints that exclude spiffe://"),
     "another mesh": (_terms(**uris("spiffe://other.consul")), "names another trust domain"),
     "policy": (
