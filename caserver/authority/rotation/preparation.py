@@ -22,6 +22,7 @@ from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, Provi
 from caserver.internode.keyring import Sealed
 from caserver.pki.certificates import describe, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
+from caserver.pki.java_paths import for_cross_signing
 from caserver.providers.ports import Prepared
 from caserver.state.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.state.configuration import CAConfiguration
@@ -71,7 +72,7 @@ class Preparation:
         now = epoch_seconds(self._clock)
         way = bridge(state, new.lineage, configuration, now, distrusts=change.distrusts)
         old = self._old_issuer(state) if way.is_promised else None  # otherwise its provider is not called at all
-        crossed = await self._cross_sign(old, prepared, way.until) if old and isinstance(way, CrossSign) else ""
+        crossed = await self._cross_sign(state, old, prepared, way.until) if old and isinstance(way, CrossSign) else ""
         chain = await self._proof.of_rotation(state, old, new, new_links(state, prepared.root_pem, way, now, crossed))
         notes = _unreachable_warning(state, chain.unreachable)
         if chain.failures and (plain := plain_return(state, new.lineage)):  # the proof is the last judge
@@ -143,11 +144,12 @@ class Preparation:
         except CaserverError as exc:
             raise cannot_cross_sign(exc) from exc
 
-    async def _cross_sign(self, old: Issuer, prepared: Prepared, until: int) -> str:
+    async def _cross_sign(self, state: CAState, old: Issuer, prepared: Prepared, until: int) -> str:
         now = self._clock.now().replace(microsecond=0)
+        above = (*lineage(old.root).above_signer, *(root.pem for root in state.roots))
         try:
             return await old.provider.cross_sign(
-                prepared.root_pem,
+                for_cross_signing(prepared.root_pem, above),
                 csr_pem=prepared.root_csr,
                 serial=serial_from(self._entropy.bytes(16)),
                 not_before=now - timedelta(seconds=BACKDATED),

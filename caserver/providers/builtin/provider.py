@@ -182,6 +182,7 @@ class BuiltinProvider:
             now=self._clock.now(),
             leaf_ttl=self._configuration.effective.leaf_ttl,
             needs_uri=self._configuration.needs_uri,
+            domains=self._configuration.effective.leaf_domains,
         )
         if faults:
             raise InvalidConfig(fault_text(faults))

@@ -20,7 +20,8 @@ from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
-from caserver.operations.ca import RotateRoot, UndoRotation
+from caserver.acl.permissions import Caller
+from caserver.operations.ca import InstallChain, MakeCSR, RotateRoot, UndoRotation
 from caserver.pki import keys
 from caserver.pki.certificates import (
     LEAF_KEY_USAGE,
@@ -34,6 +35,7 @@ from caserver.pki.leaf_der import Issuer
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
 from tests.testkit.builders import mesh
+from tests.testkit.builders.company import Company
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs import openssl
@@ -50,12 +52,12 @@ KEY = keys.pkcs8_pem(private_key(mesh.LEAF_KEY))
 URI, DNS, MAIL, IP = x509.UniformResourceIdentifier, x509.DNSName, x509.RFC822Name, x509.IPAddress
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 SUBTREES = [
-    *map(URI, (TRUST_DOMAIN, "consul", ".consul", ".other", "", "10.0.0.1")),
+    *map(URI, (TRUST_DOMAIN, "consul", ".consul", ".other", "", "10.0.0.1", f"spiffe://{TRUST_DOMAIN}", "*.other")),
     *map(DNS, ("consul", ".consul", "service.consul", "example.com", "example.com.", "")),
     *map(MAIL, ("example.com", "ca@it.example.com", "@example.com")),
     x509.OtherName(x509.ObjectIdentifier("2.999.3"), b"\x0c\x01a"),
     IP(ip_network("10.0.0.0/8")),
-    x509.DirectoryName(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Other")])),
+    *(x509.DirectoryName(x509.Name.from_rfc4514_string(each)) for each in ("O=Other", "CN=ROOT", "")),
 ]
 NAMES = [
     *map(URI, (f"spiffe://{TRUST_DOMAIN}", "spiffe://a.other", "urn:ca", "https://10.0.0.1/ca")),
@@ -84,7 +86,7 @@ class Authority:
 class Question:
     chain: list[str]
     roots: list[str]
-    at: int = AT  # only for Java
+    at: int = AT  # not for Go
 
     def proof(self) -> list[str]:
         return prove([Cell("leaf", Endpoint("".join(self.chain), KEY), tuple(self.roots))], NOW)
@@ -175,7 +177,7 @@ def openssl_accepts(question: Question, directory: Path) -> bool:
     chain, roots = directory / "chain", directory / "roots"
     chain.write_text("".join(question.chain))
     roots.write_text("".join(question.roots))
-    command = ["openssl", "verify", "-attime", str(AT), "-trusted", roots, "-untrusted", chain, "-purpose"]
+    command = ["openssl", "verify", "-attime", str(question.at), "-trusted", roots, "-untrusted", chain, "-purpose"]
     return all(
         subprocess.run([*command, purpose, chain], capture_output=True, check=False).returncode == 0
         for purpose in ("sslserver", "sslclient")
@@ -246,6 +248,31 @@ def test_the_proof_warns_of_everything_that_only_java_refuses():
     assert [*map(bool, errors[-2:])] == [True, False]
     assert len(questions) / 4 < errors.count("") < len(questions) * 0.9
     assert len(only_we_warn) < len(questions) / 15, only_we_warn
+
+
+@needs_go
+@needs_java
+async def test_all_verifiers_accept_the_roots_that_follow_a_chain_with_dns_constraints(tmp_path: Path):
+    """Every generated root has a common name that Java takes for a host name."""
+    permitted = [DNS(".example.com"), URI(".consul"), x509.DirectoryName(x509.Name([]))]
+    limits = x509.NameConstraints(permitted, [x509.DirectoryName(x509.Name.from_rfc4514_string("O=Other"))])
+    questions = []
+    for requests in ([UndoRotation()], [RotateRoot(), RotateRoot()]):
+        async with leading_node() as node:
+            company = Company.root(node.clock.now(), "Root CA")
+            policy = company.below("Policy CA", extensions=[(limits, False)])
+            chain = policy.sign((await node.execute(Caller(), MakeCSR())).csr) + policy.pem + company.pem
+            for request in (InstallChain(chain), *requests):
+                assert "Java" not in str((await node.change(request)).warnings)
+                (leaf,) = await node.sign("web")
+                pems, at = split_chain(leaf.chain_pem), int(node.clock.now().timestamp())
+                roots = [each.pem for each in node.state.roots]
+                assert policy.pem in pems
+                questions.append(Question(pems, roots, at))
+                questions.append(Question(pems[: pems.index(policy.pem) + 1], [company.pem], at))
+
+    assert set(java_errors(questions)) == set(go_errors(questions, at)) == {""}
+    assert all(openssl_accepts(each, tmp_path) for each in questions)
 
 
 @needs_java
