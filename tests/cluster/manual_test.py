@@ -170,7 +170,7 @@ def test_the_manual_moves_to_vault_and_back_with_the_same_settings(tmp_path, vau
     script = f"""
         vault() {{ {vault_server.command[0]} "$@"; }}
         openssl req -x509 -newkey rsa:2048 -nodes -keyout company.key -out company.crt -days 900 -subj /CN=Company
-        {chain.replace("pathlen:1", "pathlen:2") if below_company else ""}
+        {chain if below_company else ""}
         caserver connect ca update LeafCertTTL=24h
         {typed("move-to-vault")}
         {typed("check")}
