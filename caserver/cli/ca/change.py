@@ -50,9 +50,11 @@ def _plan(parsed: Parsed, environ: Mapping[str, str]) -> int:
 def _update(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if not parsed.arguments:
         raise UsageError("name a setting: caserver connect ca update LeafCertTTL=24h")
-    body = json.dumps({"Config": dict(map(_setting, parsed.arguments))}).encode()
+    settings = [*map(_setting, parsed.arguments)]
     api, dry_run = API(parsed, environ), parsed.switch(DRY_RUN.name)
     present = api.get("Error querying CA configuration", CONFIGURATION)
+    patch = _patch(settings, present) | ({FORCE: True} if parsed.switch(_FORCE_FLAG.name) else {})
+    body = json.dumps(patch).encode()
     query = {"cas": str(present.get("ModifyIndex", 0))}
     if dry_run:
         answer = api.call(_FAILURE, "PUT", _PLAN, query={**query, "patch": "true"}, body=body)
@@ -149,13 +151,39 @@ def _setting(word: str) -> tuple[str, object]:
     if not equals or not key:
         shown = f"the argument that looks like {kind}" if (kind := content_kind(word)) else f'"{word}"'
         raise UsageError(f"{shown} is not a setting: write KEY=VALUE")
-    if fold(key) == fold("Provider"):
-        raise UsageError("another provider needs other settings: use set-config")
     if value.startswith("@"):
         return key, text_of(value[1:], "file")
+    if value and ("." in key or fold(key) == fold("KeyLabel")):  # texts that may look like numbers
+        return key, value
     if _NUMBER.fullmatch(value):
         return key, json.loads(value)
     return key, _WORDS.get(value, value)
+
+
+def _patch(settings: Sequence[tuple[str, object]], present: Mapping[str, Any]) -> dict[str, object]:
+    """Return the request for ``update``. A key with dots changes one member of a table, and keeps the others."""
+    providers = [value for key, value in settings if fold(key) == fold("Provider")]
+    if None in providers:
+        raise UsageError("name the provider: Provider=consul, Provider=vault or Provider=pkcs11")
+    stays = not providers or providers[-1] == present.get("Provider")
+    config: dict[str, Any] = {}
+    for key, value in (each for each in settings if fold(each[0]) != fold("Provider")):
+        *tables, last = key.split(".")
+        if tables and stays and _spelled(tables[0], config) not in config:
+            stored = present.get("Config") or {}
+            config[tables[0]] = stored.get(_spelled(tables[0], stored))
+        place = config
+        for name in tables:
+            inner = place.get(name := _spelled(name, place))
+            place[name] = place = dict(inner) if isinstance(inner, Mapping) else {}
+        place[_spelled(last, place)] = value
+        if tables and value is None:
+            del place[_spelled(last, place)]
+    return {**({"Provider": providers[-1]} if providers else {}), "Config": config}
+
+
+def _spelled(key: str, table: Mapping[str, object]) -> str:
+    return next((each for each in table if fold(each) == fold(key)), key)
 
 
 def _configuration_body(text: str, *, force: bool) -> str:
@@ -277,9 +305,11 @@ COMMANDS = (
         words="connect ca update",
         usage="[options] <key>=<value>...",
         description="Change single settings of the CA. KEY=@FILE reads the value from a file, and KEY= returns to the "
-        "default. The change is refused if somebody else changes the configuration at the same time.",
+        "default. A dot reaches into a table: AuthMethod.Params.secret_id=@FILE. Provider=NAME moves the CA to that "
+        "provider, and keeps the settings that all providers share. The change is refused if somebody else changes the "
+        "configuration at the same time.",
         example="caserver connect ca update LeafCertTTL=24h",
-        flags=api_flags(DRY_RUN, _FORMAT),
+        flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
         run=_update,
     ),
     Command(
@@ -292,7 +322,7 @@ COMMANDS = (
     ),
     Command(
         words="connect ca csr",
-        description="Print the CSR for an intermediate below your company's root. Its key stays sealed in the cluster. The "
+        description="Print the CSR for an intermediate below your company's root. Its key stays sealed in the cluster, or in the HSM. The "
         "CSR stays the same until install-chain has used it.",
         example="caserver connect ca csr > mesh.csr",
         flags=api_flags(
@@ -323,7 +353,7 @@ COMMANDS = (
     ),
     Command(
         words="connect ca undo",
-        description="Activate the former root again. Its key must be in the cluster, so undo can leave Vault, but not return "
+        description="Activate the former root again. Its key must be in the cluster or the HSM, so undo can leave Vault, but not return "
         "to it. Other settings stay. A second undo returns to the present root.",
         example="caserver connect ca undo -dry-run",
         flags=api_flags(DRY_RUN, _FORMAT),
