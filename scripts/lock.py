@@ -9,7 +9,7 @@ pip chooses a file by Python, machine and C library. So an entry has the hashes 
 wheel for these Pythons and machines. They come from the index that pip is configured for; no index is named here.
 
 * requirements-build.lock: setuptools, which builds caserver and packages without wheels
-* requirements.lock: dependencies of caserver
+* requirements.lock: dependencies of caserver, with the extra pkcs11
 * requirements-test.lock: additional packages for tests and checks
 * requirements-fuzz.lock: atheris, for scripts/fuzz
 """
@@ -128,10 +128,12 @@ def main() -> None:
     """Resolve all packages together, so that the files agree, and split the result."""
     argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter).parse_args()
     present = locked()
-    everything = resolve([*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["test"], *BUILD_TOOLS], present)
+    extras = PROJECT["optional-dependencies"]
+    shipped = [*PROJECT["dependencies"], *extras["pkcs11"]]
+    everything = resolve([*shipped, *extras["test"], *BUILD_TOOLS], present)
     build = resolve(BUILD_TOOLS, everything)
-    run = resolve(PROJECT["dependencies"], everything) - build
-    fuzz = set(PROJECT["optional-dependencies"]["fuzz"])  # exact and without dependencies; only x86_64 could resolve it
+    run = resolve(shipped, everything) - build
+    fuzz = set(extras["fuzz"])  # exact and without dependencies; only x86_64 could resolve it
     entries = {pin: make_entry(pin, published(pin), present.get(pin, "")) for pin in sorted(everything | fuzz)}
     write(BUILD, build, entries)
     write(RUN, run, entries)

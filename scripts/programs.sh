@@ -26,6 +26,8 @@ test_packages=(
     prometheus:promtool
     'python3-venv:/usr/lib*/python3*/ensurepip'
     rpm:rpm
+    opensc:pkcs11-tool
+    softhsm2:softhsm2-util
     systemd:/usr/lib/systemd/systemd
     wrk:wrk
     zsh:zsh

@@ -37,6 +37,7 @@ from caserver.authority.authority import Authority
 from caserver.authority.cluster_servers import ClusterServers
 from caserver.authority.dispatch import Dispatcher
 from caserver.authority.grants.claims import Omissions
+from caserver.authority.key_reach import KeyReach
 from caserver.authority.leaves.checks import Checker
 from caserver.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.config.agent_config import AgentConfig
@@ -114,7 +115,7 @@ def assemble(
     def problems() -> tuple[Problem, ...]:
         https = [("HTTPSFilesRejected", fault)] if (fault := https_fault()) else []
         stored = (*schedule.problems(), *size_problems(log.state.acl), *omissions.problems(log.state))
-        return (*trust_problems(log.state), *authority.degraded, *audit.degraded, *stored, *https)
+        return (*trust_problems(log.state), *authority.degraded, *reach.problems, *audit.degraded, *stored, *https)
 
     def certificates() -> tuple[Expiry, ...]:
         if (validity := certificate()) is None:
@@ -137,8 +138,7 @@ def assemble(
     schedule = BackupSchedule(
         log, confirmed_snapshot, keyring=keyring, clock=clock, disk=backup_disk or workers, trail=trail
     )
-    hasher = TokenHasher(keyring)
-    refusals = Refusals(clock, report)
+    hasher, refusals = TokenHasher(keyring), Refusals(clock, report)
     gate = Gate(
         log,
         settings=lambda: settings().acl,
@@ -165,6 +165,13 @@ def assemble(
     key_sets = KeySets(log, clock=clock)
     logins = Logins(log, gate=gate, hasher=hasher, writes=writes, key_sets=key_sets)
     receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy)
+    reach = KeyReach(
+        log,
+        providers=providers,
+        ask=lambda server, check: leader.ask(server, Caller(source=config.node_name), check),
+        transfer=raft.transfer_leadership,
+        clock=clock,
+    )
     authority = Authority(
         audited_log,
         providers=providers,
@@ -180,6 +187,7 @@ def assemble(
         reissued=receipts.reissued,
         withheld=receipts.note_withheld,
         checker=checker,
+        reach=reach,
     )
     hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard)
     cluster_servers = ClusterServers(
@@ -199,10 +207,11 @@ def assemble(
         **recent.handlers,
         **receipts.handlers,
         **schedule.handlers,
+        **reach.handlers,
     }
     dispatcher = Dispatcher(log, handlers=handlers, gate=gate)
     execute = guard.of_leader(audit.of_leader(dispatcher.execute))
-    leader = leader_type(
+    leader: LeaderClient = leader_type(
         log,
         execute=execute,
         hop=hop,
@@ -320,6 +329,7 @@ def assemble(
         "list watch": health.watch_list,
         "expiry watch": health.watch_expiry,
         "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
+        "key watch": reach.run,
         "audit watch": lambda: audit.watch(log, clock, raft.transfer_leadership),
     }
     for_peer = partial(_for_peer, execute, log, raft)

@@ -14,11 +14,12 @@ from caserver.agent.supervision import Supervisor
 from caserver.audit.file import AuditFile
 from caserver.audit.trail import Trail
 from caserver.config.agent_config import AgentConfig
-from caserver.environment import Clock, Entropy, ThreadWorkers, Workers, within
+from caserver.environment import Clock, DetachedWorkers, Entropy, ThreadWorkers, Workers, within
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.node import frames
+from caserver.providers.pkcs11.process import ModuleProcesses
 from caserver.providers.ports import Providers
 from caserver.providers.registry import all_providers
 from caserver.raft.ports import Seals
@@ -114,10 +115,18 @@ def channel_to_peers(config: AgentConfig, keyring: Keyring, log: RaftLog, *, con
 def providers_of(
     config: AgentConfig, stack: AsyncExitStack, *, clock: Clock, entropy: Entropy, workers: Workers
 ) -> Providers:
-    """Return every CA provider; their threads end with ``stack``."""
+    """Return every CA provider; their threads and processes end with ``stack``."""
 
     def new_workers(count: int) -> Workers:
         return stack.enter_context(closing(ThreadWorkers(count)))
 
-    file_dir = config.connect.file_dir
-    return all_providers(os.environ, file_dir, clock=clock, entropy=entropy, workers=workers, new_workers=new_workers)
+    file_dir, module = config.connect.file_dir, None
+    if (device := config.connect.pkcs11) is not None:
+        disk = DetachedWorkers()
+        module = ModuleProcesses(
+            device, data_dir=config.data_dir, environ=os.environ, clock=clock, entropy=entropy, workers=disk
+        )
+        stack.push_async_callback(module.close)
+    return all_providers(
+        os.environ, file_dir, clock=clock, entropy=entropy, workers=workers, new_workers=new_workers, module=module
+    )

@@ -164,9 +164,7 @@ class Reloading:
         silent = _NOT_SETTINGS | ({"own_address"} if _MAKES_ADDRESS.intersection(changed) else set())
         found = Reloaded(
             changed=tuple(_KEYS.get(name, name) for name in changed if name in applied),
-            kept=tuple(
-                KeptSetting(_KEYS.get(name, name), _remedy(name)) for name in changed if name not in applied | silent
-            ),
+            kept=tuple(_kept(name, current, fresh) for name in changed if name not in applied | silent),
         )
         values = {name: getattr(fresh, name) for name in applied} | {"connect": connect}
         config = replace(current, warnings=fresh.warnings, **values)
@@ -191,6 +189,12 @@ def _keyring_of(config: AgentConfig) -> Keyring:
 
 def _with_first_configuration(current: ConnectSettings, fresh: ConnectSettings) -> ConnectSettings:
     return replace(current, ca_provider=fresh.ca_provider, ca_config=fresh.ca_config)
+
+
+def _kept(name: str, current: AgentConfig, fresh: AgentConfig) -> KeptSetting:
+    if name == "connect" and current.connect.pkcs11 != fresh.connect.pkcs11:
+        name = "connect.pkcs11"
+    return KeptSetting(_KEYS.get(name, name), _remedy(name))
 
 
 def _remedy(name: str) -> str:

@@ -47,6 +47,7 @@ from caserver.state.commands import (
     SetToken,
 )
 from caserver.state.configuration import secret_purpose
+from caserver.state.device_keys import keys_in_use
 from caserver.state.grants import NO_GRANT, grants_of
 from caserver.state.login import AuthMethod, BindingRule, Claim, Host
 from caserver.state.model import CAState
@@ -207,6 +208,8 @@ def _authority(state: CAState, keyring: Keyring) -> Mapping[str, object]:
         found["csr"] = state.pending_key.csr
     if (active := state.active_root) is not None:
         found |= {"active_root": active.id, "signing_key": active.signing_key_id}
+    if labels := tuple(keys_in_use(state)):
+        found["device_keys"] = labels
     if state.configuration is None:
         return found
     stored = state.configuration.stored

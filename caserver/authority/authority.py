@@ -26,6 +26,7 @@ from caserver.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.grants.services import ServiceGrants
 from caserver.authority.initialization import REMEDY, Initialization
+from caserver.authority.key_reach import KeyReach
 from caserver.authority.leaves import runaways
 from caserver.authority.leaves.checks import Checker
 from caserver.authority.leaves.denials import Denials
@@ -141,6 +142,7 @@ class Authority:
         reissued: Callable[[CAState], int],
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
         checker: Checker | None,
+        reach: KeyReach,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
 
@@ -151,6 +153,7 @@ class Authority:
         self._entropy = entropy
         self._initial = initial
         self._gate = gate
+        self._reach = reach
         self._tokens = tokens
         self._keys = CAKeys(providers, keyring)
         self._tasks = ExclusiveTasks(log, clock)
@@ -171,8 +174,9 @@ class Authority:
             log,
             tasks=self._tasks,
             keys=self._keys,
-            preparation=Preparation(keys=self._keys, clock=clock, entropy=entropy, workers=workers),
+            preparation=Preparation(keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers),
             guard=self.clock_guard,
+            reach=reach,
             reissued=reissued,
             clock=clock,
             entropy=entropy,
@@ -191,7 +195,7 @@ class Authority:
             clock=clock,
         )
         self._signing_request = SigningRequest(
-            log, tasks=self._tasks, keyring=keyring, clock=clock, entropy=entropy, workers=workers
+            log, tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )
         self._restoration = Restoration(log, tasks=self._tasks, keyring=keyring, clock=clock)
         self._maintenance = Maintenance(
@@ -335,7 +339,11 @@ class Authority:
 
     async def _start(self, initial: CAConfiguration) -> None:
         await self._log.barrier()
-        await self._initialization.from_file(initial)
+        try:
+            await self._initialization.from_file(initial)
+        except ProviderUnavailable:
+            await self._reach.give_way_for(initial.provider)
+            raise
         await self._tokens.initialize()
         self._warn_of_differences(initial)
         if self._log.state.active_root is None or self._log.state.change is not None:
@@ -372,13 +380,13 @@ class Authority:
         self.clock_guard.require()
         clients = [partial(self._authorize, caller)] * request.size
         wanted = [(csr, request.terms) for csr in request.csrs]
-        return await self._signed(self._issuance.sign(wanted, authorize=clients, in_turn=True))
+        return await self._signed(partial(self._issuance.sign, wanted, authorize=clients, in_turn=True))
 
     async def _sign_for_clients(self, caller: Caller, request: SignForClients) -> LeavesSigned:
         self.clock_guard.require()
         clients = [partial(self._authorize, client) for client in request.clients(caller)]
         wanted = [(each.csr, each.terms) if isinstance(each, ClientCSR) else each for each in request.wanted]
-        return await self._signed(self._issuance.sign(wanted, authorize=clients))
+        return await self._signed(partial(self._issuance.sign, wanted, authorize=clients))
 
     def _authorize(self, caller: Caller, service: str) -> tuple[str, str]:
         """Check that the caller may have leaves for a service, or for any if it is empty.
@@ -395,9 +403,17 @@ class Authority:
         kind, _, name = account.partition(" ")
         return account, name if kind == "host" else ""
 
-    async def _signed(self, signing: Awaitable[tuple[IssuedLeaf | Failure, ...]]) -> LeavesSigned:
+    async def _signed(self, sign: Callable[[], Awaitable[tuple[IssuedLeaf | Failure, ...]]]) -> LeavesSigned:
+        if problem := self._reach.problem:  # the ledger gets no leaves that cannot be signed
+            await self._reach.give_way()
+            raise ProviderUnavailable(problem)
+        epoch = self._log.state.ca_epoch
         try:
-            return LeavesSigned(await signing)
+            return LeavesSigned(await sign())
+        except ProviderUnavailable as exc:
+            if self._log.state.ca_epoch == epoch:  # otherwise the failure may be that of a former key
+                await self._reach.give_way(exc)
+            raise
         except NotInitialized as exc:
             if not self._start_error:
                 raise
@@ -408,6 +424,7 @@ class Authority:
         admit_again = self._admission(caller, request)
         if request.dry_run:
             return await self._rotation.change(request, caller.request_id, admit=admit_again)
+        await self._reach.give_way()
         self._log_write(caller)
         if isinstance(request, ChangeConfiguration) and self._initial is not None and not self.is_initialized:
             request = await self._initialization.from_request(request, self._initial, admit=admit_again)
@@ -430,6 +447,7 @@ class Authority:
         return await (self._change(caller, step) if isinstance(step, RotateRoot) else self._change_root(caller, step))
 
     async def _make_csr(self, caller: Caller, request: MakeCSR) -> CSRMade:
+        await self._reach.give_way()
         return await self._signing_request.change(caller, request, admit=self._admission(caller, request))
 
     async def _abandon_cleanup(self, caller: Caller, request: AbandonCleanup) -> Removed:

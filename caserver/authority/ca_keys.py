@@ -12,11 +12,11 @@ from caserver.errors import Corrupt, NotInitialized, ProviderUnavailable
 from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
-from caserver.providers.ports import Cleanup, Provider, Providers
+from caserver.providers.ports import Cleanup, KeyDevice, Provider, Providers
 from caserver.state.configuration import CAConfiguration, open_stored
 from caserver.state.lineage import lineage
 from caserver.state.links import NewChains
-from caserver.state.model import CARoot, CAState, Effective, RootID, StoredConfiguration
+from caserver.state.model import CARoot, CAState, Effective, KeyName, RootID, StoredConfiguration
 from caserver.state.sealing import PENDING_KEY_PURPOSE
 from caserver.text.fields import Secret
 
@@ -35,7 +35,7 @@ def seal_root_key(key: Secret, keyring: Keyring, *, root_id: RootID, nonce: byte
 
 
 def open_root_key(root: CARoot, keyring: Keyring) -> Secret | None:
-    """Open the key that signs the leaves of ``root``, as PKCS#8 PEM; None if the provider holds it. Corrupt if no cluster secret opens it."""
+    """Open the key that signs the leaves of ``root``, as PKCS#8 PEM; None if the state lacks it. Corrupt if no cluster secret opens it."""
     if root.sealed_key is None:
         return None
     der = keyring.open(root.sealed_key, purpose=root_key_purpose(root.id))
@@ -44,8 +44,8 @@ def open_root_key(root: CARoot, keyring: Keyring) -> Secret | None:
 
 
 def open_pending_key(state: CAState, keyring: Keyring) -> Secret | None:
-    """Open the key of the CSR, as PKCS#8 PEM; None if there is no CSR."""
-    if not state.pending_key:
+    """Open the key of the CSR, as PKCS#8 PEM; None if there is no CSR, or a device has the key."""
+    if not state.pending_key or state.pending_key.key_name:
         return None
     return Secret(keyring.open(state.pending_key.sealed_key, purpose=PENDING_KEY_PURPOSE).decode())
 
@@ -115,6 +115,13 @@ class CAKeys:
         """Return the cleanup of a configuration's provider, if it has one."""
         factory = self.providers.get(stored.provider)
         return None if factory is None else factory.cleanup
+
+    def device(self, name: KeyName) -> KeyDevice:
+        """Return the device that has a key."""
+        factory = self.providers.get(name.provider)
+        if factory is None or factory.device is None:
+            raise ProviderUnavailable(f"this server has no provider {name.provider} for the key {name.label}")
+        return factory.device
 
     def _open(self, state: CAState, root: CARoot, stored: StoredConfiguration, trust_domain: str) -> Issuer:
         pem = lineage(root).issuer

@@ -107,6 +107,7 @@ def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
         "TrustDomain": state.trust_domain or "",
         **({"ClusterID": state.cluster_id} if state.chosen_domain else {}),
         "Level": state.level,
+        **({"KeyLabel": name.label} if (name := state.active_root and state.active_root.key_name) else {}),
         **counts,
         "Roots": _roots(state.roots),
     }

@@ -48,6 +48,7 @@ REMEDIES = {
     "HTTPSFilesRejected": "correct the files; the server notices it",
     "CertificateInvalid": "replace cert_file and key_file; the server notices it",
     "CertificateExpires": "replace cert_file and key_file; the server notices it",
+    "KeyUnreachable": "follow the reason on that server, which notices the repair; see caserver help hsm",
     "ProviderUnavailable": "check the provider; cached leaves are still served",
     "ProviderUnknown": "look into the log of the leader",
     "VaultUnavailable": "repair Vault; nothing else is needed",

@@ -18,6 +18,7 @@ from caserver.config.acl_settings import ACLSettings, read_acl
 from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6, is_host, is_loopback, is_wildcard, read_address
 from caserver.config.audit_settings import AuditSettings, read_audit
 from caserver.config.consul_keys import JOIN_KEYS
+from caserver.config.device_settings import DeviceSettings, read_device
 from caserver.config.former_keys import RENAMED, without_sources
 from caserver.config.interfaces import local_interfaces
 from caserver.config.listeners import (
@@ -94,6 +95,9 @@ KEYS = Keys(
         "connect.ca_provider",
         "connect.file_dir",
         "connect.authorize_default",
+        "connect.pkcs11.module",
+        "connect.pkcs11.token",
+        "connect.pkcs11.pin_file",
         "default_intention_policy",
         "ports.http",
         "ports.https",
@@ -136,6 +140,7 @@ class ConnectSettings(msgspec.Struct, frozen=True):
     ca_config: Mapping[str, object]  # may hold a private key
     file_dir: Path | None = None  # directory of files that a CA configuration may name; None: it may name none
     authorize_default: str | None = None  # allow or deny connections between services; None: as the policy of ACLs
+    pkcs11: DeviceSettings | None = None
 
     __repr__ = object.__repr__  # hides the secrets
 
@@ -370,6 +375,7 @@ def _connect(reader: ConfigReader, top: Fields, check_ca: CheckCA | None) -> Con
         ca_config=without_sources(fields.mapping("ca_config")),
         file_dir=_file_dir(fields),
         authorize_default=fields.text("authorize_default", newer, one_of=("allow", "deny")),
+        pkcs11=read_device(reader, fields.mapping("pkcs11")),
     )
     reader.done(fields)
     if check_ca is not None and not fields.faults:

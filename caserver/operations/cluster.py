@@ -75,6 +75,22 @@ class ReadBackups(Request[BackupsRead], frozen=True):
     """Read the health of a server's automatic backups."""
 
 
+class KeyChecked(Answer, frozen=True):
+    """Whether one server can use a key in its device."""
+
+    problem: str  # names the server; empty if it can
+    signs_today: bool  # it can use the key of the active root
+
+
+@operation(None, STEP_TIMEOUT, anywhere=True, level=3)
+class CheckKey(Request[KeyChecked], frozen=True):
+    """Test a key in the device of a server; without a label, only the device."""
+
+    provider: str
+    label: str = ""
+    public_key: bytes = b""  # SubjectPublicKeyInfo, DER
+
+
 class LeadershipMoved(Answer, frozen=True):
     """``leader`` is the leader now."""
 

@@ -92,12 +92,13 @@ def operator_root_faults(
     leaf_ttl: int | None,
     needs_uri: bool = True,
     domains: Sequence[str] = (),
+    with_commands: bool = True,
 ) -> list[Fault]:
     """Return every reason to refuse the root or the chain; an empty list accepts it.
 
     Without ``key``, the key is not compared. Without ``leaf_ttl`` (seconds), the validity is not checked. A chain must
-    permit the ``domains`` of LeafDNSNames. The remedy of the last fault of a root contains the commands that create an
-    accepted one.
+    permit the ``domains`` of LeafDNSNames. ``with_commands`` ends the faults of a root with the commands that create an
+    accepted one, and its key in a file.
     """
     try:
         load_certificate(pem)
@@ -120,7 +121,7 @@ def operator_root_faults(
         faults = [*_key_faults(certificate, key), *_ca_faults(certificate), *faults, *_root_faults(certificate, uri)]
         if leaf_ttl is not None and (problem := validity_problem(certificate, now, leaf_ttl)):
             faults.append(Fault(_FIELD, problem, "check the clocks and LeafCertTTL, or create a new one"))
-    if faults:
+    if faults and with_commands:
         last = faults[-1]
         guide = (
             "these commands create an accepted key and root (to keep the key in root.key, omit the first one; then set "

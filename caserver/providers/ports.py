@@ -5,21 +5,24 @@ The authority writes the replicated state; a provider only returns values. All m
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from msgspec import Struct, field
 
+from caserver.environment import PrivateKey
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LeafTemplate
 from caserver.state.configuration import CAConfiguration, ConfigFormat
 from caserver.state.lineage import Lineage
-from caserver.state.model import CARoot, RootID
+from caserver.state.model import CARoot, KeyName, RootID
 from caserver.text.fields import Secret
 
 Backend = Mapping[str, str]  # paths and IDs by which a provider finds its keys again; replicated, so never a secret
 Problem = tuple[str, str]  # code and reason, for operators
+
+T = TypeVar("T")
 
 
 class Inspection(Struct, frozen=True):
@@ -32,6 +35,7 @@ class Inspection(Struct, frozen=True):
     chain: tuple[str, ...] = ()  # below an external root: from the provider's highest certificate up to the root
     others: tuple[str, ...] = ()  # further certificates of the operator, which may cross-sign the root
     made_root: bool = False  # a cluster with this ID has generated a root at the external server
+    public_key: bytes = b""  # of an operator's key, as DER; a root for it may not exist yet
     own_keys: tuple[str, ...] = ()  # names of existing keys at an external server that contain this cluster ID
 
     def lineage(self, configuration: CAConfiguration) -> Lineage:
@@ -44,7 +48,7 @@ class Prepared(Struct, frozen=True):
     """Certificates of a provider that is ready to sign."""
 
     root_pem: str
-    signing_key: Secret | None  # of leaves, if it signs here: PKCS#8 PEM, which is sealed
+    signing_key: Secret | None  # of leaves, if the state is to keep it: PKCS#8 PEM
     intermediates: tuple[str, ...] = ()  # PEM of those that the provider created, the issuer of leaves first
     warnings: tuple[str, ...] = ()
     backend: Backend = field(default_factory=dict)  # not empty if the provider keeps the key of the root
@@ -132,10 +136,38 @@ class Cleanup(Protocol):
         """Delete the objects of ``epoch``, except those of ``keep``, the backend of the active root."""
 
 
+class OpenKey(Protocol):
+    """A CA key that is ready to sign, in this process or in a device."""
+
+    @property
+    def key(self) -> PrivateKey:
+        """The key for the functions of ``pki``. It signs only within ``use``."""
+
+    async def use(self, function: Callable[[], T]) -> T:
+        """Return the result of a pure function that signs with ``key``; it may be called twice."""
+
+
+class KeyDevice(Protocol):
+    """Keeps CA keys for all servers. Every failure is ProviderUnavailable."""
+
+    def key(self, label: str, public_key: bytes) -> OpenKey:
+        """Return a known key without I/O; ``public_key`` is a SubjectPublicKeyInfo in DER."""
+
+    async def create(self, name: KeyName, key_type: str, bits: int) -> OpenKey:
+        """Make a key, unless an earlier call has."""
+
+    async def check(self, label: str, public_key: bytes) -> None:
+        """Test a key with a signature; without a label, only log in."""
+
+    async def destroy(self, name: KeyName) -> None:
+        """Destroy the key that ``create`` has made, if it exists, and never another one."""
+
+
 class ProviderFactory(ConfigFormat, Protocol):
     """Reads the configurations of one provider, such as ``vault``, and builds it."""
 
     cleanup: Cleanup | None = None  # None: it creates nothing outside the replicated state
+    device: KeyDevice | None = None  # for settings whose keeper is ``Keeper.DEVICE``
 
     def build(
         self,

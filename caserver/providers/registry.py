@@ -7,6 +7,8 @@ from pathlib import Path
 
 from caserver.environment import Clock, Entropy, InlineWorkers, SystemClock, SystemEntropy, Workers
 from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.providers.pkcs11.device import Module
+from caserver.providers.pkcs11.factory import Pkcs11Factory
 from caserver.providers.ports import Providers
 from caserver.providers.vault.factory import POOL_SIZE, VaultFactory
 from caserver.providers.vault.settings import VaultLocal
@@ -20,12 +22,14 @@ def all_providers(
     entropy: Entropy,
     workers: Workers,
     new_workers: Callable[[int], Workers],
+    module: Module | None = None,
 ) -> Providers:
     """Return every provider. One that waits for a server takes threads of its own from ``new_workers``."""
     vault = VaultLocal.from_environ(environ, file_dir=file_dir)
     return {
         "consul": BuiltinFactory(clock, entropy, workers),
         "vault": VaultFactory(vault, clock=clock, entropy=entropy, workers=new_workers(POOL_SIZE)),
+        "pkcs11": Pkcs11Factory(module, clock=clock, entropy=entropy, workers=workers),
     }
 
 

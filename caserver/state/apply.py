@@ -49,6 +49,7 @@ from caserver.state.commands import (
     SetServiceGrant,
     TrustCommand,
 )
+from caserver.state.device_keys import with_released_keys
 from caserver.state.grants_apply import renew_service, set_service_grant, with_freed_templates, without_expired_names
 from caserver.state.ledger import expired, hour_is_over, record, with_serials, without, without_roots
 from caserver.state.lifecycle import kept_until, may_prune
@@ -78,6 +79,8 @@ Step = tuple[CAState, Result]
 def apply(state: CAState, command: Command) -> Step:
     """Return the state after ``command``, and the result."""
     after, result = _STEPS[type(command)](state, command)
+    if not isinstance(command, IssueLeaves) and after.restored_index == state.restored_index:
+        after = with_released_keys(state, after, command.at)
     return after if after.configuration is state.configuration else with_freed_templates(state, after), result
 
 
@@ -197,8 +200,9 @@ def set_intermediate(state: CAState, command: SetIntermediate) -> Step:
         modify_index=index,
     )
     if isinstance(command, SetOwnIntermediate):
+        sealed, name = command.sealed_key, change.configuration.key_name
         renewed = replace(
-            renewed.with_below(*command.chain), sealed_key=command.sealed_key, own=bool(command.sealed_key)
+            renewed.with_below(*command.chain), sealed_key=sealed, key_name=name, own=bool(sealed or name)
         )
     former = PendingCleanup(configuration.stored, root.id, command.cleanup_not_before, root.epoch, root.backend)
     return replace(

@@ -22,13 +22,13 @@ from caserver.internode.keyring import Keyring, Sealed
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.config_reader import SHARED_KEYS, ConfigReader, quoted
 from caserver.state.custody import Custody
-from caserver.state.model import Effective, StoredConfiguration
+from caserver.state.model import Effective, KeyName, StoredConfiguration
 from caserver.state.provider_settings import ProviderSettings
 from caserver.text import pem, untrusted_json
 from caserver.text.fields import Fault, Fields, Secret, fault_text, fold, nearest
 
 DEFAULT_PROVIDER = "consul"
-OWN_ROOT_KEYS = ("PrivateKey", "RootCert")  # give the cluster an operator's own root
+OWN_ROOT_KEYS = ("PrivateKey", "KeyLabel", "RootCert")  # give the cluster an operator's own root
 
 INITIAL_DEFAULTS: Mapping[str, object] = {
     "LeafCertTTL": "72h",
@@ -72,13 +72,15 @@ class CAConfiguration(msgspec.Struct, frozen=True):
     settings: ProviderSettings = msgspec.field(default_factory=ProviderSettings)
     needs_uri: bool = False  # root_cert is new, and must name the trust domain; not stored
     trust_domain: str | None = None  # if it was chosen; then every configuration of the CA has it in ``given``
+    key_name: KeyName | None = None  # in place of ``private_key``; for a generated root, the leader sets it
 
     __repr__ = object.__repr__  # hides the secrets
 
     @property
     def custody(self) -> Custody:
         """Who keeps the keys of its root."""
-        return Custody(self.settings.top_key, self.settings.leaf_key, own=self.private_key is not None)
+        is_given = self.key_name is not None and (self.root_cert is not None or not self.key_name.made)
+        return Custody(self.settings.top_key, self.settings.leaf_key, own=is_given or self.private_key is not None)
 
 
 class Reading(msgspec.Struct, frozen=True):
@@ -202,9 +204,10 @@ def _with_key_type(body: _Body, stored: CAConfiguration) -> _Body:
 def _patched(body: _Body, stored: CAConfiguration, formats: Formats) -> _Body:
     """Return the whole configuration that results if only the members of the body change. Null removes a member."""
     provider, named = body.provider or stored.provider, {fold(key) for key in body.config}
-    known = {fold(key) for key in known_keys(formats, provider)} - named
+    stays = provider == stored.provider  # otherwise only the shared settings do
+    known = {fold(key) for key in (known_keys(formats, provider) if stays else SHARED_KEYS)} - named
     kept = {key: value for key, value in stored.given.items() if fold(key) in known}
-    own = ("rootcert", "privatekey") if stored.private_key is not None and provider == stored.provider else ()
+    own = {fold(key) for key in OWN_ROOT_KEYS} if stays and stored.custody.own else set()
     faults = [
         Fault(f"Config.{key}", "null does not replace your root", "run `caserver connect ca rotate` to generate one")
         for key, value in body.config.items()
@@ -270,6 +273,7 @@ def seal(configuration: CAConfiguration, keyring: Keyring, nonce: bytes) -> Stor
         effective=configuration.effective,
         root_cert=configuration.root_cert,
         force_without_cross_signing=configuration.force_without_cross_signing,
+        key_name=configuration.key_name or msgspec.UNSET,
     )
 
 
@@ -307,6 +311,7 @@ def open_stored(stored: StoredConfiguration, keyring: Keyring, formats: Formats)
         root_cert=stored.root_cert,
         force_without_cross_signing=stored.force_without_cross_signing,
         cluster_id=None if cluster_id is None else normalise_cluster_id(cluster_id),
+        key_name=stored.key_name or None,
         trust_domain=Fields(given).text("TrustDomain") or None,
         settings=formats[stored.provider].opened(given, json.loads(secrets.get(_secrets_name(stored.provider), "{}"))),
     )
@@ -321,6 +326,7 @@ def same_meaning(one: CAConfiguration, other: CAConfiguration) -> bool:
         and one.force_without_cross_signing == other.force_without_cross_signing
         and same_pem(one.root_cert, other.root_cert)
         and same_pem(one.private_key, other.private_key)
+        and one.key_name == other.key_name
         and one.settings == other.settings
     )
 

@@ -11,8 +11,12 @@ class Keeper(Enum):
     """The place of one CA key."""
 
     STATE = auto()  # sealed in the replicated state
+    DEVICE = auto()  # outside of the servers; the state has its name, and the leader decides what it signs
     PROVIDER = auto()  # the provider has it, and decides what it signs
     NOBODY = auto()  # it was erased, or stayed with Consul
+
+
+_CONTROLLED = (Keeper.STATE, Keeper.DEVICE)
 
 
 class Custody(Struct, frozen=True):
@@ -25,12 +29,22 @@ class Custody(Struct, frozen=True):
     @property
     def signs_here(self) -> bool:
         """Whether the leader builds leaves. Otherwise the provider signs CSRs, and chooses serial numbers and validity."""
-        return self.leaf_key is Keeper.STATE
+        return self.leaf_key in _CONTROLLED
 
     @property
     def has_top_key(self) -> bool:
         """Whether the cluster controls the top key, so that ``undo`` can return to it."""
-        return self.top_key is Keeper.STATE
+        return self.top_key in _CONTROLLED
+
+    @property
+    def is_in_device(self) -> bool:
+        """Whether every server needs its device to sign."""
+        return self.top_key is Keeper.DEVICE
+
+    @property
+    def key_setting(self) -> str:
+        """The key of ``Config`` with which an operator gives the top key."""
+        return "KeyLabel" if self.is_in_device else "PrivateKey"
 
     @property
     def is_at_provider(self) -> bool:

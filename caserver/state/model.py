@@ -50,6 +50,14 @@ class Effective(Value, frozen=True):
         return self.leaf_domains, self.subject_domain or ""
 
 
+class KeyName(Value, frozen=True):
+    """A CA key in the device of a provider; level 3."""
+
+    provider: str
+    label: str
+    made: bool = False  # by this cluster, which therefore destroys it
+
+
 class StoredConfiguration(Value, frozen=True):
     """A CA configuration as the caller wrote it, its secrets sealed apart, and its normalized values."""
 
@@ -59,6 +67,7 @@ class StoredConfiguration(Value, frozen=True):
     effective: Effective
     root_cert: str | None = None  # PEM of the operator's own root, byte for byte
     force_without_cross_signing: bool = False
+    key_name: KeyName | UnsetType = UNSET  # of its top key, if that is in a device; level 3
 
 
 class Configuration(Value, frozen=True):
@@ -86,7 +95,7 @@ class CARoot(Value, frozen=True):
     signing_key_id: str  # subject key ID of the certificate that issues leaves, lower-case hex with colons
     provider: str
     intermediates: tuple[str, ...]  # PEM; the chain that is sent after a leaf, in this order
-    sealed_key: Sealed | None  # the key that signs leaves, as PKCS#8 DER; None if the provider signs them
+    sealed_key: Sealed | None  # the key that signs leaves, as PKCS#8 DER; None if the state lacks it
     backend: BackendFacts = ()  # empty unless the provider keeps the key of the root
     own: bool = False  # an operator gave its certificate or its key
     active: bool = False
@@ -101,11 +110,12 @@ class CARoot(Value, frozen=True):
     distrusted_at: int | None = None  # its key was compromised; this state does not hold it any more
     below: tuple[str, ...] | UnsetType = UNSET  # PEM; present and former chains below an external root, latest last
     dropped: tuple[str, ...] | UnsetType = UNSET  # PEM; former ``intermediates`` that ``DropLinks`` took; level 3
+    key_name: KeyName | UnsetType = UNSET  # in place of ``sealed_key``; level 3
 
     @property
     def custody(self) -> Custody:
         """Who keeps its keys."""
-        held = Keeper.NOBODY if self.sealed_key is None else Keeper.STATE
+        held = Keeper.STATE if self.sealed_key is not None else Keeper.DEVICE if self.key_name else Keeper.NOBODY
         if not self.backend:
             return Custody(held, held, self.own)
         return Custody(Keeper.PROVIDER, Keeper.PROVIDER if held is Keeper.NOBODY else held, self.own)
@@ -184,6 +194,7 @@ class PendingCleanup(Value, frozen=True):
     not_before: int  # instant before which nothing is removed
     epoch: int  # CA epoch of the objects to remove
     backend: BackendFacts = ()
+    destroys: KeyName | UnsetType = UNSET  # a key in a device, in place of the objects of ``epoch``; level 3
 
     @property
     def id(self) -> str:
@@ -251,6 +262,7 @@ class Removals(Value, frozen=True):
     leaf_keys: Map[int, int] | UnsetType = UNSET  # mark of a revoked key -> index of its leaf; level 3
     old_roots: tuple[RootID, ...] | UnsetType = UNSET  # withdrawn roots beyond the limit of ``roots``; level 3
     given_roots: tuple[GivenRoot, ...] | UnsetType = UNSET  # level 3
+    destroyed_keys: tuple[str, ...] | UnsetType = UNSET  # labels in a device, latest last; level 3
 
 
 class Stolen(Value, frozen=True):
@@ -279,9 +291,10 @@ class Revocation(Value, frozen=True):
 class PendingKey(Value, frozen=True):
     """A key whose CSR waits for the signature of another CA."""
 
-    sealed_key: Sealed  # PKCS#8 PEM
+    sealed_key: Sealed  # PKCS#8 PEM; empty beside ``key_name``
     public_key: bytes  # SubjectPublicKeyInfo, DER
     csr: str  # PEM
+    key_name: KeyName | UnsetType = UNSET  # level 3
 
 
 class ServiceGrant(Value, frozen=True, array_like=True):

@@ -43,6 +43,7 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
         initial_tokens=removals.initial_tokens and removals.initial_tokens[-INITIAL_TOKENS_MAX:],
         intermediates=removals.intermediates[-INTERMEDIATES_MAX:],
         discarded_keys=removals.discarded_keys[-KEYS_MAX:],
+        destroyed_keys=(removals.destroyed_keys or ())[-HOSTS_MAX:] or UNSET,
         host_keys=(removals.host_keys or ())[-HOSTS_MAX:] or UNSET,
         tokens=(removals.tokens or ())[-HOSTS_MAX:] or UNSET,
         revoked_tokens=(removals.revoked_tokens or ())[-REVOKED_TOKENS_MAX:] or UNSET,
@@ -242,6 +243,7 @@ def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: i
         leaf_keys=(theirs.leaf_keys or Map()).update(ours.leaf_keys or {}) or UNSET,
         old_roots=tuple(dict.fromkeys((*(theirs.old_roots or ()), *(ours.old_roots or ())))) or UNSET,
         given_roots=tuple(given.values()) or UNSET,
+        destroyed_keys=tuple(dict.fromkeys((*(theirs.destroyed_keys or ()), *(ours.destroyed_keys or ())))) or UNSET,
     )
 
 

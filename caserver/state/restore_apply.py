@@ -26,6 +26,7 @@ from caserver.state.commands import (
     RestoreCommit,
     Result,
 )
+from caserver.state.device_keys import predates_destruction, without_destroyed_keys
 from caserver.state.given_roots import spent_certificates
 from caserver.state.grants_apply import with_restored_grants
 from caserver.state.hosts import NAMES_LEVEL
@@ -147,7 +148,9 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
     if state.level < REMOVALS_LEVEL:
         return _replaced(state, snapshot, now)
     is_revoking = snapshot.cluster_id == state.cluster_id and bool(revoked_roots(state))
-    keeps_ca = is_revoking or predates_removal(snapshot, state) or predates_intermediate(snapshot, state)
+    snapshot = without_destroyed_keys(snapshot, state)
+    is_outdated = predates_removal, predates_intermediate, predates_destruction
+    keeps_ca = is_revoking or any(each(snapshot, state) for each in is_outdated)
     kept = _with_present_ca(state, snapshot) if keeps_ca else snapshot
     kept = replace(kept, pending_key=_pending_key(state, snapshot, kept), acl=without_revoked_tokens(kept.acl, state))
     acl = with_only_hosts(kept.acl, restored_hosts(state, snapshot))

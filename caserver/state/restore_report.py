@@ -7,6 +7,8 @@ from typing import Literal
 
 from msgspec import Struct
 
+from caserver.state.custody import Keeper
+from caserver.state.device_keys import keys_in_use, predates_destruction
 from caserver.state.grants import NO_GRANT, grants_of, omitted_claims
 from caserver.state.hosts import host_title
 from caserver.state.login import HOST_METHOD
@@ -123,6 +125,14 @@ def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Itera
         yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
 
 
+def _device_warnings(before: CAState, after: CAState) -> Iterator[str]:
+    present, restored, active = keys_in_use(before), keys_in_use(after), after.active_root
+    if active is not None and active.key_name and active.key_name.label not in present:
+        yield f"no backup holds the key {active.key_name.label}: the CA signs only if the device of the servers has it"
+    if left := sorted(label for label, name in present.items() if name.made and label not in restored):
+        yield f"these keys stay in the device for later backups, and caserver no longer destroys them: {first_few(left)}"
+
+
 def _warnings(
     before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
 ) -> Iterator[str]:
@@ -140,8 +150,11 @@ def _warnings(
         yield f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}"
     elif predates_intermediate(snapshot, before):
         yield "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration"
+    elif predates_destruction(snapshot, before):
+        yield "the key of the snapshot's root is destroyed, so the cluster keeps its present roots and CA configuration"
+    yield from _device_warnings(before, after)
     for root in before.roots:
-        if root.own and root.below and root.custody.signs_here and after.root(root.id) is None:
+        if root.own and root.below and root.custody.top_key is Keeper.STATE and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
     yield from _grant_warnings(before, snapshot, after)
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}

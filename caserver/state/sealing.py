@@ -49,7 +49,7 @@ def sealed_values(state: CAState) -> dict[str, Sealed]:
     found |= {f"root/{root.id}": root.sealed_key for root in state.roots if root.sealed_key is not None}
     if state.sealed_hmac_key is not None:
         found["hmac"] = state.sealed_hmac_key
-    if state.pending_key is not UNSET:
+    if state.pending_key is not UNSET and state.pending_key.sealed_key:
         found[_name(state.pending_key)] = state.pending_key.sealed_key
     return found
 
@@ -118,7 +118,7 @@ def _carried(command: Command) -> tuple[Sealed, ...]:
         case ActivateRoot(root=root):
             return () if root.sealed_key is None else (root.sealed_key,)
         case SetOwnIntermediate(sealed_key=bytes() as sealed) | SetPendingKey(key=PendingKey(sealed_key=sealed)):
-            return (sealed,)
+            return (sealed,) if sealed else ()
         case Reseal(values=values):
             return tuple(value for _, value in values)
         case _:

@@ -87,6 +87,7 @@ def _values(configuration: CAConfiguration) -> dict[str, object]:
     values["LeafCommonName"] = template_of(effective.subject_domain) if effective.subject_domain else ""
     values["RootCert"] = configuration.root_cert and [meaning(configuration.root_cert)]
     values["PrivateKey"] = private_key and Secret(meaning(private_key.reveal()))
+    values["KeyLabel"] = name.label if (name := configuration.key_name) and not name.made else None
     values |= configuration.settings.values
     return {**values, "ForceWithoutCrossSigning": configuration.force_without_cross_signing}
 

@@ -150,4 +150,4 @@ def pending_after(state: CAState, certificates: Sequence[str]) -> PendingKey | U
 
 def distrusted(root: CARoot, at: int) -> CARoot:
     """Return a root without its key, marked as compromised."""
-    return replace(root, sealed_key=None, distrusted_at=at)
+    return replace(root, sealed_key=None, key_name=UNSET, distrusted_at=at)

@@ -57,6 +57,7 @@ FORBIDDEN = {
     ("caserver.client", "caserver.config"): "a service uses the client without the settings of a server",
     ("caserver.authority", "caserver.providers.builtin"): "the authority asks what a provider can do, not its name",
     ("caserver.authority", "caserver.providers.vault"): "the authority asks what a provider can do, not its name",
+    ("caserver.authority", "caserver.providers.pkcs11"): "the authority asks what a provider can do, not its name",
     # The workload agent runs on every host: it starts in half a second and stays small.
     ("caserver.workload", "caserver.agent"): "it would load a whole server",
     ("caserver.workload", "caserver.api"): "it would load the HTTP server",
@@ -73,6 +74,7 @@ OWNERS = {
     "h2": {"caserver.workload.grpc_server"},
     "google.protobuf": {"caserver.client.spiffe_messages"},
     "msgpack": {"caserver.consul_snapshot.records"},
+    "pkcs11": {"caserver.providers.pkcs11.module"},
     "jwt": {"caserver.pki.jws"},
 }
 CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_context"}

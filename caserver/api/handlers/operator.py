@@ -25,6 +25,7 @@ from caserver.api.documents.servers import (
     contact_text,
 )
 from caserver.api.freshness import fresh_state
+from caserver.authority import key_reach
 from caserver.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
 from caserver.config.addresses import is_host, is_wildcard
 from caserver.config.servers import PORT_MAX, name_fault
@@ -166,11 +167,11 @@ async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
     """Return the health of the servers as the leader sees it; 429 if one is unhealthy."""
     call.check_datacenter(node)
     found = await _servers(node, call)
-    followers = (
+    followers = [
         each.name for each in found.servers if each.healthy and not each.leader and each.name != node.node_name
-    )
-    backups = await asyncio.gather(*(_backup_problems(node, name) for name in followers))
-    found = replace(found, problems=sum(backups, found.problems))
+    ]
+    local = await asyncio.gather(*(ask(node, name) for ask in (_backup_problems, _key_problems) for name in followers))
+    found = replace(found, problems=sum(local, found.problems))
     code = HTTPStatus.OK if are_healthy(found) else HTTPStatus.TOO_MANY_REQUESTS
     return json_reply(node, call, Health.of(found, node.cluster), status=code)
 
@@ -181,6 +182,17 @@ async def _backup_problems(node: NodeView, server: str) -> tuple[tuple[str, str]
         return (await node.leader.ask(server, Caller(source=node.node_name), ReadBackups())).problems
     except CaserverError:
         return ()
+
+
+async def _key_problems(node: NodeView, server: str) -> tuple[tuple[str, str], ...]:
+    """Ask another server whether it can sign with the key of the active root, if that is in a device."""
+    if (check := key_reach.active_key(node.log.state)) is None:
+        return ()
+    try:
+        problem = (await node.leader.ask(server, Caller(source=node.node_name), check)).problem
+    except CaserverError as exc:
+        problem = f"it is unknown whether {server} can sign: {exc.detail}"
+    return ((key_reach.CODE, problem),) if problem else ()
 
 
 async def get_autopilot_configuration(node: NodeView, call: Call) -> Reply:

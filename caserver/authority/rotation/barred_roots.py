@@ -7,13 +7,11 @@ from datetime import UTC, datetime
 from functools import lru_cache
 
 from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 from caserver.authority.rotation.returning_root import is_barred, way_to_return
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import will_accept
-from caserver.pki.keys import public_key_der
 from caserver.raft.ports import Leadership
 from caserver.state.given_roots import given_roots
 from caserver.state.held_keys import key_of, spent_keys
@@ -36,17 +34,17 @@ def require_not_barred(
     root_pem: str | None,
     now: int,
     *,
-    key: CertificatePublicKeyTypes | None = None,
+    key: bytes = b"",
     chain: Sequence[str] = (),
     readmits: Sequence[RootID] = (),
 ) -> None:
     """Raise InvalidConfig if a root must not become active with this ``chain`` below it.
 
-    ``key`` is the public key of a root that does not exist yet. The bar of the roots in ``readmits`` ends.
+    ``key`` is the public key (DER) of a root that does not exist yet. The bar of the roots in ``readmits`` ends.
     """
     if readmits:  # the clock of the root's owner must agree that a link has expired
         state, now = readmit_roots(state, readmits), min(now, describe(chain[0]).not_before)
-    root_key = key_of(root_pem) if root_pem else None if key is None else public_key_der(key)
+    root_key = key_of(root_pem) if root_pem else key or None
     for fault in _faults(state, tuple(barred_roots(state).values()), root_pem, root_key, chain, now):
         raise InvalidConfig(f"{fault}; {_remedy(state, root_pem, chain)}")
     # A root from a snapshot of Consul waits for its provider. No key here could cross-sign another one.

@@ -13,6 +13,7 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
+from caserver.authority.ca_keys import CAKeys, open_root_key
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.returning_root import way_to_return
 from caserver.environment import Clock, epoch_seconds
@@ -30,8 +31,7 @@ from caserver.state.lifecycle import unexpired
 from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
-from caserver.state.model import CARoot, CAState, LeafBatch
-from caserver.state.provider_settings import ProviderSettings
+from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
 from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
@@ -61,7 +61,9 @@ def latest_former(state: CAState, now: int) -> CARoot:
         raise InvalidConfig(f"the former root {former.id} is distrusted and its key erased; rotate to another root")
     if not former.custody.has_top_key:
         remedy = f'set the former configuration with Provider "{former.provider}" again'
-        if former.custody.top_key is Keeper.NOBODY:
+        if former.custody.top_key is Keeper.NOBODY and former.provider != DEFAULT_PROVIDER:
+            remedy = "it was destroyed before a restore brought the root back, so keep this root, or rotate"
+        elif former.custody.top_key is Keeper.NOBODY:
             remedy = (
                 "it did not come along from Consul, so set the former configuration with its key, or keep this root"
             )
@@ -69,15 +71,15 @@ def latest_former(state: CAState, now: int) -> CARoot:
     return former
 
 
-def configuration_with(root: CARoot, key: Secret | None, stored: CAConfiguration) -> CAConfiguration:
-    """Return the configuration in force, changed for a former root whose key the cluster has.
+def configuration_with(root: CARoot, stored: CAConfiguration, keys: CAKeys) -> CAConfiguration:
+    """Return the configuration in force, changed for a former root whose key the cluster controls.
 
-    ``key`` is the key of an operator's own root, which the configuration contains again. For a generated root, the key type
-    is that of the root.
+    It contains an operator's own root again, with its key. For a generated root, the key type is that of the root.
     """
-    wanted = with_own_root(stored, key, "".join((*lineage(root).given, root.pem)))
+    key = root.key_name or (open_root_key(root, keys.keyring) if root.own else None)
+    wanted = with_root(stored, keys, key, "".join((*lineage(root).given, root.pem)) if root.own else None)
     effective = wanted.effective
-    if key is not None or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
+    if root.own or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
         return wanted
     key_type = {"PrivateKeyType": root.key_type, "PrivateKeyBits": root.key_bits}
     replaced = {fold(name) for name in key_type}
@@ -86,26 +88,31 @@ def configuration_with(root: CARoot, key: Secret | None, stored: CAConfiguration
     return replace(wanted, given=given, effective=effective)
 
 
-def with_own_root(stored: CAConfiguration, key: Secret | None, root_cert: str) -> CAConfiguration:
-    """Return the configuration of the built-in provider for a key and its certificates; without ``key``, for neither."""
-    if stored.provider != DEFAULT_PROVIDER:
+def with_root(
+    stored: CAConfiguration, keys: CAKeys, key: Secret | KeyName | None, root_cert: str | None
+) -> CAConfiguration:
+    """Return the configuration for a key and its certificates, with the provider that can use the key."""
+    provider = key.provider if isinstance(key, KeyName) else DEFAULT_PROVIDER
+    if stored.provider != provider:
         shared = {fold(name) for name in SHARED_KEYS}
         given = {name: value for name, value in stored.given.items() if fold(name) in shared}
-        stored = replace(stored, provider=DEFAULT_PROVIDER, given=given, settings=ProviderSettings())
-    plain = without_own_root(stored, without_cross_signing=False)
-    if key is None:
-        return plain
-    given = {**plain.given, "PrivateKey": REDACTED, "RootCert": root_cert}
-    return replace(plain, given=given, private_key=key, root_cert=root_cert)
+        stored = replace(stored, provider=provider, given=given, settings=keys.providers[provider].opened(given, {}))
+    wanted = without_own_root(stored, without_cross_signing=False)
+    if isinstance(key, KeyName):
+        wanted = replace(wanted, given={**wanted.given, **({} if key.made else {"KeyLabel": key.label})}, key_name=key)
+    elif key is not None:
+        wanted = replace(wanted, given={**wanted.given, "PrivateKey": REDACTED}, private_key=key)
+    return replace(wanted, given={**wanted.given, "RootCert": root_cert}, root_cert=root_cert) if root_cert else wanted
 
 
 def without_own_root(stored: CAConfiguration, *, without_cross_signing: bool) -> CAConfiguration:
-    """Return the configuration without PrivateKey and RootCert."""
+    """Return the configuration without its root and key."""
     own = {fold(key) for key in OWN_ROOT_KEYS}
     return replace(
         stored,
         given={key: value for key, value in stored.given.items() if fold(key) not in own},
         private_key=None,
+        key_name=None,
         root_cert=None,
         force_without_cross_signing=without_cross_signing,
     )
@@ -228,6 +235,8 @@ def distrust_steps(state: CAState, root: CARoot | None) -> tuple[str, ...]:
         return ()
     owner = "the intermediate below the root" if root.custody.signs_here and lineage(root).given else "the root"
     csr = ("Discard the CSR, because its key was stored in the same place.",) if state.pending_key else ()
+    if name := root.key_name:
+        return (f"{'Destroy' if name.made else 'Stop using'} the key {name.label} of {owner} {root.id}.", *csr)
     return (f"Erase the key of {owner} {root.id} on all servers.", *csr)
 
 
@@ -245,6 +254,8 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
         )
     if root.custody.is_at_provider:
         found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")
+    if root.key_name and not root.key_name.made:
+        found.append(f"caserver has not made the key {root.key_name.label}, and leaves it: destroy it in the device")
     found += [
         f"the root {each.id} has the same key; run also: caserver connect ca distrust {each.id}"
         for each in _with_key_of(state, root)

@@ -5,14 +5,16 @@ Every kind of planned change has a function here. Planning, preparation and acti
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import assert_never
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.authority.ca_keys import CAKeys, open_pending_key, open_root_key
-from caserver.authority.rotation.former_roots import configuration_with, latest_former, with_own_root, without_own_root
+from caserver.authority.ca_keys import CAKeys, open_pending_key
+from caserver.authority.rotation.former_roots import configuration_with, latest_former, with_root, without_own_root
 from caserver.errors import Conflict, InvalidConfig
 from caserver.operations.ca import (
     ChangeConfiguration,
@@ -24,10 +26,11 @@ from caserver.operations.ca import (
     UndoRotation,
 )
 from caserver.pki.given_chain import in_order, read_chain, with_key
-from caserver.pki.keys import load_private_key
+from caserver.pki.keys import load_private_key, public_key_der
 from caserver.state.configuration import CAConfiguration, parse_update
+from caserver.state.held_keys import key_of
 from caserver.state.lineage import lineage
-from caserver.state.model import CAState, RootID
+from caserver.state.model import CAState, KeyName, RootID
 from caserver.text.fields import Secret
 
 AnyChange = ChangeConfiguration | InstallChain | RotateRoot | RenewIntermediate | UndoRotation | DistrustRoot
@@ -60,7 +63,7 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
             check_index(state, cas, update.modify_index)
             return Intent(update.configuration)
         case InstallChain(chain=text, without_cross_signing=without, allow_withdrawn_root=allowed):
-            wanted = with_own_root(stored, *_key_and_chain(text, state, stored, keys))
+            wanted = with_root(stored, keys, *_key_and_chain(text, state, stored, keys))
             return Intent(replace(wanted, force_without_cross_signing=without), may_readmit=bool(allowed))
         case RotateRoot(without_cross_signing=without):
             return Intent(without_own_root(stored, without_cross_signing=without), Effect.ROTATE)
@@ -69,7 +72,7 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
             return Intent(stored, Effect.RENEW)
         case UndoRotation():
             former = latest_former(state, now)
-            wanted = configuration_with(former, open_root_key(former, keys.keyring) if former.own else None, stored)
+            wanted = configuration_with(former, stored, keys)
             return Intent(wanted, Effect.ROTATE, "the former root was requested", returns_to=former.id)
         case DistrustRoot(root_id=root_id):
             active = state.active_root
@@ -102,12 +105,23 @@ def _require_renewable(state: CAState, stored: CAConfiguration) -> None:
     raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")
 
 
-def _key_and_chain(text: str, state: CAState, stored: CAConfiguration, keys: CAKeys) -> tuple[Secret, str]:
+def _keys_for_chains(state: CAState, stored: CAConfiguration, keys: CAKeys) -> Iterator[tuple[Secret | KeyName, bytes]]:
+    """Yield the key of the CSR and an operator's key in use, each with its public key."""
+    pending, active = state.pending_key, state.active_root
+    if pending and (key := pending.key_name or open_pending_key(state, keys.keyring)):
+        yield key, pending.public_key
+    if stored.private_key is not None:
+        yield stored.private_key, public_key_der(load_private_key(stored.private_key, trusted=True).public_key())
+    elif stored.key_name and stored.custody.own and active is not None:
+        yield stored.key_name, key_of(lineage(active).signer)
+
+
+def _key_and_chain(text: str, state: CAState, stored: CAConfiguration, keys: CAKeys) -> tuple[Secret | KeyName, str]:
     """Return the key that a chain was signed for, and the chain in order. The key is that of the CSR, or the one in use."""
     try:
         pems = read_chain(text)
-        for key in filter(None, (open_pending_key(state, keys.keyring), stored.private_key)):
-            if with_key(pems, public_key := load_private_key(key, trusted=True).public_key()):
+        for key, der in _keys_for_chains(state, stored, keys):
+            if with_key(pems, public_key := load_der_public_key(der)):
                 chain = in_order(pems, public_key)
                 return key, "".join((*chain.intermediates, chain.root, *chain.others))
     except ValueError as exc:

@@ -5,6 +5,8 @@ Planning is pure: it needs only the state and the provider's answer. The same pl
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -16,7 +18,7 @@ from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.path_limits import limit_warnings
 from caserver.authority.rotation.plan_texts import chain_effect, effects, name_warnings, steps
 from caserver.authority.rotation.returning_root import return_warnings, returning_roots
-from caserver.authority.rotation.root_change import expected_root_change, root_public_key, with_effective
+from caserver.authority.rotation.root_change import expected_root_change, with_effective
 from caserver.errors import InvalidConfig
 from caserver.operations.ca import Effect, Plan, RootChange
 from caserver.pki.certificates import describe, format_time, load_certificate
@@ -26,6 +28,7 @@ from caserver.pki.java_paths import common_name_fault, java_warning
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
+from caserver.state.custody import Keeper
 from caserver.state.grants import NameRules
 from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
 from caserver.state.lineage import Lineage, lineage
@@ -72,14 +75,14 @@ def plan_change(
         require_own_path(inspection)
     is_new = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
     if is_new:
-        key = root_public_key(wanted, new.root)
+        key = inspection.public_key
         if intent.may_readmit and effect is Effect.ROTATE:
             intent = replace(intent, readmits=returning_roots(state, inspection.root_pem, inspection.chain, now))
         require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain, readmits=intent.readmits)
         way = bridge(state, new, wanted, now, distrusts=intent.distrusts)
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
-    rotation = expected_root_change(state, wanted, new, way, now, leaves) if effect is Effect.ROTATE else None
+    rotation = expected_root_change(state, wanted, inspection, way, now, leaves) if effect is Effect.ROTATE else None
     changed, distrusted = changes(stored, wanted), state.root(intent.distrusts)
     next_rotation = rotation_at(with_effective(state, wanted), now) if effect is Effect.STORE else None
     window = int(reissue_time(leaves, wanted.effective.csr_max_per_second))
@@ -91,6 +94,7 @@ def plan_change(
             *(return_warnings(state, inspection.root_pem or "", inspection.chain) if intent.readmits else ()),
             *inspection.warnings,
             *(_leaving_warnings(active, stored, new) if rotation else ()),
+            *(_custody_warnings(state, stored, new) if is_new else ()),
             *way.warnings,
             *((*_chain_warnings(state, new, way, now), *limit_warnings(new)) if is_new else ()),
             *(_java_warnings(new, rotation) if is_new else ()),
@@ -181,9 +185,10 @@ def _other_root(active: CARoot, wanted: CAConfiguration, stored: CAConfiguration
         return "" if stays else f"there is another root at the new {wanted.settings.root_setting[0]}"
     if wanted.root_cert is not None:
         return "" if inspection.root_id == active.id else "RootCert is another root"
-    if wanted.private_key is not None:
-        like = stored.root_cert is None and not any(each.key == "PrivateKey" for each in changes(stored, wanted))
-        return "" if like else "PrivateKey is another key"
+    if wanted.custody.own:
+        setting = wanted.custody.key_setting
+        like = stored.root_cert is None and not any(each.key == setting for each in changes(stored, wanted))
+        return "" if like else f"{setting} is another key"
     present, key = f"{active.key_type} {active.key_bits}", _key(wanted)
     return "" if present == key else f"the key type changes from {present} to {key}"
 
@@ -210,7 +215,8 @@ def _check(
     present = f"{active.key_type} {active.key_bits}"
     if _key(wanted) != present:
         problem = f"{_key(wanted)} does not fit your own root, whose key is {present}"
-        remedy = "give another RootCert and PrivateKey, or run `caserver connect ca rotate` first to generate a root"
+        settings = f"RootCert and {wanted.custody.key_setting}"
+        remedy = f"give another {settings}, or run `caserver connect ca rotate` first to generate a root"
         raise InvalidConfig(fault_text([Fault("Config.PrivateKeyType", problem, remedy)]))
 
 
@@ -266,6 +272,14 @@ def _leaving_warnings(active: CARoot | None, stored: CAConfiguration, new: Linea
         return ()
     successor = "the root of the provider" if new.root and new.custody.is_at_provider else "a generated root"
     return (f"your own root {active.id} is replaced by {successor}",)
+
+
+def _custody_warnings(state: CAState, stored: CAConfiguration, new: Lineage) -> Iterator[str]:
+    """Warn of CA keys on the disks of the servers, where an operator may not expect them."""
+    if stored.custody.is_in_device and new.custody.top_key is Keeper.STATE:
+        yield "the next CA key is not in the device: the disks and backups of the servers hold it, sealed"
+    if new.custody.is_in_device and state.pending_key and not state.pending_key.key_name:
+        yield "the key of the waiting CSR is not in the device; to erase it, run: caserver connect ca csr -discard"
 
 
 def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -> tuple[str, ...]:

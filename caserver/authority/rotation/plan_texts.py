@@ -107,7 +107,9 @@ def steps(
             _PROVE,
             "Use the new certificate for all leaves from then on.",
             f"Reissue all leaves within {window} s.",
-            "Erase the former key on all servers, if it is another one.",
+            "Destroy the former key, if it is another one and caserver has made it."
+            if wanted.custody.is_in_device
+            else "Erase the former key on all servers, if it is another one.",
         )
     if effect is Effect.RENEW:
         return (
@@ -138,10 +140,11 @@ def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[str, 
 def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:
     _, path = wanted.settings.root_setting
     where = f" at {path} in {wanted.provider.capitalize()}" if path else ""
+    where = " in the device" if wanted.custody.is_in_device and not rotation.to_root_id else where
     if rotation.to_root_id:
         return f"Use the root {rotation.to_root_id}{where}."
-    if wanted.private_key is not None:
-        return "Create a root for your PrivateKey."
+    if wanted.custody.own:
+        return f"Create a root for your {wanted.custody.key_setting}."
     return (
         f"Generate a root with an {wanted.effective.private_key_type} {wanted.effective.private_key_bits} key{where}."
     )

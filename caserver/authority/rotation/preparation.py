@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import asdict, replace
 
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_key
+from caserver.authority.key_reach import KeyReach
 from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.authority.rotation.bridge import CrossSign, bridge, plain_return
 from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
@@ -20,6 +21,7 @@ from caserver.authority.rotation.root_change import new_links
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.internode.keyring import Sealed
+from caserver.operations.cluster import CheckKey
 from caserver.pki.certificates import describe, serial_from
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.pki.java_paths import for_cross_signing
@@ -27,6 +29,7 @@ from caserver.providers.ports import Prepared
 from caserver.state.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.state.configuration import CAConfiguration
 from caserver.state.custody import Keeper
+from caserver.state.held_keys import key_of
 from caserver.state.lineage import lineage, root_of
 from caserver.state.model import CARoot, CAState, Change, RootID
 
@@ -44,8 +47,9 @@ class PreparedChange(Struct, frozen=True):
 class Preparation:
     """Prepares rotations and renewals."""
 
-    def __init__(self, *, keys: CAKeys, clock: Clock, entropy: Entropy, workers: Workers) -> None:
+    def __init__(self, *, keys: CAKeys, reach: KeyReach, clock: Clock, entropy: Entropy, workers: Workers) -> None:
         self._keys = keys
+        self._reach = reach
         self._clock = clock
         self._entropy = entropy
         self._proof = ChainProof(clock=clock, entropy=entropy, workers=workers)
@@ -62,6 +66,10 @@ class Preparation:
         if renewed is None or prepared.chain:  # the provider may have changed since the plan
             now = epoch_seconds(self._clock)
             require_not_barred(state, prepared.root_pem, now, chain=prepared.chain, readmits=change.readmits or ())
+        if name := configuration.key_name:
+            check = CheckKey(name.provider, name.label, key_of(new.lineage.signer))
+            unable = await self._reach.survey(check, force=change.force)
+            prepared = replace(prepared, warnings=(*prepared.warnings, *unable))
         if renewed is not None:
             return await self._renewal(state, change, configuration, renewed, new, prepared)
         return await self._rotation(state, change, configuration, new, prepared)
@@ -165,6 +173,7 @@ class Preparation:
             root.with_below(*prepared.chain),
             signing_key_id=describe(new.issuer).signing_key_id,
             sealed_key=self._sealed(prepared, root.id),
+            key_name=configuration.key_name or UNSET,
             backend=tuple(sorted(prepared.backend.items())),
             own=new.custody.own,
         )

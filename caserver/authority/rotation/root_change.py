@@ -9,15 +9,16 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
 
-from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec.structs import replace
 
 from caserver.authority.rotation.bridge import Bridge, CrossSign, SameRoot
 from caserver.operations.ca import RootChange
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, path_between, same_authority
-from caserver.pki.keys import key_info, load_private_key
+from caserver.pki.keys import key_info
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes
+from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration
 from caserver.state.lifecycle import (
     kept_until,
@@ -32,12 +33,12 @@ from caserver.state.reissue import reissue_time, renew_window
 
 
 def expected_root_change(
-    state: CAState, wanted: CAConfiguration, new: Lineage, way: Bridge, now: int, leaves: int
+    state: CAState, wanted: CAConfiguration, inspection: Inspection, way: Bridge, now: int, leaves: int
 ) -> RootChange:
-    """Forecast the rotation to ``new``, the issuer of ``wanted``."""
+    """Forecast the rotation to the root of ``wanted``, for which the provider found ``inspection``."""
     at, active = datetime.fromtimestamp(now, UTC), state.active_root
-    public_key = root_public_key(wanted, new.root)
-    signer = root_key = _key_type(wanted) if public_key is None else key_info(public_key)
+    new = inspection.lineage(wanted)
+    signer = root_key = _root_key_type(wanted, new, inspection.public_key)
     carried = new_links(state, new.root, way, now)
     cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in (*new.given, *carried)]
@@ -105,11 +106,10 @@ def with_effective(state: CAState, wanted: CAConfiguration) -> CAState:
     return replace(state, configuration=replace(state.configuration, stored=stored))
 
 
-def root_public_key(wanted: CAConfiguration, root_pem: str) -> CertificatePublicKeyTypes | None:
-    """Return the public key of the root of ``wanted``; None if the key will be generated."""
-    if root_pem:
-        return load_certificate(root_pem).public_key()
-    return None if wanted.private_key is None else load_private_key(wanted.private_key, trusted=True).public_key()
+def _root_key_type(wanted: CAConfiguration, new: Lineage, public_key: bytes) -> KeyType:
+    if new.root:
+        return describe(new.root).key_type, describe(new.root).key_bits
+    return key_info(load_der_public_key(public_key)) if public_key else _key_type(wanted)
 
 
 def _key_type(wanted: CAConfiguration) -> KeyType:

@@ -23,6 +23,7 @@ from msgspec.structs import asdict, replace
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.authority.key_reach import KeyReach
 from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change
 from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
@@ -40,6 +41,7 @@ from caserver.errors import (
     from_kind,
 )
 from caserver.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
+from caserver.operations.cluster import CheckKey
 from caserver.providers.ports import Inspection
 from caserver.state.commands import (
     AbortChange,
@@ -53,6 +55,8 @@ from caserver.state.commands import (
     SetIntermediate,
 )
 from caserver.state.configuration import CAConfiguration, same_meaning, seal
+from caserver.state.device_keys import new_key_name
+from caserver.state.held_keys import key_of
 from caserver.state.levels import require_level, require_level_for
 from caserver.state.lineage import lineage
 from caserver.state.log import Log, submit
@@ -78,6 +82,7 @@ class Rotation:
         keys: CAKeys,
         preparation: Preparation,
         guard: ClockGuard,
+        reach: KeyReach,
         reissued: Callable[[CAState], int],
         clock: Clock,
         entropy: Entropy,
@@ -87,6 +92,7 @@ class Rotation:
         self._keys = keys
         self._preparation = preparation
         self._guard = guard
+        self._reach = reach
         self._reissued = reissued
         self._clock = clock
         self._entropy = entropy
@@ -152,9 +158,10 @@ class Rotation:
 
     async def _complete_announced_change(self) -> None:
         """Complete the change that a former leader announced. If it fails, it is aborted and the old root stays."""
-        change = self._log.state.change
+        change, active = self._log.state.change, self._log.state.active_root
         if change is None:
             return
+        await self._reach.give_way_for(change.configuration.provider, *([active.provider] if active else []))
         _log.info("completing the CA change of a former leader", request_id=change.request_id)
         try:
             await self._complete(change)
@@ -169,18 +176,20 @@ class Rotation:
         require_level_for(state, self._log.leadership, intent.configuration)
         if intent.may_readmit:
             require_level(state, self._log.leadership, BeginReturn.level, "the return of a withdrawn root")
-        return await self._plan(state, intent, stored)
+        return await self._plan(state, intent, stored, force=request.force)
 
-    async def _plan(self, state: CAState, intent: Intent, stored: CAConfiguration) -> PlannedChange:
+    async def _plan(
+        self, state: CAState, intent: Intent, stored: CAConfiguration, *, force: bool = False
+    ) -> PlannedChange:
         active, wanted = state.active_root, intent.configuration
         try:
             root = state.root(intent.returns_to) or (active if keeps_external_root(intent, stored) else None)
             inspection = await self._inspect(state, wanted, root)
         except InvalidConfig as exc:
             # An operator's root stays, even if it is now too old to be accepted. So does every configuration in force.
-            like, force = stored, wanted.force_without_cross_signing
+            like, without = stored, wanted.force_without_cross_signing
             if not wanted.custody.is_at_provider:
-                like = replace(stored, effective=wanted.effective, force_without_cross_signing=force)
+                like = replace(stored, effective=wanted.effective, force_without_cross_signing=without)
             if active is None or intent.at_least is not Effect.NOTHING or not same_meaning(like, wanted):
                 raise
             inspection = Inspection(
@@ -197,12 +206,17 @@ class Rotation:
         planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves)
         if planned.way.is_promised:
             await self._require_signer(state, stored)
+        if wanted.custody.is_in_device and planned.plan.effect in {Effect.RENEW, Effect.ROTATE}:
+            label = wanted.key_name.label if wanted.key_name and inspection.public_key else ""  # otherwise it is new
+            unable = await self._reach.survey(CheckKey(wanted.provider, label, inspection.public_key), force=force)
+            planned = replace(planned, plan=replace(planned.plan, warnings=(*planned.plan.warnings, *unable)))
         return planned
 
     async def _require_signer(self, state: CAState, stored: CAConfiguration) -> None:
         """Raise ProviderUnavailable if the key of the active root cannot be used."""
         try:
-            self._keys.issuer(state)
+            if name := (issuer := self._keys.issuer(state)).root.key_name:
+                await self._tasks.at_provider(self._keys.device(name).check(name.label, key_of(issuer.pem)))
             if stored.custody.is_at_provider:
                 with suppress(InvalidConfig, ProviderRefused):  # it may sign all the same
                     await self._inspect(state, stored)
@@ -254,6 +268,14 @@ class Rotation:
         held, wanted = self._log.state.configuration, planned.intent.configuration
         if held is not None and planned.intent.at_least is Effect.RENEW:
             return held.stored
+        if (
+            planned.plan.rotated
+            and wanted.custody.is_in_device
+            and not (wanted.custody.own or planned.intent.returns_to)
+        ):
+            # The name is in the log before the key exists, so the next leader finds the key, or destroys it.
+            name = new_key_name(wanted.provider, self._log.state.cluster_id or "", self._entropy.bytes(8))
+            wanted = replace(wanted, key_name=name)
         return seal(wanted, self._keys.keyring, self._entropy.bytes(NONCE_BYTES))
 
     def _done(self, plan: Plan, index: int) -> Plan:

@@ -1,11 +1,12 @@
 """The CSR with which an external CA certifies a key of this cluster.
 
-The signature may take weeks, so the key waits in the state, apart from any change. Its activation removes it there.
+The signature may take weeks, so the key waits in the state or in the device, apart from any change. Its activation removes it there.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 import structlog
@@ -13,18 +14,23 @@ from cryptography import x509
 from msgspec import UNSET
 
 from caserver.acl.permissions import Caller
-from caserver.authority.ca_keys import NONCE_BYTES, open_pending_key
+from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, open_pending_key
 from caserver.authority.exclusive_tasks import ExclusiveTasks
-from caserver.environment import Clock, Entropy, PrivateKey, Workers, epoch_seconds
-from caserver.errors import NotFound, NotInitialized
-from caserver.internode.keyring import Keyring
+from caserver.authority.key_reach import KeyReach
+from caserver.environment import Clock, Entropy, Workers, epoch_seconds
+from caserver.errors import CaserverError, Conflict, NotFound, NotInitialized
+from caserver.internode.keyring import Sealed
 from caserver.operations.ca import CSRMade, MakeCSR
+from caserver.operations.cluster import CheckKey
 from caserver.pki.certificates import make_intermediate_csr
 from caserver.pki.keys import load_private_key, pkcs8_pem, public_key_der
 from caserver.pki.subjects import read_subject
+from caserver.providers.local_key import LocalKey
+from caserver.providers.ports import OpenKey
 from caserver.state.commands import SetCSR, SetPendingKey
+from caserver.state.device_keys import new_key_name
 from caserver.state.log import Log, commit
-from caserver.state.model import CAState, PendingKey
+from caserver.state.model import CAState, KeyName, PendingKey
 from caserver.state.sealing import PENDING_KEY_PURPOSE
 from caserver.text.fields import Secret
 
@@ -35,11 +41,19 @@ class SigningRequest:
     """Creates, renames and discards the CSR, on the leader."""
 
     def __init__(
-        self, log: Log, *, tasks: ExclusiveTasks, keyring: Keyring, clock: Clock, entropy: Entropy, workers: Workers
+        self,
+        log: Log,
+        *,
+        tasks: ExclusiveTasks,
+        keys: CAKeys,
+        reach: KeyReach,
+        clock: Clock,
+        entropy: Entropy,
+        workers: Workers,
     ) -> None:
         self._log = log
         self._tasks = tasks
-        self._keyring = keyring
+        self._keys, self._reach = keys, reach
         self._clock, self._entropy, self._workers = clock, entropy, workers
 
     async def change(self, caller: Caller, request: MakeCSR, *, admit: Callable[[], None]) -> CSRMade:
@@ -60,6 +74,7 @@ class SigningRequest:
             raise NotFound("there is no CSR: it was used, discarded or never made")
         subject = None if request.subject is UNSET else read_subject(request.subject)
         if state.pending_key and not request.discard:
+            _require_right_place(state, state.pending_key)
             if subject is None or caller.request_id in state.requests:
                 return CSRMade(state.pending_key.csr)
             return await self._rename(caller, state, state.pending_key, subject)
@@ -69,25 +84,61 @@ class SigningRequest:
         return CSRMade("" if key is None else key.csr)
 
     async def _rename(self, caller: Caller, state: CAState, pending: PendingKey, subject: x509.Name) -> CSRMade:
-        key = load_private_key(open_pending_key(state, self._keyring) or Secret(""), trusted=True)
-        csr = await self._csr(state, key, subject)
-        if csr != pending.csr:
-            await commit(self._log, SetCSR(caller.request_id, epoch_seconds(self._clock), pending.public_key, csr))
-            _log.info("subject of the CSR changed", source=caller.source)
+        if pending.key_name:
+            signer = self._keys.device(pending.key_name).key(pending.key_name.label, pending.public_key)
+        else:
+            key = load_private_key(open_pending_key(state, self._keys.keyring) or Secret(""), trusted=True)
+            signer = LocalKey(key, self._workers)
+        csr = await self._csr(state, signer, subject)
+        if _subject_of(csr) == _subject_of(pending.csr):  # a device gives another signature each time
+            return CSRMade(pending.csr)
+        await commit(self._log, SetCSR(caller.request_id, epoch_seconds(self._clock), pending.public_key, csr))
+        _log.info("subject of the CSR changed", source=caller.source)
         return CSRMade(csr)
 
     async def _new_key(self, state: CAState, subject: x509.Name | None) -> PendingKey:
         if state.configuration is None or state.trust_domain is None:
             raise NotInitialized("the CA is not initialized yet; try again in a moment")
-        effective = state.configuration.stored.effective
-        key = await self._workers.run(self._entropy.private_key, effective.private_key_type, effective.private_key_bits)
-        csr = await self._csr(state, key, subject)
-        nonce = self._entropy.bytes(NONCE_BYTES)
-        sealed = self._keyring.seal(pkcs8_pem(key).reveal().encode(), purpose=PENDING_KEY_PURPOSE, nonce=nonce)
+        wanted = self._keys.configuration(state.configuration.stored)
+        key_type = wanted.effective.private_key_type, wanted.effective.private_key_bits
+        if wanted.custody.is_in_device:
+            name = new_key_name(wanted.provider, state.cluster_id or "", self._entropy.bytes(8))
+            return await self._in_device(state, name, key_type, subject)
+        key = await self._workers.run(self._entropy.private_key, *key_type)
+        csr, nonce = await self._csr(state, LocalKey(key, self._workers), subject), self._entropy.bytes(NONCE_BYTES)
+        sealed = self._keys.keyring.seal(pkcs8_pem(key).reveal().encode(), purpose=PENDING_KEY_PURPOSE, nonce=nonce)
         return PendingKey(sealed, public_key_der(key.public_key()), csr)
 
-    async def _csr(self, state: CAState, key: PrivateKey, subject: x509.Name | None) -> str:
+    async def _in_device(
+        self, state: CAState, name: KeyName, key_type: tuple[str, int], subject: x509.Name | None
+    ) -> PendingKey:
+        """Make the key, and ask the other servers about it before anybody signs its CSR."""
+        device = self._keys.device(name)
+        signer = await self._tasks.at_provider(device.create(name, *key_type))
+        public_key = public_key_der(signer.key.public_key())
+        try:
+            await self._reach.survey(CheckKey(name.provider, name.label, public_key))
+            return PendingKey(Sealed(b""), public_key, await self._csr(state, signer, subject), name)
+        except CaserverError:
+            with suppress(CaserverError):
+                await self._tasks.at_provider(device.destroy(name))
+            raise
+
+    async def _csr(self, state: CAState, signer: OpenKey, subject: x509.Name | None) -> str:
         domain, cluster = state.trust_domain or "", state.cluster_id or ""
-        return await self._workers.run(
-            partial(make_intermediate_csr, key, trust_domain=domain, cluster_id=cluster, subject=subject)
+        return await signer.use(
+            partial(make_intermediate_csr, signer.key, trust_domain=domain, cluster_id=cluster, subject=subject)
+        )
+
+
+def _subject_of(csr: str) -> bytes:
+    return x509.load_pem_x509_csr(csr.encode()).subject.public_bytes()
+
+
+def _require_right_place(state: CAState, pending: PendingKey) -> None:
+    """Refuse to hand out a CSR whose chain would take the CA out of its device."""
+    if not pending.key_name and state.active_root is not None and state.active_root.custody.is_in_device:
+        raise Conflict(
+            "the key of the waiting CSR is not in the device. To get one that is, run `caserver connect ca csr -discard` "
+            "first; install-chain still takes a certificate for the waiting one, and then leaves the device"
         )

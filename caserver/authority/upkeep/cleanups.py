@@ -1,4 +1,4 @@
-"""Pending cleanups: intermediates and mounts that a former configuration left at its provider.
+"""Pending cleanups: intermediates and mounts that a former configuration left at its provider, and unused keys in a device.
 
 Rotations, renewals and aborted changes add a pending cleanup to the state. The leader retries it until it succeeds. A
 provider may be gone for good, and only an operator knows that: operators can list the cleanups and abandon one.
@@ -24,6 +24,7 @@ from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead,
 from caserver.providers.ports import Leftovers
 from caserver.state.commands import Applied, EndCleanup, Reason, Refused
 from caserver.state.configuration import CAConfiguration
+from caserver.state.device_keys import keys_in_use
 from caserver.state.log import Log, commit, submit
 from caserver.state.model import CAState, PendingCleanup
 
@@ -96,6 +97,11 @@ class Cleanups:
         return True
 
     async def _remove(self, state: CAState, cleanup: PendingCleanup) -> None:
+        if name := cleanup.destroys:
+            if name.label not in keys_in_use(state):  # an operator may have adopted it since
+                await self._keys.device(name).destroy(name)
+                _log.info("CA key destroyed", key=name.label)
+            return
         former, provider = self._keys.configuration(cleanup.configuration), self._keys.cleanup(cleanup.configuration)
         if provider is None:
             return
@@ -157,6 +163,8 @@ class Cleanups:
         )
 
     def _leftovers(self, state: CAState, cleanup: PendingCleanup) -> Leftovers | None:
+        if cleanup.destroys:
+            return Leftovers("", "", "", (f"key {cleanup.destroys.label}",))
         try:
             configuration = self._keys.configuration(cleanup.configuration)
         except (CaserverError, Corrupt):

@@ -101,7 +101,8 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: 
         provider = root.provider.capitalize()
         action = f"Make another root the default issuer in {provider}, then run: caserver connect ca rotate"
     else:
-        action = "Replace your root: caserver connect ca update PrivateKey=@FILE RootCert=@FILE"
+        key = "KeyLabel=LABEL" if root.custody.is_in_device else "PrivateKey=@FILE"
+        action = f"Replace your root: caserver connect ca update {key} RootCert=@FILE"
     # Later, the old root could not cross-sign the new one for long enough.
     latest = expires - min(link_ttl(root.leaf_ttl_max), (root.not_after - root.not_before) // 3)
     notice_from = _last_third(root.not_before, root.not_after)

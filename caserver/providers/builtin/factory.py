@@ -18,15 +18,17 @@ from caserver.pki.operator_root import (
     operator_root_faults,
 )
 from caserver.providers.builtin.provider import BuiltinProvider, Root
+from caserver.providers.local_key import LocalKey
 from caserver.providers.ports import Provider, ProviderFactory
 from caserver.state.config_reader import ConfigReader
-from caserver.state.configuration import OWN_ROOT_KEYS, CAConfiguration, Reading, same_pem
+from caserver.state.configuration import CAConfiguration, Reading, same_pem
 from caserver.state.lineage import lineage
 from caserver.state.model import CARoot
 from caserver.state.provider_settings import ProviderSettings
 from caserver.text import pem
 from caserver.text.fields import REDACTED, Fault, Fields, Secret
 
+_OWN_ROOT = ("PrivateKey", "RootCert")
 _OwnRoot = tuple[Secret | None, str | None]  # PrivateKey and RootCert
 
 
@@ -43,7 +45,7 @@ class _WithoutURI(ProviderSettings, frozen=True):
 class BuiltinFactory(ProviderFactory):
     """The provider ``consul``."""
 
-    keys = (*OWN_ROOT_KEYS, WITHOUT_URI)
+    keys = (*_OWN_ROOT, WITHOUT_URI)
 
     def __init__(self, clock: Clock, entropy: Entropy, workers: Workers) -> None:
         self._clock = clock
@@ -83,7 +85,7 @@ class BuiltinFactory(ProviderFactory):
         """Build the provider."""
         known = None
         if root is not None and signing_key is not None:
-            known = Root(lineage(root).issuer, load_private_key(signing_key, trusted=True))
+            known = Root(lineage(root).issuer, LocalKey(load_private_key(signing_key, trusted=True), self._workers))
         clock, entropy, workers = self._clock, self._entropy, self._workers
         return BuiltinProvider(
             configuration,
@@ -102,10 +104,10 @@ def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot
     A redacted or absent PrivateKey keeps the stored one, beside an absent RootCert or one for that key. With ``keep``, the stored
     root stays, too, if RootCert is absent and the key is not another one.
     """
-    if not reader.decoded(*OWN_ROOT_KEYS):
+    if not reader.decoded(*_OWN_ROOT):
         return None, None
     stored_key, stored_cert = stored
-    root_cert, given = _root_cert(reader), reader.fields.secret("PrivateKey")
+    root_cert, given = read_root_cert(reader), reader.fields.secret("PrivateKey")
     redacted = given is not None and given.reveal().strip() == REDACTED
     if given is not None and (text := given.reveal()) and not redacted:
         with suppress(ValueError):  # the provider explains it
@@ -140,7 +142,7 @@ def _fits(root_cert: str, key: Secret) -> bool:
         return False
 
 
-def _root_cert(reader: ConfigReader) -> str | None:
+def read_root_cert(reader: ConfigReader) -> str | None:
     """Return only the certificates of RootCert: it is public, and proxies read no more."""
     text = reader.fields.text("RootCert") or ""
     with suppress(ValueError):

@@ -8,17 +8,15 @@ leaves directly. Below an external root, ``RootCert`` is a chain, and the interm
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TypeVar
 
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import rsa
 from msgspec import Struct
 
 from caserver.environment import Clock, Entropy, PrivateKey, Workers
-from caserver.errors import CaserverError, InvalidConfig, ProviderRefused
+from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import (
     cross_sign,
     describe,
@@ -28,12 +26,14 @@ from caserver.pki.certificates import (
     serial_from,
 )
 from caserver.pki.given_chain import GivenChain
-from caserver.pki.keys import key_info, load_private_key, pkcs8_pem
+from caserver.pki.keys import key_info, load_private_key, pkcs8_pem, public_key_der
 from caserver.pki.leaf_der import Issuer
 from caserver.pki.operator_root import operator_chain, operator_root_faults
+from caserver.providers.local_key import LocalKey
 from caserver.providers.ports import (
     Health,
     Inspection,
+    OpenKey,
     Prepared,
     SignedLeaf,
     SigningOrder,
@@ -44,26 +44,18 @@ from caserver.text.fields import Fault, fault_text
 
 ROOT_BACKDATED = 300  # seconds; no leaf may start before its root
 _HEALTH_INTERVAL = 3600.0  # seconds
-_FAST_BITS = 256  # EC keys up to this size sign in microseconds on the event loop; other keys use a worker
 _P224_BITS = 224
-
-T = TypeVar("T")
 
 
 class Root(Struct, frozen=True):
     """The certificate that signs, with its open key."""
 
     pem: str
-    key: PrivateKey
-
-    @property
-    def signs_fast(self) -> bool:
-        """Whether a signature is quick enough for the event loop."""
-        return not isinstance(self.key, rsa.RSAPrivateKey) and self.key.key_size <= _FAST_BITS
+    signer: OpenKey
 
 
 class BuiltinProvider:
-    """Signs with a key in this process."""
+    """Signs with a key in this process. For keys in another place, a subclass replaces ``_given_key`` and ``_new_key``."""
 
     def __init__(
         self,
@@ -83,12 +75,13 @@ class BuiltinProvider:
         self._workers = workers
         self._root = root
         self._issuer: Issuer | None = None
-        self._operator_key: PrivateKey | None = None  # PrivateKey of the configuration, once it is parsed
+        self._operator_key: OpenKey | None = None  # that of the configuration, once it is open
 
     async def inspect(self) -> Inspection:
         """Check the operator's key and root, if the configuration contains them."""
-        key = await self._workers.run(self._load_operator_key)  # checking an RSA key takes up to 50 ms
-        root_cert = self._configuration.root_cert
+        self._operator_key = self._operator_key or await self._given_key()
+        key = self._operator_key.key if self._operator_key else None
+        root_cert, public_key = self._configuration.root_cert, public_key_der(key.public_key()) if key else b""
         if root_cert is not None:
             self._check_operator_root(root_cert, key)
             chain = operator_chain(root_cert, key)
@@ -96,11 +89,13 @@ class BuiltinProvider:
             chain = GivenChain(self._root.pem)
         else:
             key_type, bits = self._generated_key_type() if key is None else key_info(key.public_key())
-            return Inspection(root_id=None, root_pem=None, warnings=_weak_key_warnings(key_type, bits))
+            return Inspection(None, None, _weak_key_warnings(key_type, bits), public_key=public_key)
         facts = describe(chain.signer)
         warnings = _weak_key_warnings(facts.key_type, facts.key_bits)
         root_id = RootID(describe(chain.root).id)
-        return Inspection(root_id, chain.root, warnings, chain=chain.intermediates, others=chain.others)
+        return Inspection(
+            root_id, chain.root, warnings, chain=chain.intermediates, others=chain.others, public_key=public_key
+        )
 
     async def prepare(self, *, now: datetime, epoch: int) -> Prepared:
         """Return the root and its key; the first call generates what the configuration does not contain."""
@@ -110,21 +105,25 @@ class BuiltinProvider:
         elif self._root is None:
             self._root = await self._create_root(now)
         root = self._root
+        key = root.signer.key
         return Prepared(
             root_pem=inspection.root_pem or root.pem,
-            signing_key=pkcs8_pem(root.key),
+            signing_key=pkcs8_pem(key) if isinstance(root.signer, LocalKey) else None,
             warnings=inspection.warnings,
-            root_csr=None if inspection.chain else await self._sign(make_root_csr, root.pem, root.key),
+            root_csr=None if inspection.chain else await root.signer.use(partial(make_root_csr, root.pem, key)),
             chain=inspection.chain,
             others=inspection.others,
         )
 
     async def sign_leaves(self, orders: Sequence[SigningOrder]) -> Sequence[SignedLeaf | CaserverError]:
         """Sign leaves with the serial numbers of their orders."""
+        root = self._require_root()
         if self._issuer is None:
-            root = self._require_root()
-            self._issuer = Issuer(root.pem, root.key)
-        return await self._sign(_sign_all, self._issuer, orders)
+            self._issuer = Issuer(root.pem, root.signer.key)
+        try:
+            return await root.signer.use(partial(_sign_all, self._issuer, orders))
+        except ProviderUnavailable as exc:
+            return [exc] * len(orders)
 
     async def cross_sign(
         self, certificate_pem: str, *, csr_pem: str | None, serial: int, not_before: datetime, not_after: datetime
@@ -135,40 +134,37 @@ class BuiltinProvider:
             cross_sign,
             certificate_pem,
             issuer_pem=root.pem,
-            issuer_key=root.key,
+            issuer_key=root.signer.key,
             serial=serial,
             not_before=not_before,
             not_after=not_after,
         )
-        return await self._sign(sign)
+        return await root.signer.use(sign)
 
     async def check_health(self, now: datetime) -> Health:
-        """Return a healthy state: a key in memory has no problems."""
+        """Return a healthy state: there is no server and no token to watch."""
         return Health(check_again_in=_HEALTH_INTERVAL)
-
-    async def _sign(self, function: Callable[..., T], *args: object) -> T:
-        """Run a signing function here, or in a worker if the key is slow."""
-        if self._require_root().signs_fast:
-            return function(*args)
-        return await self._workers.run(function, *args)
 
     def _require_root(self) -> Root:
         if self._root is None:
             raise RuntimeError("the built-in provider has no root yet: call prepare first")
         return self._root
 
-    def _load_operator_key(self) -> PrivateKey | None:
-        """Parse ``PrivateKey`` once; InvalidConfig with Consul's text if it is not usable."""
+    async def _given_key(self) -> OpenKey | None:
+        """Open the operator's key, if there is one; InvalidConfig with Consul's text if it is not usable."""
         given = self._configuration.private_key
-        if given is None or self._operator_key is not None:
-            return self._operator_key
+        if given is None:
+            return None
         try:
-            self._operator_key = load_private_key(given)
+            key = await self._workers.run(load_private_key, given)  # checking an RSA key takes up to 50 ms
         except InvalidConfig as exc:
             if self._configuration.root_cert is not None:
                 raise InvalidConfig(f"error configuring provider: {exc.detail}") from exc
             raise InvalidConfig(f"error generating CA root certificate: error generating CA: {exc.detail}") from exc
-        return self._operator_key
+        return LocalKey(key, self._workers)
+
+    async def _new_key(self, key_type: str, bits: int) -> OpenKey:
+        return LocalKey(await self._workers.run(self._entropy.private_key, key_type, bits), self._workers)
 
     def _check_operator_root(self, root_cert: str, key: PrivateKey | None) -> None:
         if key is None:
@@ -183,6 +179,7 @@ class BuiltinProvider:
             leaf_ttl=self._configuration.effective.leaf_ttl,
             needs_uri=self._configuration.needs_uri,
             domains=self._configuration.effective.leaf_domains,
+            with_commands=self._configuration.private_key is not None,
         )
         if faults:
             raise InvalidConfig(fault_text(faults))
@@ -192,20 +189,18 @@ class BuiltinProvider:
         return effective.private_key_type, effective.private_key_bits
 
     async def _create_root(self, now: datetime) -> Root:
-        key = self._operator_key
-        if key is None:
-            key = await self._workers.run(self._entropy.private_key, *self._generated_key_type())
+        signer = self._operator_key or await self._new_key(*self._generated_key_type())
         not_before = now.replace(microsecond=0) - timedelta(seconds=ROOT_BACKDATED)
         make = partial(
             make_root,
-            key,
+            signer.key,
             trust_domain=self._trust_domain,
             common_name=root_common_name(self._cluster_id, self._entropy.bytes(16)),
             serial=serial_from(self._entropy.bytes(16)),
             not_before=not_before,
             not_after=not_before + timedelta(seconds=self._configuration.effective.root_ttl),
         )
-        return Root(await self._workers.run(make), key)
+        return Root(await signer.use(make), signer)
 
 
 def _sign_all(issuer: Issuer, orders: Sequence[SigningOrder]) -> list[SignedLeaf | CaserverError]:

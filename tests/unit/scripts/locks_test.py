@@ -30,10 +30,11 @@ FUZZ = locked("requirements-fuzz.lock")
     [
         (PROJECT["build-system"]["requires"], BUILD),
         (PROJECT["project"]["dependencies"], RUNTIME),
+        (PROJECT["project"]["optional-dependencies"]["pkcs11"], RUNTIME),
         (PROJECT["project"]["optional-dependencies"]["test"], TEST),
         (PROJECT["project"]["optional-dependencies"]["fuzz"], FUZZ),
     ],
-    ids=["build", "runtime", "test", "fuzz"],
+    ids=["build", "runtime", "pkcs11", "test", "fuzz"],
 )
 def test_a_lock_file_satisfies_the_requirements_of_the_project(
     requirements: list[str], versions: dict[str, str]

@@ -1,0 +1,78 @@
+"""What a server asks of the child that has the module, and the answers. Each is one line of JSON.
+
+Public keys are a SubjectPublicKeyInfo in DER.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from msgspec import Struct
+
+
+class _Job(Struct, frozen=True, tag=True):
+    seconds: ClassVar[int] = 15  # until the child counts as hanging
+
+
+class Login(_Job, frozen=True):
+    """Load the module, and log in. This is the first job of a child."""
+
+    module: str
+    token: str
+    pin: str
+    is_known: bool  # the token has accepted this PIN before
+
+    __repr__ = object.__repr__  # hides the PIN
+
+
+class Find(_Job, frozen=True):
+    """List the private keys with a label. ``candidates`` help if the token does not have their public keys."""
+
+    label: str
+    candidates: tuple[bytes, ...] = ()
+
+
+class Create(_Job, frozen=True):
+    """Make a key, unless an earlier job has."""
+
+    seconds: ClassVar[int] = 40  # less than the time for all provider calls of a change
+
+    label: str
+    key_type: str
+    bits: int
+
+
+class Destroy(_Job, frozen=True):
+    """Destroy what ``Create`` has made for a label."""
+
+    label: str
+
+
+class Sign(_Job, frozen=True):
+    """Sign with ECDSA or RSA PKCS#1 v1.5."""
+
+    seconds: ClassVar[int] = 3
+
+    label: str
+    public_key: bytes
+    hash_name: str  # sha256, sha384 or sha512
+    message: bytes
+
+
+Job = Login | Find | Create | Destroy | Sign
+
+
+class FoundKey(Struct, frozen=True):
+    """One private key."""
+
+    public_key: bytes  # empty if it is unknown, or the key cannot sign
+    may_leave: bool  # the token would export it
+
+
+class Result(Struct, frozen=True, omit_defaults=True):
+    """The answer to a job. After a ``problem``, the child ends."""
+
+    signature: bytes = b""  # as X.509 has it
+    keys: tuple[FoundKey, ...] = ()
+    problem: str = ""
+    is_wrong_pin: bool = False

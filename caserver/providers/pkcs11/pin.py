@@ -1,0 +1,85 @@
+"""The PIN of the token, and the memory of a wrong one. A token locks itself after a few wrong PINs."""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from caserver.config.device_settings import DeviceSettings
+from caserver.environment import Entropy
+from caserver.errors import ProviderUnavailable
+from caserver.text.fields import Secret
+from caserver.text.text_files import Unreadable, read_text
+
+REFUSED_FILE = "refused_pin"  # in data_dir
+_SALT_BYTES = 16
+
+_log = structlog.get_logger(__name__)
+
+
+class Pin:
+    """Reads the PIN for each login. The methods use the disk, so they run on a worker, one at a time.
+
+    Only the content of the file counts: systemd and Kubernetes write it anew at each start.
+    """
+
+    def __init__(self, settings: DeviceSettings, data_dir: Path | None, entropy: Entropy) -> None:
+        self._settings = settings
+        self._file = None if data_dir is None else data_dir / REFUSED_FILE
+        self._entropy = entropy
+        self._unsaved = b""  # the record of a wrong PIN that is in no file
+        self._accepted: Secret | None = None
+
+    def read(self) -> tuple[Secret, bool]:
+        """Return the PIN, and whether the token has accepted it before; ProviderUnavailable if it must not be tried."""
+        path = self._settings.pin_file
+        try:
+            pin = Secret(read_text(path).strip())
+        except Unreadable as exc:
+            raise ProviderUnavailable(f"pin_file: {exc}") from exc
+        if "\n" in pin.reveal():
+            raise ProviderUnavailable(f"pin_file: {path} has several lines; write only the PIN into it")
+        if (record := self._record()) and record == self._hashed(pin, record[:_SALT_BYTES]):
+            raise self._refusal()
+        return pin, pin == self._accepted
+
+    def note_accepted(self, pin: Secret) -> None:
+        """Forget a wrong PIN."""
+        self._accepted, self._unsaved = pin, b""
+        if self._file is not None:
+            with suppress(OSError):
+                self._file.unlink()
+
+    def note_refused(self, pin: Secret) -> ProviderUnavailable:
+        """Remember a wrong PIN, and return the error."""
+        self._accepted, self._unsaved = None, self._hashed(pin, self._entropy.bytes(_SALT_BYTES))
+        if self._file is not None:
+            try:
+                self._file.touch(mode=0o600)
+                self._file.write_bytes(self._unsaved)
+                self._unsaved = b""
+            except OSError as exc:
+                _log.error("cannot remember the wrong PIN; correct pin_file before a restart", error=str(exc))
+        return self._refusal()
+
+    def _record(self) -> bytes:
+        try:
+            return self._unsaved or (self._file.read_bytes() if self._file else b"")
+        except FileNotFoundError:
+            return b""
+        except OSError as exc:
+            raise ProviderUnavailable(f"cannot read {self._file} ({exc.strerror}), so the PIN is not tried") from exc
+
+    def _hashed(self, pin: Secret, salt: bytes) -> bytes:
+        text = f"{self._settings.token}\n{pin.reveal()}".encode()
+        return salt + hashlib.scrypt(text, salt=salt, n=2**14, r=8, p=1, dklen=16)
+
+    def _refusal(self) -> ProviderUnavailable:
+        again = f"remove {self._file}" if self._file and not self._unsaved else "restart this server"
+        return ProviderUnavailable(
+            f'the token "{self._settings.token}" has refused the PIN in {self._settings.pin_file}, and it is not tried '
+            f"again; write the right one into that file. To try the same one once more, {again}"
+        )

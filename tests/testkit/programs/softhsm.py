@@ -1,0 +1,109 @@
+"""Debian's SoftHSM: a token in a directory, and the ways of servers to it. ``pkcs11-tool`` looks into it."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from caserver.config.device_settings import DeviceSettings
+from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.providers.pkcs11.process import ModuleProcesses
+
+MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
+LABEL, PIN = "mesh", "pin-4711"
+
+
+def require():
+    if not (MODULE.exists() and all(map(shutil.which, ("softhsm2-util", "pkcs11-tool", "cc")))):
+        pytest.skip("needs the Debian packages softhsm2, opensc and gcc")
+
+
+class SoftHSM:
+    """One token, which several servers may share."""
+
+    def __init__(self, directory):
+        self.directory = Path(directory)
+        self.tokens = self.directory / "tokens"
+        self.tokens.mkdir(parents=True)
+        self._environ = {"SOFTHSM2_CONF": str(_configuration(self.directory, self.tokens))}
+        self.run("softhsm2-util", "--init-token", "--free", "--label", LABEL, "--pin", PIN, "--so-pin", "so-4711")
+
+    def run(self, program, *arguments):
+        command = [shutil.which(program), *map(str, arguments)]
+        return subprocess.run(command, env=self._environ, check=True, capture_output=True, text=True).stdout
+
+    def tool(self, *arguments):
+        return self.run("pkcs11-tool", "--module", MODULE, "--token-label", LABEL, "--login", "--pin", PIN, *arguments)
+
+    def labels(self, kind="privkey"):
+        return sorted(re.findall(r"^\s+label:\s+(.*)$", self.tool("--list-objects", "--type", kind), re.MULTILINE))
+
+    def generate(self, label, key_type="EC:prime256v1", key_id="01"):
+        self.tool("--keypairgen", "--key-type", key_type, "--label", label, "--id", key_id, "--usage-sign")
+
+    def put(self, label, key_pem, key_id="02", *options):
+        """Import only a private key."""
+        (file := self.directory / "import.pem").write_text(key_pem)
+        self.tool(
+            "--write-object", file, "--type", "privkey", "--label", label, "--id", key_id, "--usage-sign", *options
+        )
+        file.unlink()
+
+    def access(self, name, *, faulty=False):
+        """Return the way of one server to the token. ``faulty`` puts a module in front that obeys ``Access.fault``."""
+        return Access(self.directory / name, self.tokens, self._faulty_module() if faulty else MODULE)
+
+    def _faulty_module(self):
+        if not (module := self.directory / "faulty.so").exists():
+            source = Path(__file__).with_name("faulty_module.c")
+            subprocess.run(["cc", "-shared", "-fPIC", f'-DSOFTHSM="{MODULE}"', "-o", module, source], check=True)
+        return module
+
+
+class Access:
+    """The files with which one server reaches a token."""
+
+    def __init__(self, directory, tokens, module):
+        directory.mkdir()
+        self.directory, self._tokens = directory, tokens
+        self.settings = DeviceSettings(module, LABEL, directory / "pin")
+        self.settings.pin_file.write_text(f"{PIN}\n")
+        self.environ = {"SOFTHSM2_CONF": str(_configuration(directory, directory / "tokens")), "FAULTS": str(directory)}
+        self.give()
+
+    @property
+    def config(self):
+        """The table ``connect.pkcs11``."""
+        return {"module": str(self.settings.module), "token": LABEL, "pin_file": str(self.settings.pin_file)}
+
+    @property
+    def logins(self):
+        """How often the faulty module was asked to log in."""
+        return len(file.read_text()) if (file := self.directory / "logins").exists() else 0
+
+    def give(self):
+        (self.directory / "tokens").symlink_to(self._tokens)
+
+    def take_away(self):
+        (self.directory / "tokens").unlink()
+
+    def fault(self, name, *, is_on=True):
+        """One of crash, hang, removed, session-ends (once) and final-try."""
+        (self.directory / name).touch() if is_on else (self.directory / name).unlink()
+
+    def processes(self, *, data_dir=None, clock=None, environ=None):
+        return ModuleProcesses(
+            self.settings,
+            data_dir=data_dir,
+            environ={**self.environ, **(environ or {})},
+            clock=clock or SystemClock(),
+            entropy=SystemEntropy(),
+            workers=InlineWorkers(),
+        )
+
+
+def _configuration(directory, tokens):
+    (file := directory / "softhsm2.conf").write_text(f"directories.tokendir = {tokens}\nlog.level = ERROR\n")
+    return file
