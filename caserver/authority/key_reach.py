@@ -24,7 +24,6 @@ from caserver.state.lineage import lineage
 from caserver.state.log import Log
 from caserver.state.model import CAState
 
-CODE = "KeyUnreachable"
 CHECK_EVERY = 5.0  # seconds
 _SEARCH_PAUSE = 1.0  # seconds between two searches for another leader
 
@@ -37,6 +36,11 @@ def active_key(state: CAState) -> CheckKey | None:
     if root is None or not root.key_name:
         return None
     return CheckKey(root.key_name.provider, root.key_name.label, key_of(lineage(root).issuer))
+
+
+def with_code(problem: str) -> tuple[tuple[str, str], ...]:
+    """Return code and reason for the problem of a server; nothing if it has none."""
+    return (("KeyUnreachable", problem),) if problem else ()
 
 
 def _occasion(state: CAState, leadership: Leadership) -> tuple[int, bool]:
@@ -74,7 +78,7 @@ class KeyReach:
     @property
     def problems(self) -> tuple[tuple[str, str], ...]:
         """Code and reason of ``problem``."""
-        return ((CODE, problem),) if (problem := self.problem) else ()
+        return with_code(self.problem)
 
     async def run(self) -> None:
         """Test the key of the active root, until cancelled."""

@@ -48,7 +48,7 @@ REMEDIES = {
     "HTTPSFilesRejected": "correct the files; the server notices it",
     "CertificateInvalid": "replace cert_file and key_file; the server notices it",
     "CertificateExpires": "replace cert_file and key_file; the server notices it",
-    "KeyUnreachable": "follow the reason on that server, which notices the repair; see caserver help hsm",
+    "KeyUnreachable": "follow the reason on that server, which notices the repair; see pkcs11 (caserver help pkcs11)",
     "ProviderUnavailable": "check the provider; cached leaves are still served",
     "ProviderUnknown": "look into the log of the leader",
     "VaultUnavailable": "repair Vault; nothing else is needed",

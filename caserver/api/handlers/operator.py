@@ -192,7 +192,7 @@ async def _key_problems(node: NodeView, server: str) -> tuple[tuple[str, str], .
         problem = (await node.leader.ask(server, Caller(source=node.node_name), check)).problem
     except CaserverError as exc:
         problem = f"it is unknown whether {server} can sign: {exc.detail}"
-    return ((key_reach.CODE, problem),) if problem else ()
+    return key_reach.with_code(problem)
 
 
 async def get_autopilot_configuration(node: NodeView, call: Call) -> Reply:

@@ -28,7 +28,6 @@ from caserver.state.provider_settings import ProviderSettings
 from caserver.text import pem
 from caserver.text.fields import REDACTED, Fault, Fields, Secret
 
-_OWN_ROOT = ("PrivateKey", "RootCert")
 _OwnRoot = tuple[Secret | None, str | None]  # PrivateKey and RootCert
 
 
@@ -45,7 +44,7 @@ class _WithoutURI(ProviderSettings, frozen=True):
 class BuiltinFactory(ProviderFactory):
     """The provider ``consul``."""
 
-    keys = (*_OWN_ROOT, WITHOUT_URI)
+    keys = ("PrivateKey", "RootCert", WITHOUT_URI)
 
     def __init__(self, clock: Clock, entropy: Entropy, workers: Workers) -> None:
         self._clock = clock
@@ -104,7 +103,7 @@ def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot
     A redacted or absent PrivateKey keeps the stored one, beside an absent RootCert or one for that key. With ``keep``, the stored
     root stays, too, if RootCert is absent and the key is not another one.
     """
-    if not reader.decoded(*_OWN_ROOT):
+    if not reader.decoded("PrivateKey", "RootCert"):
         return None, None
     stored_key, stored_cert = stored
     root_cert, given = read_root_cert(reader), reader.fields.secret("PrivateKey")

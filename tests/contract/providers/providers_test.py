@@ -1,13 +1,16 @@
-"""Contract of all providers: the built-in one, and Vault with real servers."""
+"""Contract of all providers: the built-in one, PKCS#11 with SoftHSM, and Vault with real servers."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
 from datetime import timedelta
+from functools import cache
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
+import pytest_asyncio
 from cryptography import x509
 from msgspec.structs import replace
 
@@ -16,29 +19,40 @@ from caserver.errors import CaserverError
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, extension, uri_sans
 from caserver.pki.chain import check_external_leaf
 from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.providers.pkcs11.device import Module
+from caserver.providers.pkcs11.factory import Pkcs11Factory
 from caserver.providers.ports import Backend, Prepared, Provider, SignedLeaf
 from caserver.state.configuration import CAConfiguration
+from caserver.state.device_keys import new_key_name
 from caserver.state.model import CARoot
 from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.judges.paths import verify_chain
-from tests.testkit.programs import openssl
+from tests.testkit.programs import openssl, softhsm
 from tests.testkit.programs.vault import VaultLab, listed, now, order
-from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
-pytestmark = both_programs
+KINDS = ("consul", "pkcs11", "vault")
 
-KINDS = ("consul", "vault")
+
+def programs(*kinds: str) -> tuple[str, ...]:
+    return ("openbao", "hashicorp") if "vault" in kinds else ("openbao",)
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "subject" in metafunc.fixturenames:
+        cases = [(kind, each) for kind in KINDS for each in programs(kind)]
+        metafunc.parametrize(("subject", "vault_server"), cases, indirect=True)
 
 
 class Subject:
     """The provider under test."""
 
-    def __init__(self, kind: str, vault: VaultLab) -> None:
+    def __init__(self, kind: str, vault: VaultLab, module: Callable[[], Module]) -> None:
         self.kind = kind
         self._vault = vault
-        self._builtin = BuiltinFactory(SystemClock(), SystemEntropy(), InlineWorkers())
+        parts = {"clock": SystemClock(), "entropy": SystemEntropy(), "workers": InlineWorkers()}
+        self._factory = Pkcs11Factory(module(), **parts) if kind == "pkcs11" else BuiltinFactory(**parts)
 
     @property
     def serial(self) -> int:
@@ -47,6 +61,9 @@ class Subject:
 
     def configuration(self, key_type: str = "ec", key_bits: int = 256) -> CAConfiguration:
         plain = parse_initial("consul", {"private_key_type": key_type, "private_key_bits": key_bits})
+        if self.kind == "pkcs11":  # the leader names the key when it announces the change
+            name = new_key_name(self.kind, CLUSTER_ID, SystemEntropy().bytes(8))
+            return replace(parse_initial(self.kind, {}), effective=plain.effective, key_name=name)
         return plain if self.kind == "consul" else self._vault.configuration(effective=plain.effective)
 
     def provider(self, configuration: CAConfiguration, prepared: Prepared | None = None) -> Provider:
@@ -55,7 +72,9 @@ class Subject:
         if self.kind == "vault":
             return self._vault.provider(configuration, root)
         key = None if prepared is None or prepared.signing_key is None else Secret(prepared.signing_key.reveal())
-        return self._builtin.build(
+        if root is not None and configuration.key_name:
+            root = replace(root, key_name=configuration.key_name)
+        return self._factory.build(
             configuration, trust_domain=TRUST_DOMAIN, cluster_id=CLUSTER_ID, root=root, signing_key=key
         )
 
@@ -64,14 +83,23 @@ class Subject:
             await self._vault.clean_up(configuration, *epochs, keep=keep)
 
 
+@pytest_asyncio.fixture
+async def subjects(vault: VaultLab, tmp_path: Path) -> AsyncIterator[Callable[[str], Subject]]:
+    async with AsyncExitStack() as stack:
+
+        @cache
+        def module() -> Module:
+            softhsm.require()
+            processes = softhsm.SoftHSM(tmp_path / "hsm").access("n1").processes()
+            stack.push_async_callback(processes.close)
+            return processes
+
+        yield lambda kind: Subject(kind, vault, module)
+
+
 @pytest.fixture
-def subjects(vault: VaultLab) -> Callable[[str], Subject]:
-    return lambda kind: Subject(kind, vault)
-
-
-@pytest.fixture(params=KINDS)
-def subject(request: pytest.FixtureRequest, vault: VaultLab) -> Subject:
-    return Subject(request.param, vault)
+def subject(request: pytest.FixtureRequest, subjects: Callable[[str], Subject]) -> Subject:
+    return subjects(request.param)
 
 
 async def test_inspect_creates_nothing(subject: Subject) -> None:
@@ -197,8 +225,11 @@ async def test_a_later_leader_signs_with_the_same_keys(subject: Subject) -> None
     assert verify_chain(signed.pem, prepared.intermediates, (prepared.root_pem,), now()) is None
 
 
-@pytest.mark.parametrize("new_kind", KINDS)
-@pytest.mark.parametrize("old_kind", KINDS)
+@pytest.mark.parametrize(
+    ("old_kind", "new_kind", "vault_server"),
+    [(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)],
+    indirect=["vault_server"],
+)
 @pytest.mark.parametrize(("old_key", "new_key"), [(("ec", 256), ("rsa", 2048)), (("rsa", 2048), ("ec", 256))])
 async def test_every_root_can_cross_sign_every_other(
     subjects: Callable[[str], Subject],

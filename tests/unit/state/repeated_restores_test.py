@@ -26,6 +26,7 @@ MEMORY = Removals(
     tokens=("deleted token",),
     revoked_tokens=("revoked token",),
     leaf_keys=Map({1: 2}),
+    destroyed_keys=("label",),
     old_roots=("old root",),
     given_roots=(GivenRoot("given", "PEM of that root", ("PEM below it",), spent=("PEM below it",), returns=1),),
 )

@@ -51,6 +51,32 @@ def run(server: Scripted, *words: str) -> int:
     return main(["connect", "ca", *words, f"-http-addr={server.address}"], {})
 
 
+LOGIN = {"type": "approle", "Params": {"role_id": "ca", "secret_id": "<redacted>"}}
+
+
+@pytest.mark.parametrize(
+    ("words", "body"),
+    [
+        (["provider=pkcs11", "KeyLabel=2026"], {"Provider": "pkcs11", "Config": {"KeyLabel": "2026"}}),
+        (
+            ["-force-without-cross-signing", "Provider=consul"],
+            {"Provider": "consul", "Config": {}, "ForceWithoutCrossSigning": True},
+        ),
+        (
+            ["auth_method.params.secret_id=42", "AuthMethod.Params.role_id=", "AuthMethod.MountPath=x"],
+            {"Config": {"auth_method": {"type": "approle", "Params": {"secret_id": "42"}, "MountPath": "x"}}},
+        ),
+        (["Provider=other", "AuthMethod.Type=jwt"], {"Provider": "other", "Config": {"AuthMethod": {"Type": "jwt"}}}),
+    ],
+)
+def test_update_changes_the_provider_and_members_of_tables(server, words, body):
+    server.answers(json.dumps({"Provider": "vault", "Config": {"AuthMethod": LOGIN}}))
+
+    assert run(server, "update", *words) == 0
+
+    assert json.loads(server.asked[1].body) == body
+
+
 def test_update_changes_the_configuration_that_it_has_read(
     server: Scripted, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

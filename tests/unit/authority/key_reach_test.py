@@ -1,0 +1,214 @@
+"""Three servers with a key in a token: who can sign, who leads, and which changes are refused."""
+
+import asyncio
+from dataclasses import dataclass
+from types import SimpleNamespace
+
+import pytest
+import pytest_asyncio
+
+from caserver.acl.permissions import Caller
+from caserver.agent.assembly import Server
+from caserver.environment import InlineWorkers
+from caserver.errors import CaserverError, InvalidConfig, ProviderUnavailable
+from caserver.node import frames
+from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, MakeCSR, RotateRoot, SignLeaves
+from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.providers.pkcs11.jobs import Create
+from caserver.state.commands import IssueLeaves
+from caserver.text.fields import Secret
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.token import MemoryModule, MemoryToken
+from tests.testkit.rigs.assembled import agent_settings, assembled
+from tests.testkit.rigs.nodes import CLUSTER_ID, KEYRING, WithoutHandshakes, csr_for
+
+MOVE = ChangeConfiguration(body=Secret('{"Provider": "pkcs11"}'), patch=True)
+
+
+@dataclass
+class Member:
+    log: FakeLog
+    module: MemoryModule
+    server: Server
+
+    @property
+    def codes(self):
+        return {each.code: each.reason for each in self.server.node.ready().degraded}
+
+
+class Three(dict):
+    """The servers by name; it is also the connection between them."""
+
+    def __init__(self):
+        super().__init__()
+        self.clock, self.token, self.tasks = ManualClock(), MemoryToken(), []
+
+    async def start(self, provider, *, unplugged=()):
+        first = FakeLog("n1")
+        for seed, log in enumerate((first, first.elsewhere("n2"), first.elsewhere("n3"))):
+            module, entropy = MemoryModule(self.token), SeededEntropy(seed)
+            module.problem = "unplugged" if log.node in unplugged else ""
+            builtin = BuiltinFactory(self.clock, entropy, InlineWorkers())
+            server = assembled(
+                log,
+                keyring=KEYRING,
+                clock=self.clock,
+                entropy=entropy,
+                config=agent_settings(node_name=log.node),
+                workers=WithoutHandshakes(),
+                providers={"consul": builtin, "pkcs11": module.factory(self.clock, entropy)},
+                initial=parse_initial(provider, {"cluster_id": CLUSTER_ID}),
+                hop=SimpleNamespace(send=self.send),
+            )
+            self[log.node] = Member(log, module, server)
+            self.tasks += [asyncio.ensure_future(server.background[name]()) for name in ("authority", "key watch")]
+        await settle()
+
+    async def send(self, node, frame, _deadline):
+        try:
+            return frames.encode_answer(await self[node].server.execute(*frames.decode_request(frame)))
+        except CaserverError as exc:
+            return frames.encode_answer(exc)
+
+    @property
+    def leader(self):
+        return self["n1"].log.leadership.leader
+
+    @property
+    def state(self):
+        return self["n1"].log.state
+
+    async def ask(self, request):
+        """Send a request as a client of n3 does; time passes while it waits."""
+        answer = asyncio.ensure_future(self["n3"].server.node.leader.execute(Caller(), request))
+        await settle()
+        while not answer.done():
+            await self.clock.advance(0.1)
+        return answer.result()
+
+    async def signs(self):
+        return isinstance((await self.ask(SignLeaves((csr_for("web"),)))).results[0], IssuedLeaf)
+
+    def unplug(self, *names):
+        for name, each in self.items():
+            each.module.problem = "unplugged" if name in names else ""
+
+
+@pytest_asyncio.fixture
+async def three():
+    yield (found := Three())
+    for task in found.tasks:
+        task.cancel()
+    await asyncio.gather(*found.tasks, return_exceptions=True)
+
+
+async def test_a_follower_reports_its_device_until_it_is_back(three):
+    await three.start("pkcs11")
+    three.unplug("n2")
+    await three.clock.advance(5)
+
+    assert [each.codes.get("KeyUnreachable") for each in three.values()] == [None, "n2 cannot sign: unplugged", None]
+    three.unplug()
+    await three.clock.advance(5)
+    assert ("KeyUnreachable" in three["n2"].codes, three.leader) == (False, "n1")
+
+
+async def test_an_idle_leader_hands_over_to_a_server_that_can_sign(three):
+    await three.start("pkcs11")
+    three.unplug("n2")
+    await three.clock.advance(5)
+    three.unplug("n1", "n2")
+
+    await three.clock.advance(5)
+
+    assert (three.leader, three["n1"].log.leadership.term) == ("n3", 2)
+
+
+async def test_the_request_that_meets_the_fault_is_signed_by_the_next_leader(three):
+    await three.start("pkcs11")
+    three.unplug("n1")
+
+    assert await three.signs()
+    assert three.leader == "n2"
+
+
+async def test_without_any_device_the_leader_stays_and_records_no_leaf(three):
+    await three.start("pkcs11")
+    three.unplug(*three)
+    await three.clock.advance(5)
+    term = three["n1"].log.leadership.term
+
+    await three.clock.advance(60)
+    with pytest.raises(ProviderUnavailable, match="cannot sign: unplugged"):
+        await three.signs()
+
+    assert (three["n1"].log.leadership.term, three["n1"].log.applied(IssueLeaves)) == (term, [])
+    body = Secret('{"Provider": "consul", "ForceWithoutCrossSigning": true}')
+    await three.ask(ChangeConfiguration(body=body, patch=True))
+    assert await three.signs()
+    assert not [each for each in three.values() if "KeyUnreachable" in each.codes]
+
+
+async def test_a_new_cluster_begins_on_a_server_with_the_device(three):
+    await three.start("pkcs11", unplugged=["n1"])
+
+    assert (three.leader, await three.signs()) == ("n2", True)
+
+
+async def test_a_successor_without_the_device_does_not_give_up_the_change(three):
+    await three.start("consul")
+    three.unplug("n2")
+
+    def lose_leader(job):
+        if isinstance(job, Create):
+            three["n1"].log.link("n2", up=False)
+            three["n2"].log.link("n1", up=False)
+            three["n2"].log.become_leader()
+
+    three["n1"].module._after = lose_leader
+
+    await three.ask(MOVE)
+
+    assert (three.leader, [three.state.active_root.key_name.label]) == ("n3", list(three.token.made))
+
+
+async def test_plan_and_change_name_the_servers_that_cannot_sign(three):
+    await three.start("consul", unplugged=["n2"])
+    three["n1"].log.link("n3", up=False)
+
+    plan = await three.ask(ChangeConfiguration(body=MOVE.body, patch=True, dry_run=True))
+
+    assert plan.warnings == (await three.ask(MOVE)).warnings
+    assert [each[:21] for each in plan.warnings] == ["n2 cannot sign: unplu", "n3 did not answer whe"]
+
+
+async def test_a_token_of_each_server_is_refused_and_keeps_no_key(three):
+    await three.start("consul")
+    for name in ("n2", "n3"):
+        three[name].module.token = MemoryToken()
+
+    with pytest.raises(InvalidConfig, match=r"(?s)most servers could not sign.*n2 cannot.*n3 cannot.*same token"):
+        await three.ask(MOVE)
+
+    await three.clock.advance(120)
+    assert (three.state.active_root.provider, three.token.made) == ("consul", {})
+
+
+async def test_a_csr_whose_key_does_not_replicate_is_refused_and_keeps_no_key(three):
+    await three.start("pkcs11")
+    three["n2"].module.token = three["n3"].module.token = copy = MemoryToken()
+    copy.made = dict(three.token.made)
+
+    with pytest.raises(InvalidConfig, match="most servers could not sign"):
+        await three.ask(MakeCSR())
+
+    assert (bool(three.state.pending_key), three.token.made) == (False, copy.made)
+
+
+async def test_servers_that_cannot_sign_today_do_not_prevent_a_rotation(three):
+    await three.start("pkcs11")
+    three.unplug("n2", "n3")
+    await three.clock.advance(5)
+
+    assert len((await three.ask(RotateRoot())).warnings) == 2
