@@ -52,6 +52,7 @@ groups:
             or caserver_degraded{job="caserver", code=~"CertificateInvalid|KeyNotHeld|ProviderUnavailable"}
             or caserver_degraded{job="caserver", code=~"VaultUnavailable|VaultMisconfigured|VaultRefused|VaultTokenRejected"}
             or caserver_degraded{job="caserver", code=~"VaultIssuerMissing|VaultMountChanged|VaultIntermediateExpiring"}
+            or caserver_degraded{job="caserver", code="KeyUnreachable"} and on (instance) consul_server_isLeader{job="caserver"} == 1
           ) == 1
         for: 2m
         labels: {severity: critical}

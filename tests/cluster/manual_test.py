@@ -15,6 +15,7 @@ import pytest
 
 from tests.testkit.manual import blocks, page, section
 from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT, Cluster, run_cli, wait_for
+from tests.testkit.programs import softhsm
 
 README = (ROOT / "README.md").read_text()
 CONSOLE = re.compile(r"^```console\n(.+?)^```", re.MULTILINE | re.DOTALL)
@@ -154,6 +155,29 @@ def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -
     assert re.search(r"you +Intermediate below root .+ connect ca csr", printed)
 
 
+def test_the_manual_moves_to_an_hsm_and_back(tmp_path):
+    def typed(heading):
+        return "\n".join(line for block in blocks(heading) for line in block)
+
+    softhsm.require()
+    hsm = softhsm.SoftHSM(tmp_path / "hsm")
+    access = hsm.access("n1")
+    script = f"""
+        {typed("guides/hsm.md#move-to-the-hsm")}
+        {typed("guides/hsm.md#check")}
+        caserver snapshot save hsm.snap
+        caserver snapshot inspect hsm.snap
+        {typed("guides/hsm.md#the-way-back")}
+        caserver connect ca get-config
+    """
+    with Cluster(tmp_path / "cluster", ("n1",), connect={"pkcs11": access.config}) as cluster:
+        cluster.nodes[0].prefix = ["env", *map("=".join, access.environ.items())]
+        printed = run(script, tmp_path, CONSUL_HTTP_ADDR=cluster.start_ready().nodes[0].url)
+
+    assert re.findall(r"^KeyLabel +(.+)", printed, re.MULTILINE) == hsm.labels() != []
+    assert '"Provider": "consul"' in printed
+
+
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs Debian's package jq")
 @pytest.mark.parametrize("below_company", [False, True], ids=["generated", "company"])
 def test_the_manual_moves_to_vault_and_back_with_the_same_settings(tmp_path, vault_server, below_company):
@@ -183,3 +207,4 @@ def test_the_manual_moves_to_vault_and_back_with_the_same_settings(tmp_path, vau
         printed = run(script, tmp_path, CONSUL_HTTP_ADDR=cluster.nodes[0].url, **access)
 
     assert re.findall(r"^now (.+)", printed, re.MULTILINE) == ["vault 24h", "consul 24h"]
+    assert ("is replaced by a generated root" in printed) == below_company

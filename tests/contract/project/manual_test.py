@@ -71,9 +71,16 @@ def test_every_setting_of_the_workload_agent_is_described() -> None:
     assert names("workload", "Configuration") == sorted(", ".join(known).split(", "))
 
 
-@pytest.mark.parametrize(("provider", "heading"), [("consul", "Your own root"), ("vault", "Vault and OpenBao")])
-def test_every_key_of_the_ca_configuration_is_described(provider: str, heading: str) -> None:
-    described = [*names("providers", "Settings for both providers"), *names("providers", heading)]
+@pytest.mark.parametrize(
+    ("provider", "page", "heading"),
+    [
+        ("consul", "providers", "Your own root"),
+        ("pkcs11", "pkcs11", "Your own key"),
+        ("vault", "providers", "Vault and OpenBao"),
+    ],
+)
+def test_every_key_of_the_ca_configuration_is_described(provider: str, page: str, heading: str) -> None:
+    described = [*names("providers", "Settings for all providers"), *names(page, heading)]
 
     assert sorted(described) == sorted(configuration.known_keys(FORMATS, provider))
 

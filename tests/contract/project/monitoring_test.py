@@ -53,6 +53,8 @@ SITUATIONS = {
     "no backup": ({code("BackupOverdue"): 1}, "BackupOverdue"),
     "vault sealed": ({code("VaultUnavailable"): 1}, "SigningAtRisk"),
     "root from the future": ({code("CANotYetValid"): 1}, "SigningAtRisk"),
+    "leader without its HSM": ({code("KeyUnreachable"): 1}, "SigningAtRisk"),
+    "follower without its HSM": ({code("KeyUnreachable", 2): 1}, "Degraded"),
     "chain expired": ({code("CAChainExpired"): 1}, "SigningAtRisk"),
     "trouble follows the leader": (
         {code("CATrouble"): "1 stale " * 5, code("CATrouble", 2): "stale 1 " * 5},
