@@ -15,6 +15,8 @@ from caserver.pki.keys import PublicKey
 from caserver.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
 from caserver.state.model import KeyName
 
+NOT_SET_UP = "its settings name no device; add connect { pkcs11 { module, token, pin_file } }, and restart it"
+
 T = TypeVar("T")
 _Message = tuple[str, bytes]  # the name of the hash, and the bytes to sign
 
@@ -31,6 +33,7 @@ class Device:
 
     def __init__(self, module: Module | None) -> None:
         self._module = module
+        self.is_set_up = module is not None
 
     def key(self, label: str, public_key: bytes) -> DeviceKey:
         """Return a known key."""
@@ -57,9 +60,7 @@ class Device:
 
     async def _run(self, jobs: Sequence[Job]) -> list[Result]:
         if self._module is None:
-            raise ProviderUnavailable(
-                "the settings of this server name no device; add connect { pkcs11 { module, token, pin_file } }, and restart it"
-            )
+            raise ProviderUnavailable(NOT_SET_UP)
         return await self._module.run(jobs)
 
 

@@ -16,7 +16,7 @@ from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki.given_chain import read_chain
 from caserver.pki.keys import public_key_fault
 from caserver.providers.builtin.provider import BuiltinProvider
-from caserver.providers.pkcs11.device import Device
+from caserver.providers.pkcs11.device import NOT_SET_UP, Device
 from caserver.providers.ports import Inspection, OpenKey
 from caserver.state.config_reader import quoted
 from caserver.state.configuration import CAConfiguration
@@ -34,6 +34,8 @@ class DeviceProvider(BuiltinProvider):
 
     async def inspect(self) -> Inspection:
         """Check the device, and the operator's key and root if the configuration names them."""
+        if not self._device.is_set_up:
+            raise InvalidConfig(f"Provider: the leader cannot use pkcs11: {NOT_SET_UP}. Do so on every server")
         name, root = self._configuration.key_name, self._root
         if not self._configuration.custody.own:
             await self._device.check(*((name.label, key_of(root.pem)) if name and root else ("", b"")))

@@ -548,7 +548,7 @@ class FakeFactory:
 
     def __init__(self, real, build, cleanup):
         self.keys, self.inner_keys, self.read, self.opened = real.keys, real.inner_keys, real.read, real.opened
-        self.build, self.cleanup = build, cleanup
+        self.build, self.cleanup, self.device = build, cleanup, real.device
 
 
 def controlled(factory: ProviderFactory, control: ProviderControl) -> ProviderFactory:

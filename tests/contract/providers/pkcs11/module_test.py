@@ -224,4 +224,6 @@ async def test_a_token_that_is_taken_away_works_again_when_it_is_back(access, st
 
 async def test_a_server_without_settings_names_them():
     with pytest.raises(ProviderUnavailable, match=r"add connect \{ pkcs11"):
+        await Device(None).check("", b"")
+    with pytest.raises(InvalidConfig, match=r"add connect \{ pkcs11"):
         await provider(None).inspect()
