@@ -161,6 +161,8 @@ async def test_hosts_without_an_offset_restart_at_different_times_within_the_spr
     times = set()
     for number in range(5):
         rig = Rig(tmp_path / str(number))
+        for _ in range(number):  # the offset comes from the leaf, and fakes of one second begin with the same one
+            rig.host.renew()
         async with rig.agent(roots_spread=SPREAD, command=()):
             rig.host.add_root()
         for _ in range(SPREAD // 60):  # an agent that keeps restarting
