@@ -48,7 +48,8 @@ def offered(state: CAState, root: CARoot) -> tuple[str, ...]:
     ]
     for above in useful:  # grows
         useful += [pem for pem in reached if pem not in useful and _signed_by(pem, above)]
-    return tuple(pem for pem in root.intermediates if pem in useful or pem not in links)
+    # After a return to an external root, its intermediate is stored twice: it also follows the link of the other root.
+    return tuple(pem for pem in dict.fromkeys(root.intermediates) if pem in useful or pem not in links)
 
 
 def oldest_first(roots: Sequence[CARoot]) -> list[str]:
@@ -83,7 +84,7 @@ class NewChains:
     def __init__(self, state: CAState, root: CARoot) -> None:
         links = lineage(root).links
         self._root, self._listed = root.pem, oldest_first(state.roots)
-        self._own = [pem for pem in root.intermediates if pem not in links]
+        self._own = [pem for pem in dict.fromkeys(root.intermediates) if pem not in links]
         self._times = {pem: carried_during(state, pem) for pem in offered(state, root) if pem in links}
         self._latest: tuple[range, tuple[str, ...]] = range(0), ()
 

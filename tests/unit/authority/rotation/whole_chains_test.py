@@ -107,6 +107,7 @@ async def mesh() -> AsyncIterator[Mesh]:
         "vault 24 undo",
         "vault 48 own",
         "company 48 company 48 rotate",
+        "company 264 rotate undo 6 rotate",
         "rotate 48 rotate 48 rotate",
         "rotate 156 rotate",
         "rotate 24 rotate 24 undo",
