@@ -47,8 +47,9 @@ def with_released_keys(before: CAState, after: CAState, now: int) -> CAState:
 
 
 def is_destroyed(name: KeyName | None, state: CAState) -> bool:
-    """Return whether the cluster of ``state`` has destroyed a key, or is about to."""
-    return name is not None and name.made and name.label in (removals_of(state).destroyed_keys or ())
+    """Return whether the cluster of ``state`` has destroyed a key, or is about to. A backup may name it as an operator's."""
+    released = removals_of(state).destroyed_keys or ()
+    return name is not None and name.label in released and name.label not in keys_in_use(state)
 
 
 def predates_destruction(snapshot: CAState, state: CAState) -> bool:

@@ -29,6 +29,7 @@ from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.state.custody import Keeper
+from caserver.state.device_keys import is_destroyed
 from caserver.state.grants import NameRules
 from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
 from caserver.state.lineage import Lineage, lineage
@@ -221,10 +222,13 @@ def _check(
 
 
 def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now: int) -> None:
-    """Refuse a former root that ends before a new leaf.
+    """Refuse a key that waits for its cleanup, and a former root that ends before a new leaf.
 
     Refuse DNS names that any root excludes, too: a proxy that trusts only this root would reject new leaves.
     """
+    if (name := intent.configuration.key_name) and is_destroyed(name, state):
+        problem = f"{name.label} is being destroyed, because its root or CSR is gone"
+        raise InvalidConfig(str(Fault("KeyLabel", problem, "name another key, or leave it out to generate one")))
     listed = (
         pem
         for root in state.roots
