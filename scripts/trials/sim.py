@@ -3,6 +3,7 @@
     scripts/sim --seed 17                      one run of 200 steps with three servers
     scripts/sim --seeds 1-500 --nodes 5        many runs, until one violates an invariant
     scripts/sim --seeds 1-500 --members        add and remove servers, too; begin with 1, 3, 4 or 5 of them
+    scripts/sim --seeds 1-500 --hsm            keep the CA key in an HSM, too, whose devices fail
     scripts/sim --seeds 1-50 --plant NAME      run with a bug of tests/sim/planted.py, until a run finds it
     scripts/sim --seed 17 --trace FILE         write every message, fault and log line of the run
     scripts/sim --seeds 1-20 --twice           run each seed twice and compare the traces
@@ -57,6 +58,7 @@ def parse(bugs: list[str]) -> argparse.Namespace:
     parser.add_argument("--trace", type=Path, help="write the trace of the last run to this file")
     parser.add_argument("--restores", action="store_true", help="let clients save and restore snapshots, too")
     parser.add_argument("--members", action="store_true", help="let operators add and remove servers, too")
+    parser.add_argument("--hsm", action="store_true", help="let operators keep the CA key in an HSM, too")
     parser.add_argument("--plant", choices=bugs, metavar="NAME", help=f"plant a bug: {'; '.join(bugs)}")
     parser.add_argument("--twice", action="store_true", help="run each seed twice and compare")
     return parser.parse_args()
@@ -85,9 +87,9 @@ def run_meshes(options: argparse.Namespace) -> int:
     began, counts, days, failed = time.process_time(), Counter[str](), 0.0, list[int]()
     steps, parts = options.steps or plan.EPISODES, planted.PLANTED.get(options.plant)
     for seed in options.seed:
-        report = world.simulate(plan.drawn(seed, steps), parts)
+        report = world.simulate(plan.drawn(seed, steps, hsm=options.hsm), parts)
         violation = report.violation
-        if options.twice and world.simulate(plan.drawn(seed, steps), parts).digest != report.digest:
+        if options.twice and world.simulate(plan.drawn(seed, steps, hsm=options.hsm), parts).digest != report.digest:
             violation = "the two runs differ"
         counts.update(report.counts)
         days += report.days
@@ -101,17 +103,19 @@ def run_meshes(options: argparse.Namespace) -> int:
     )
     if failed:
         bug = f" --plant {shlex.quote(options.plant)}" if options.plant else ""
-        print(f"repeat with: scripts/sim --mesh --seed {failed[0]} --steps {steps}{bug} --trace trace.txt")
+        print(
+            f"repeat with: scripts/sim --mesh --seed {failed[0]} --steps {steps}{' --hsm' * options.hsm}{bug} --trace trace.txt"
+        )
     return 1 if failed else 0
 
 
 def main() -> int:
     """Run all seeds."""
     from tests.sim.mesh.planted import PLANTED as IN_MESH  # noqa: PLC0415 - after fix_hashes
-    from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES  # noqa: PLC0415 - after fix_hashes
+    from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES, PLANTED_IN_HSM  # noqa: PLC0415 - after fix_hashes
     from tests.sim.world import simulate  # noqa: PLC0415 - after fix_hashes
 
-    bugs = PLANTED | PLANTED_IN_CHANGES
+    bugs = PLANTED | PLANTED_IN_CHANGES | PLANTED_IN_HSM
     options = parse([*bugs, *IN_MESH])
     if options.mesh or options.plant in IN_MESH:
         return run_meshes(options)
@@ -129,6 +133,7 @@ def main() -> int:
                 keep_trace=options.trace is not None,
                 restores=options.restores,
                 members=members,
+                hsm=options.hsm or options.plant in PLANTED_IN_HSM,
             )
             for _ in range(2 if options.twice else 1)
         ]

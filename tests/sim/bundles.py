@@ -1,8 +1,8 @@
 """Checks that every living leaf verifies under every trust bundle in use.
 
-A client may keep any former bundle while the root that was active then is still needed. Two limits end this: more
-rotations than a chain has room for, and a rotation that its operator wanted without cross-signing. Under the present bundle,
-the whole chain must also be one path.
+A client may keep any former bundle while the root that was active then is still needed. Three limits end this: more
+rotations than a chain has room for, a rotation that its operator wanted without cross-signing, and the shortening of chains
+for a withdrawal. Under the present bundle, the whole chain must also be one path.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ class Bundles:
         self._present: tuple[str, ...] = ()  # PEM
         self._bundles: dict[tuple[str, ...], _Bundle] = {}
         self._leaves: list[IssuedLeaf] = []
-        self._roots_index = self._restored = 0
+        self._roots_index = 0
+        self._reset = 0  # index of the last restore or withdrawal
         self._activated: deque[str] = deque(maxlen=CROSS_SIGNED_MAX + 1)  # the roots that were active last, in order
         self._seen: set[int] = set()  # serials of leaves whose signature was checked
         self._ways: set[tuple[str, tuple[str, ...], _Bundle]] = set()  # from an issuer to a root
@@ -48,13 +49,10 @@ class Bundles:
         active = state.active_root
         if active is None or state.roots_index == self._roots_index:
             return
-        if state.restored_index > self._restored:  # clients fetch the restored roots
-            self._restored = state.restored_index
-            self._bundles, self._leaves = {}, []
-            self._activated.clear()
+        if state.restored_index > self._reset:
+            self.reset(state.restored_index)
         if self._rotated_alone(state, active.id):
-            self._bundles = {}
-            self._activated.clear()
+            self.drop_former()
         self._roots_index = state.roots_index
         self._listed = tuple(root.id for root in state.roots)
         before, self._present = self._present, tuple(root.pem for root in state.roots)
@@ -77,6 +75,16 @@ class Bundles:
         for leaf in self._leaves:
             self._check(leaf, bundle, max(leaf.not_before + _BACKDATED, min(latest, leaf.not_after)))
 
+    def reset(self, index: int) -> None:
+        """Note a restore or a withdrawal: clients fetch the roots and their leaves again."""
+        self._reset, self._leaves = index, []
+        self.drop_former()
+
+    def drop_former(self) -> None:
+        """Note that new leaves need not verify under former bundles."""
+        self._bundles = {}
+        self._activated.clear()
+
     def _rotated_alone(self, state: CAState, active: str) -> bool:
         """Whether the active root is new and was made without cross-signing."""
         rotated = bool(self._activated) and self._activated[-1] != active
@@ -85,8 +93,8 @@ class Bundles:
 
     def issued(self, leaf: IssuedLeaf) -> None:
         """Check a leaf that a client received."""
-        if leaf.index <= self._restored:
-            return  # it was under way when the state was restored
+        if leaf.index <= self._reset:
+            return  # it was under way at the restore or withdrawal
         self._leaves.append(leaf)
         self._check_whole(leaf, leaf.not_before + _BACKDATED)
         for bundle in reversed(self._bundles.values()):

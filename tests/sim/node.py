@@ -31,6 +31,8 @@ from caserver.operations.ca import LeavesSigned
 from caserver.operations.request import Answer, AnswerT, Request
 from caserver.pki.proof import prove
 from caserver.providers.builtin.factory import BuiltinFactory
+from caserver.providers.pkcs11.factory import Pkcs11Factory
+from caserver.providers.ports import ProviderFactory
 from caserver.raft.elections import Timing
 from caserver.raft.engine import Engine
 from caserver.raft.messages import Message
@@ -48,6 +50,7 @@ from caserver.state.model import CAState
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
 from tests.sim.defects import named, traced
 from tests.sim.disk import Crash, Death, Platter, SimDisk
+from tests.sim.hsm import PROVIDER, REQUEST, Hsm, SimModule
 from tests.sim.loop import Process, VirtualLoop
 from tests.sim.network import SimHop, SimNetwork, Wires
 from tests.sim.server import SimServer
@@ -178,6 +181,7 @@ class SimLeader(LeaderClient):
     life: Life
 
     async def execute(self, caller: Caller, request: Request[AnswerT]) -> AnswerT:
+        REQUEST.set(request)
         answer = await super().execute(caller, request)
         if isinstance(answer, LeavesSigned) and self.life.alive:
             self.life.witness.received(self.life, answer)
@@ -211,6 +215,7 @@ class Setting:
     parts: Parts
     note: Callable[[str], None]
     server: SimServer  # of the external provider; it outlives every process
+    hsm: Hsm | None = None
 
 
 class Node:
@@ -375,6 +380,13 @@ class Life:
         setting, clock, workers = self.setting, self.node.clock, self.workers
         acl = OFF if self.name in setting.parts.without_acl else setting.parts.acl
         limits = replace(agent_settings().limits, leaf_cache_max=100)
+        providers: dict[str, ProviderFactory] = {
+            "consul": BuiltinFactory(clock, entropy, workers),
+            "vault": setting.server.factory(),
+        }
+        if setting.hsm is not None:
+            module = SimModule(setting.hsm, self)
+            providers[PROVIDER] = Pkcs11Factory(module, clock=clock, entropy=entropy, workers=workers)
         server = assembled(
             setting.parts.log_of_authority(self.log),
             raft=SimRaft(self.log),
@@ -384,13 +396,13 @@ class Life:
             clock=clock,
             entropy=entropy,
             workers=workers,
-            providers={"consul": BuiltinFactory(clock, entropy, workers), "vault": setting.server.factory()},
-            initial=parse_initial(None, CA_CONFIG),
+            providers=providers,
+            initial=parse_initial(PROVIDER if setting.hsm and setting.hsm.is_first_provider else None, CA_CONFIG),
             leader_type=SimLeader,
             snapshot_piece=PIECE,
             checker=FakeChecker(partial(_check_job, clock, entropy)),
         )
-        self.dispatcher = server.dispatcher
+        self.dispatcher, self.authority = server.dispatcher, server.authority
         self.leader, self.leaf_cache, self.backups = server.node.leader, server.node.leaf_cache, server.node.backups
         assert isinstance(self.leader, SimLeader)
         self.leader.life = self
@@ -423,6 +435,7 @@ class Life:
         """Answer a forwarded request of ``peer``, like the channel between servers."""
         try:
             caller, wanted = decode_request(frame)
+            REQUEST.set(wanted)
             answer: Answer | CaserverError = await self.dispatcher.execute(
                 msgspec.structs.replace(caller, source=f"{peer} sim"), wanted
             )

@@ -22,7 +22,7 @@ from caserver.state.codec import encode_state
 from caserver.state.commands import Command, IssueLeaves, Result
 from caserver.state.log import Log
 from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState
+from caserver.state.model import CAState, PendingCleanup
 from tests.sim.node import Life, Parts, SimLog
 
 PLANTED_TEXT = "planted"  # of the exceptions
@@ -205,6 +205,32 @@ def _failing_at_booking(log: SimLog) -> Log:
     return _FailsAtBooking(log)
 
 
+def _destroys_the_former_key(life: Life) -> None:
+    """The cleanup after a rotation destroys the key of the former root, which ``undo`` needs."""
+    cleanups: Any = life.authority._cleanups
+    remove = cleanups._remove
+
+    async def with_key(state: CAState, cleanup: PendingCleanup) -> None:
+        if name := cleanup.configuration.key_name:
+            await cleanups._keys.device(name).destroy(name)
+        await remove(state, cleanup)
+
+    cleanups._remove = with_key
+
+
+def _destroys_no_key(life: Life) -> None:
+    """A cleanup ends without destroying its key."""
+    cleanups: Any = life.authority._cleanups
+    remove = cleanups._remove
+    cleanups._remove = lambda state, cleanup: asyncio.sleep(0) if cleanup.destroys else remove(state, cleanup)
+
+
+def _leads_without_a_device(life: Life) -> None:
+    """A leader that cannot sign keeps the leadership."""
+    reach: Any = life.authority._reach
+    reach._transfer = lambda _name: asyncio.sleep(0, result=False)
+
+
 async def _raise_later() -> None:
     raise LookupError(PLANTED_TEXT)
 
@@ -268,6 +294,12 @@ PLANTED_IN_CHANGES: dict[str, Parts] = {
     "two changes at once": Parts(change_engine=_changes_two_at_once),
     "a listed server without a vote": Parts(change_engine=_lists_without_a_vote),
     "removal without a look at the others": Parts(change_engine=_removes_blindly),
+}
+
+PLANTED_IN_HSM: dict[str, Parts] = {
+    "a cleanup that destroys the former key": Parts(change_life=_destroys_the_former_key),
+    "a cleanup that destroys no key": Parts(change_life=_destroys_no_key),
+    "a leader that stays without its device": Parts(change_life=_leads_without_a_device),
 }
 
 DEFECTS: dict[str, Parts] = {

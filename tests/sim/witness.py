@@ -22,6 +22,8 @@ Leaves
     names                 it has those of the configuration that was in force when it was booked
     in time               it arrives soon after its proposal
     trusted               it verifies under every bundle in use (``bundles.py``)
+
+``hsm.py`` has the invariants of keys in an HSM.
 """
 
 from __future__ import annotations
@@ -46,7 +48,10 @@ from caserver.state.codec import decode_command, encode_state
 from caserver.state.commands import (
     ActivateRoot,
     Applied,
+    Command,
+    DropLinks,
     IssueLeaves,
+    PruneRoots,
     RestoreCommit,
     SetConfiguration,
     SetIntermediate,
@@ -107,6 +112,7 @@ class Witness:
         self.violation: Violation | None = None
         self.defects = DefectWatch(self.fail)
         self.counts: Counter[str] = Counter()
+        self.observers: list[Callable[[CAState], None]] = []  # get the state after each committed command
         self._views: dict[Life, _View] = {}
         self._by_process: dict[Process, Life] = {}
         # The log
@@ -454,7 +460,17 @@ class Witness:
         elif isinstance(command, ActivateRoot | SetConfiguration | SetIntermediate) and took:
             self.effects.setdefault(command.request_id, []).append(took)
             self.replaced[took] = self._configuration_after(index - 1)
+        if took:
+            self._follow_roots(command, state)
+
+    def _follow_roots(self, command: Command, state: CAState) -> None:
+        if isinstance(command, PruneRoots) and command.request_id:
+            self._bundles.reset(state.index)
+        elif isinstance(command, DropLinks) and command.links:
+            self._bundles.drop_former()
         self._bundles.changed(state, at=command.at)
+        for observer in self.observers:
+            observer(state)
 
     def _configuration_after(self, index: int) -> int:
         """Return the index of the configuration in force after an entry; 0 for none."""

@@ -147,8 +147,12 @@ class Clients:
             *((kind, weight if self.guarded else 0) for kind, weight in (*self.tokens.kinds, *self.logins.kinds)),
         )
         (kind,) = self.chance.choices([each for each, _ in kinds], weights=[weight for _, weight in kinds])
+        self.start(kind, life)
+
+    def start(self, kind: Callable[[Life], Awaitable[None]], life: Life) -> asyncio.Task[None]:
+        """Start one client."""
         self.setting.note(f"client {kind.__name__} at {life.name}")
-        self.setting.loop.create_task(self._one(kind, life))
+        return self.setting.loop.create_task(self._one(kind, life))
 
     async def _one(self, kind: Callable[[Life], Awaitable[None]], life: Life) -> None:
         self.running += 1
@@ -292,7 +296,7 @@ class Clients:
         index = 0 if configuration is None else configuration.modify_index
         config = self.chance.choice(CONFIGURATIONS)
         if self.chance.random() < ROTATIONS:
-            await self._begin(life, RotateRoot(cas=index or None), index or None)
+            await self.begin(life, RotateRoot(cas=index or None), index or None)
             return
         given: dict[str, Any] = {"Provider": "vault" if "Address" in config else "consul", "Config": config}
         expected, cas = None, None
@@ -302,12 +306,12 @@ class Clients:
             given |= {} if cas else {"ModifyIndex": index}
         if self.chance.random() < FORCED:
             given["ForceWithoutCrossSigning"] = True
-        await self._begin(life, ChangeConfiguration(Secret(json.dumps(given)), cas=cas), expected)
+        await self.begin(life, ChangeConfiguration(Secret(json.dumps(given)), cas=cas), expected)
 
     async def change_root(self, life: Life) -> None:
         """Return to the former root, or distrust the present one."""
         kind = self.chance.choice((UndoRotation, UndoRotation, DistrustRoot))
-        await self._begin(life, kind(), None)
+        await self.begin(life, kind(), None)
 
     async def revoke(self, life: Life) -> None:
         """Begin or continue a revocation. The simulator of the mesh also withdraws its roots."""
@@ -323,9 +327,10 @@ class Clients:
             self.company = Company.root(now, name, key=key, serial=lambda: self.chance.getrandbits(64) + 1)
         caller = life.caller(self.request_id())
         csr = (await self.ask(life, lambda: life.leader.execute(caller, MakeCSR()))).csr
-        await self._begin(life, InstallChain(self.company.sign(csr) + self.company.pem), None)
+        await self.begin(life, InstallChain(self.company.sign(csr) + self.company.pem), None)
 
-    async def _begin(self, life: Life, request: PlannedRequest, expected: int | None) -> None:
+    async def begin(self, life: Life, request: PlannedRequest, expected: int | None) -> None:
+        """Request a change that ``judge`` checks."""
         change = Change(self.request_id(), self.clocks_set(), request, expected)
         self.changes.append(change)
         await self._change(life, change)

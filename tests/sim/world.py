@@ -5,7 +5,8 @@ same state and serves leaves. Equal arguments give an equal run, message by mess
 (``scripts/sim`` sets it).
 
 Read on in this order: ``node`` (a server), ``workload`` (clients), ``faults``, ``witness`` (the invariants). ``members``,
-``fleet`` and ``lists`` add changes of the servers. ``loop``, ``network``, ``disk`` and ``server`` are the simulated world below them.
+``fleet`` and ``lists`` add changes of the servers, ``hsm`` and ``hsm_operators`` a CA key in an HSM.
+``loop``, ``network``, ``disk`` and ``server`` are the simulated world below them.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from typing import Any
 import pysyncobj.syncobj
 import structlog
 
+from caserver.authority.upkeep.cleanups import RETRY_MAX
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import SystemClock
 from caserver.errors import CaserverError
@@ -35,6 +37,8 @@ from caserver.text.fields import Secret
 from tests.sim.defects import named, traced
 from tests.sim.faults import Faults
 from tests.sim.fleet import Fleet
+from tests.sim.hsm import Hsm
+from tests.sim.hsm_operators import HsmOperators
 from tests.sim.loop import OWNER, VirtualLoop
 from tests.sim.members import ListOperators
 from tests.sim.network import Wires
@@ -46,7 +50,8 @@ from tests.testkit.doubles.fakes import SeededEntropy
 
 STEP_MEAN = 0.04  # seconds between two steps
 CHANGES = 0.12  # share of steps that are followed by a change of the servers, if enabled
-UPGRADED = 0.8  # share of such runs without a server of the former release
+KEY_CHANGES = 0.5  # share of steps that are followed by a request or fault about the HSM, if enabled
+UPGRADED = 0.8  # share of both kinds of runs without a server of the former release
 BURST_MEAN = 0.02  # seconds between two requests of a burst
 CLIENTS = 0.8  # share of steps in which a client acts; the others cause or end a fault
 RECOVERY_SECONDS = 150.0  # for a cluster without faults; clocks that jumped are not trusted for 60
@@ -84,6 +89,7 @@ class Report:
     kept: list[str] = field(default_factory=list)
     restores: bool = False
     members: bool = False
+    hsm: bool = False
 
     @property
     def verdict(self) -> str:
@@ -94,7 +100,7 @@ class Report:
 
     @property
     def command(self) -> str:
-        flags = " --restores" * self.restores + " --members" * self.members
+        flags = " --restores" * self.restores + " --members" * self.members + " --hsm" * self.hsm
         return f"scripts/sim --seed {self.seed} --steps {self.steps} --nodes {self.nodes}{flags}"
 
 
@@ -149,6 +155,7 @@ class World:
         keep_trace: bool = False,
         restores: bool = False,
         members: bool = False,
+        hsm: bool = False,
     ) -> None:
         self.seed, self.steps = seed, steps
         self.loop = VirtualLoop()
@@ -162,6 +169,7 @@ class World:
         if self.chance.random() < GUARDED and not parts.acl.enabled:
             parts = replace(parts, acl=ACLSettings(enabled=True, default_allow=False, initial_management=MASTER))
         names = tuple(f"n{number}" for number in range(1, nodes + 1))
+        self.hsm = Hsm(self.witness, random.Random(hash_of(seed, "hsm")), note=self.trace.note) if hsm else None
         self.setting = Setting(
             loop=self.loop,
             wires=wires,
@@ -178,13 +186,15 @@ class World:
                 chance=random.Random(hash_of(seed, "server")),
                 note=self.trace.note,
             ),
+            hsm=self.hsm,
         )
         self.nodes.update({name: Node(name, self.setting) for name in names})
         machines.update(self.nodes)
         self.witness.lists.begin(names)
         self.witness.lists.may_change = members
         releases = random.Random(hash_of(seed, "releases"))
-        if not members or releases.random() > UPGRADED:
+        starts_in_hsm = self.hsm is not None and self.hsm.is_first_provider
+        if not starts_in_hsm and (not (members or hsm) or releases.random() > UPGRADED):
             for node in self.nodes.values():
                 node.former_lives = releases.choice((0, 0, 1))
         fleet = Fleet(self.setting, self.nodes, machines, random.Random(hash_of(seed, "fleet"))) if members else None
@@ -196,6 +206,7 @@ class World:
         if restores:
             self.clients.restores = random.Random(hash_of(seed, "restores"))
         self.operators = None if fleet is None else ListOperators(fleet, self.faults, self.clients)
+        self.hsm_operators = None if self.hsm is None else HsmOperators(self.hsm, self.faults, self.clients)
         self.step = 0
 
     def run(self) -> Report:
@@ -223,6 +234,7 @@ class World:
             counts=self.witness.counts,
             restores=self.clients.restores is not None,
             members=self.operators is not None,
+            hsm=self.hsm is not None,
             violation=None if violation is None else str(violation),
             traceback="" if violation is None else violation.traceback,
             step=self.step,
@@ -262,6 +274,8 @@ class World:
                 await self._burst()
             if self.operators is not None and self.chance.random() < CHANGES:
                 await self.operators.act()
+            if self.hsm_operators is not None and self.chance.random() < KEY_CHANGES:
+                await self.hsm_operators.act()
         await self._recover()
 
     async def _burst(self) -> None:
@@ -293,6 +307,8 @@ class World:
         self.trace.note("heal")
         self.faults.heal()
         self.setting.server.heal()
+        if self.hsm is not None:
+            self.hsm.heal()
         if self.operators is not None:
             await self.operators.finish(partial(self._until, seconds=RECOVERY_SECONDS))
         await self._until(self.faults.start_all, seconds=RECOVERY_SECONDS, event="all servers as members")
@@ -301,6 +317,8 @@ class World:
         for name in sorted(self.nodes):
             await self._serves(name)
         await self._until(self.faults.start_all, seconds=RECOVERY_SECONDS, event="all servers as members")
+        if self.hsm is not None and self.hsm_operators is not None:
+            await self._end_with_hsm(self.hsm, self.hsm_operators)
         if self.faults.slept:
             await self._until(self._is_maintained, seconds=RECOVERY_SECONDS, event="the end of due maintenance")
         await self._until(self._has_converged, seconds=RECOVERY_SECONDS, event="the same state on all servers")
@@ -308,6 +326,16 @@ class World:
         self._judge_server()
         if not self.witness.reached(self.witness.acknowledged_index):
             self.witness.fail(f"index {self.witness.acknowledged_index} was acknowledged, but never reached")
+
+    async def _end_with_hsm(self, hsm: Hsm, operators: HsmOperators) -> None:
+        """Check that the cluster signs although its leader loses the device, and that it cleans up the token."""
+        await operators.take_the_leaders_device()
+        await self._until(operators.has_able_leader, seconds=RECOVERY_SECONDS, event="a leader that can sign")
+        for name in sorted(self.nodes):
+            await self._serves(name)
+        hsm.heal()
+        await self._until(operators.has_cleaned_up, seconds=RETRY_MAX + RECOVERY_SECONDS, event="the cleanups of keys")
+        hsm.judge(self.nodes.values())
 
     def _judge_server(self) -> None:
         """Check that everything at the external backend is in use, due for cleanup, or part of a current change.
@@ -410,11 +438,12 @@ def simulate(
     keep_trace: bool = False,
     restores: bool = False,
     members: bool = False,
+    hsm: bool = False,
 ) -> Report:
     """Run one simulation.
 
-    ``parts`` replaces parts of every server, ``restores`` lets clients restore snapshots, and ``members`` lets operators
-    add and remove servers.
+    ``parts`` replaces parts of every server, ``restores`` lets clients restore snapshots, ``members`` lets operators
+    add and remove servers, and ``hsm`` lets them keep the CA key in an HSM.
     """
     nodes = nodes or (FIRST_SERVERS[seed % len(FIRST_SERVERS)] if members else 3)
     world = World(
@@ -425,6 +454,7 @@ def simulate(
         keep_trace=keep_trace,
         restores=restores,
         members=members,
+        hsm=hsm,
     )
     with _quiet(world):
         return world.run()

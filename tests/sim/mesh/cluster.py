@@ -15,7 +15,7 @@ from caserver.api.http.origin import Hosts, Restrictions
 from caserver.api.serving.responder import Responder
 from caserver.config.agent_config import AgentConfig
 from caserver.config.servers import Peer
-from caserver.environment import release
+from caserver.environment import InlineWorkers, release
 from caserver.errors import CaserverError, CommitUnknown, NotLeader
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
@@ -24,6 +24,7 @@ from caserver.net.listening import Limits
 from caserver.node.archive import encoded_state, unpack
 from caserver.node.frames import decode_request, encode_answer
 from caserver.node.snapshots import verified
+from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.raft.ports import CLOCK_SKEW_MAX, Committed, Leadership, NotCommitted
 from caserver.raft.status import PeerStatus, RaftStatus
 from caserver.state.codec import encode_state
@@ -33,6 +34,7 @@ from caserver.state.restore_apply import restored_state
 from tests.sim.loop import Process
 from tests.sim.mesh.clocks import MachineClock
 from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.token import MemoryModule, MemoryToken
 from tests.testkit.rigs.assembled import assembled
 
 if TYPE_CHECKING:
@@ -67,6 +69,7 @@ class Cluster:
     def __init__(self, world: World) -> None:
         self._world = world
         self.machine = CAStateMachine()
+        self.token = MemoryToken()
         self.servers = {name: Server(world, self, name) for name in NAMES}
         self.known_level = world.plan.level
         self.leader: Server | None = None
@@ -89,11 +92,12 @@ class Cluster:
         if self.leader is None:
             self.hand_over()
 
-    def hand_over(self) -> bool:
+    def hand_over(self, to: str | None = None) -> bool:
         """Let another server lead, if there is a majority."""
-        if len(self.linked) <= 1:
+        heirs = [each for each in self.linked if each is not self.leader and to in {None, each.name}]
+        if len(self.linked) <= 1 or not heirs:
             return False
-        self.leader = self._world.noise.choice([each for each in self.linked if each is not self.leader])
+        self.leader = self._world.noise.choice(heirs)
         self.term += 1
         self._world.note(f"{self.leader.name} leads")
         self.refresh()
@@ -126,6 +130,7 @@ class Server:
     def __init__(self, world: World, cluster: Cluster, name: str) -> None:
         self._world, self._cluster, self.name = world, cluster, name
         self.clock = MachineClock(world.loop)
+        self.module = MemoryModule(cluster.token)
         self.process: Process | None = None
         self.log: _Log | None = None
         self.is_isolated = False  # from the other servers; hosts still reach it
@@ -147,6 +152,7 @@ class Server:
         self.clock.boot()
         self.log = _Log(self._cluster, self, (self.log or self._cluster.machine).state)
         self._cluster.refresh()
+        entropy = world.entropy()
         self._server = assembled(
             self.log,
             raft=self.log,
@@ -154,8 +160,12 @@ class Server:
             config=_settings(self.name),
             keyring=KEYRING,
             clock=self.clock,
-            entropy=world.entropy(),
-            initial=parse_initial(None, world.plan.ca_config),
+            entropy=entropy,
+            providers={
+                "consul": BuiltinFactory(self.clock, entropy, InlineWorkers()),
+                "pkcs11": self.module.factory(self.clock, entropy),
+            },
+            initial=parse_initial("pkcs11" if world.plan.hsm else None, world.plan.ca_config),
         )
         responder = Responder(self._server.node, hosts=Hosts(), restrictions=Restrictions(), rate=0)
         self._front = Front(responder.begin, clock=self.clock, idle_seconds=60)
@@ -261,7 +271,7 @@ class _Log:
         """Followers have each commit at once."""
 
     async def transfer_leadership(self, to: str | None = None, *, deadline: float = 5.0) -> bool:
-        return self._leads and self._cluster.hand_over()
+        return self._leads and self._cluster.hand_over(to)
 
     async def status(self) -> RaftStatus:
         index = self.state.index

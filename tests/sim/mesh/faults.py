@@ -51,6 +51,14 @@ def server_isolated(world: World) -> Iterator[None]:
     world.cluster.refresh()
 
 
+def device_lost(world: World) -> Iterator[None]:
+    """One server, often the leader, loses its way to the HSM."""
+    server = world.chance.choice((world.cluster.leader, None)) or _servers(world)[0]
+    server.module.problem = "the token is not present"
+    yield
+    server.module.problem = ""
+
+
 def host_down(world: World) -> Iterator[None]:
     host = world.chance.choice(world.hosts)
     host.kill()

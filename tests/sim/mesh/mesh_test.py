@@ -62,6 +62,14 @@ def test_no_honest_host_notices_a_revocation_or_a_later_restore():
     assert report.counts["change: revoke_service"] == 1
 
 
+def test_hosts_get_new_leaves_while_a_server_lacks_its_device():
+    episodes = [Episode([faults.device_lost], each, lead=5) for each in (changes.rotate_and_undo, changes.withdraw)]
+    report = simulate(Plan(1, episodes, hsm=True))
+
+    assert (report.violation, report.counts["change refused or unanswered"]) == ("", 0)
+    assert any("transferred leadership, because this server cannot use the device" in line for line in report.trace)
+
+
 def test_a_seed_always_gives_the_same_trace():
     assert simulate(drawn(seeded(1), 2)).trace == simulate(drawn(seeded(1), 2)).trace
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from caserver.internode.releases import HIGHEST_LEVEL
 from tests.sim.mesh.changes import CHANGES, Change
 from tests.sim.mesh.clocks import DAY, HOUR
-from tests.sim.mesh.faults import CLOCKS, OTHERS, Fault
+from tests.sim.mesh.faults import CLOCKS, OTHERS, Fault, device_lost
 
 EPISODES = 8
 
@@ -33,6 +33,7 @@ class Plan:
     leaf_hours: int = 72
     rotation_days: int = 0  # of AutoRotate
     checks_https_dates: bool = False  # otherwise the certificates of HTTPS are valid at any time
+    hsm: bool = False  # the CA key is in a token
 
     @property
     def ca_config(self) -> dict[str, object]:
@@ -41,25 +42,28 @@ class Plan:
         return {"leaf_cert_ttl": f"{self.leaf_hours}h", **chosen} | (automatic if self.rotation_days else {})
 
 
-def drawn(seed: int, episodes: int = EPISODES) -> Plan:
+def drawn(seed: int, episodes: int = EPISODES, *, hsm: bool = False) -> Plan:
     """Return the plan of a seed. With fewer episodes, it is the beginning of the same run."""
     chance = random.Random(f"plan {seed}")
     level = chance.choice((1, 2, *[HIGHEST_LEVEL] * 6))
+    level = HIGHEST_LEVEL if hsm else level
     leaf_hours = chance.choice((72, 72, 72, 168, 720))
     rotation_days = chance.choice((0, 0, 14, 30)) if level > 1 else 0
     checks_https_dates = chance.random() < 0.3
     return Plan(
         seed,
-        [_episode(chance, leaf_hours) for _ in range(episodes)],
+        [_episode(chance, leaf_hours, hsm=hsm) for _ in range(episodes)],
         level,
         leaf_hours,
         rotation_days,
         checks_https_dates,
+        hsm,
     )
 
 
-def _episode(chance: random.Random, leaf_hours: int) -> Episode:
+def _episode(chance: random.Random, leaf_hours: int, *, hsm: bool) -> Episode:
     faults = chance.sample(CLOCKS, chance.random() < 0.45) + chance.sample(OTHERS, chance.choice((0, 0, 1, 1, 2)))
+    faults += [device_lost] if hsm and chance.random() < 0.5 else []
     return Episode(
         faults,
         chance.choice(CHANGES) if not faults or chance.random() < 0.7 else None,
