@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from hypothesis import strategies as st
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.internode.keyring import Sealed
@@ -51,6 +52,7 @@ from caserver.state.model import (
     CAState,
     Effective,
     Index,
+    KeyName,
     LeafBatch,
     Ledger,
     PendingKey,
@@ -96,6 +98,11 @@ def new_root(root_id: str = ROOT_IDS[0], *, sealed_key: bytes | None = b"sealed-
         intermediates=(),
         sealed_key=None if sealed_key is None else Sealed(sealed_key),
     )
+
+
+def device_root(root_id: str, name: KeyName) -> CARoot:
+    """Return a root whose key is in a device."""
+    return replace(new_root(root_id, sealed_key=None), provider=name.provider, key_name=name, own=not name.made)
 
 
 def applied(state: CAState, *commands: Command) -> CAState:
@@ -160,6 +167,7 @@ seals = st.binary(max_size=8).map(Sealed)
 indexes = st.integers(-1, 12).map(Index)
 epochs = st.integers(-1, 5)
 serials = st.one_of(st.none(), st.integers(-1, 3), st.just(2**159 + 1))
+key_names = st.builds(KeyName, st.just("pkcs11"), st.sampled_from(["k1", "k2", "k3"]), st.booleans())
 configurations = st.builds(
     StoredConfiguration,
     provider=st.sampled_from(["consul", "vault"]),
@@ -172,11 +180,12 @@ configurations = st.builds(
     ),
     root_cert=st.sampled_from([None, "PEM\n"]),
     force_without_cross_signing=st.booleans(),
+    key_name=st.just(UNSET) | key_names,
 )
 backends = st.sampled_from([(), (("issuer", "i1"), ("mount", "pki"))])
 new_roots = st.builds(
     lambda root_id, serial, key, life, intermediates, backend: replace(
-        new_root(root_id, sealed_key=key),
+        device_root(root_id, key) if isinstance(key, KeyName) else new_root(root_id, sealed_key=key),
         serial=serial,
         not_after=NOW + life,
         intermediates=intermediates,
@@ -184,7 +193,7 @@ new_roots = st.builds(
     ),
     root_ids,
     serials.filter(lambda serial: serial is not None),
-    st.one_of(st.none(), st.binary(max_size=8)),
+    st.one_of(st.none(), st.binary(max_size=8), key_names),
     st.sampled_from([YEARS, HOUR, -HOUR]),
     st.lists(texts, max_size=2).map(tuple),
     backends,
@@ -197,6 +206,9 @@ def tuples(of: st.SearchStrategy[T], most: int = 3) -> st.SearchStrategy[tuple[T
 
 batches = st.builds(LeafBatch, root_ids, instants, instants, tuples(texts), tuples(serials))
 claims = tuples(st.builds(Claim, st.sampled_from(["web", "db"]), st.sampled_from(["a.example", "::1"]), st.booleans()))
+pending_keys = st.builds(PendingKey, seals, st.binary(max_size=2), texts) | st.builds(
+    PendingKey, st.just(Sealed(b"")), st.binary(max_size=2), texts, key_names
+)
 grants = st.builds(ServiceGrant, claims, st.sampled_from([0, 900]))
 
 
@@ -231,9 +243,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
         chain=tuples(texts),
         sealed_key=st.none() | seals,
     ),
-    st.builds(
-        SetPendingKey, request_ids, instants, st.none() | st.builds(PendingKey, seals, st.binary(max_size=2), texts)
-    ),
+    st.builds(SetPendingKey, request_ids, instants, st.none() | pending_keys),
     st.builds(AbortChange, request_ids, instants, texts, texts, st.one_of(st.none(), instants)),
     st.builds(EndCleanup, instants, root_ids, epochs, st.sampled_from(["", "r1", "r2"])),
     st.builds(SetCSR, request_ids, instants, st.binary(max_size=2), texts),
@@ -405,5 +415,5 @@ def _count_secrets(state: CAState) -> int:
     holders += [state.configuration.stored] if state.configuration else []
     holders += [state.change.configuration] if state.change else []
     own = sum(root.sealed_key is not None for root in state.roots) + (state.sealed_hmac_key is not None)
-    own += bool(state.pending_key)
+    own += bool(state.pending_key and state.pending_key.sealed_key)
     return own + sum(len(holder.secrets) for holder in holders)

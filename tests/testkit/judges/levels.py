@@ -29,10 +29,11 @@ from caserver.raft import messages
 from caserver.raft.entries import Configuration, Promotion
 from caserver.raft.storage.snapshot_file import Snapshot
 from caserver.state import codec, commands
+from caserver.state.apply import apply
 from caserver.state.given_roots import given_roots
 from caserver.state.lifecycle import unexpired
 from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState, PendingKey, Stolen
+from caserver.state.model import CAState, KeyName, PendingKey, RootID, Stolen
 from tests.testkit.builders import acl_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
@@ -137,9 +138,10 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
     """Draw one command, or those of a whole rotation or restore."""
     at, name = data.draw(st.integers(states.NOW, states.NOW + states.DAY)), f"request {state.index}"
     chance = random.Random(f"{at} {name} {len(earlier)}")  # Hypothesis would prefer the first case
-    match chance.randrange(24):
-        case 22 | 23:
-            return [chance.choice(_endings(state, name, at))]
+    match chance.randrange(28):
+        case number if number >= 22:
+            endings = [[each] for each in _endings(state, name, at)]
+            return chance.choice(endings if number < 24 else _with_device(state, earlier, name, at, chance))
         case 21:
             return [*states.restores(state, request_id=name, at=at)[:2], commands.RestoreAbort(name, at)]
         case 20 if state.active_root is not None:
@@ -173,6 +175,54 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
             return [data.draw(states.commands)]
         case number:
             return [data.draw(states.fitting(state) if number % 2 else acl_states.fitting(state.acl, at, name))]
+
+
+def _with_device(
+    state: CAState, earlier: list[CAState], name: str, at: int, chance: random.Random
+) -> list[list[commands.Command]]:
+    """Return sequences that begin or end the use of a key in a device. Some take the key of a root or of the CSR."""
+    fresh = KeyName("pkcs11", f"key {state.index}", made=chance.random() < 0.8)
+    known = [each.key_name for each in (*state.roots, state.pending_key) if each and each.key_name]
+    key = chance.choice([fresh, *chance.sample(known, min(1, len(known)))])
+    key = msgspec.structs.replace(key, made=key.made and chance.random() < 0.9)
+    wanted = msgspec.structs.replace(states.stored(), provider=key.provider, key_name=key)
+    begin = (name, at, state.configuration_index, state.ca_epoch, wanted)
+    active = state.active_root.id if state.active_root else RootID("")
+    root = states.device_root(chance.choice([*states.ROOT_IDS, f"dd:{state.index}"]), key)
+    activation = commands.ActivateRoot(name, at, state.ca_epoch, root, at)
+    renewal = commands.SetOwnIntermediate(
+        name, at, state.ca_epoch, active, ("a2V5",), "cc", at, chain=("a2V5",), sealed_key=None
+    )
+    csr = PendingKey(b"", chance.choice([b"key", name.encode()]), "pem", fresh)
+    return [
+        [commands.BeginChange(*begin), activation],
+        [commands.BeginChange(*begin, distrusts=active), activation],
+        [commands.BeginChange(*begin), commands.AbortChange(name, at, "no device", "", None)],
+        [commands.BeginChange(*begin, renew=True), renewal],
+        [commands.SetPendingKey(name, at, csr)],
+        [commands.SetPendingKey(name, at, None)],
+        states.restores(chance.choice(earlier[-10:]), request_id=name, at=at),
+        _life_of_key(state, name, at, chance),
+    ]
+
+
+def _life_of_key(state: CAState, name: str, at: int, chance: random.Random) -> list[commands.Command]:
+    """Make a key, adopt it for a second root, leave it and prune both roots. Then restore a backup from that time."""
+    made, found, passed = KeyName("pkcs11", name, made=True), list[commands.Command](), [state]
+    keys = made, KeyName("pkcs11", name), KeyName("pkcs11", f"after {name}", made=True)
+    roots = [states.device_root(f"e{number}:{state.index}", key) for number, key in enumerate(keys)]
+
+    def do(command: commands.Command) -> None:
+        found.append(command)
+        passed.append(apply(passed[-1], command)[0])
+
+    for root in roots:
+        last, wanted = passed[-1], msgspec.structs.replace(states.stored(), provider="pkcs11", key_name=root.key_name)
+        do(commands.BeginChange(root.id, at, last.configuration_index, last.ca_epoch, wanted))
+        do(commands.ActivateRoot(root.id, at, last.ca_epoch, root, at))
+    for root in chance.sample(roots[:2], 2):
+        do(commands.PruneRoots(at + 30 * states.DAY, passed[-1].ca_epoch, (root.id,)))
+    return [*found, *states.restores(chance.choice(passed), request_id=name, at=at)]
 
 
 def _endings(state: CAState, name: str, at: int) -> list[commands.Command]:
