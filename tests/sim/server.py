@@ -32,9 +32,7 @@ class SimServer(FakeVault):
         def build(*args: Any, **options: Any) -> Provider:
             return cast("Provider", _Remote(inner.build(*args, **options), self))
 
-        factory = FakeFactory(inner, build, cast("Cleanup", _Remote(inner.cleanup, self)))
-        factory.device = None
-        return factory
+        return FakeFactory(inner, build, cast("Cleanup", _Remote(inner.cleanup, self)))
 
     def heal(self) -> None:
         """Make the backend available and the network reliable."""

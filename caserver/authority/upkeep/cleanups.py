@@ -98,7 +98,7 @@ class Cleanups:
 
     async def _remove(self, state: CAState, cleanup: PendingCleanup) -> None:
         if name := cleanup.destroys:
-            if name.label not in keys_in_use(state):  # an operator may have adopted it since
+            if name.label not in keys_in_use(state):  # a backup may have its cleanup while the cluster uses it
                 await self._keys.device(name).destroy(name)
                 _log.info("CA key destroyed", key=name.label)
             return

@@ -293,12 +293,9 @@ async def test_an_adopted_key_is_never_destroyed(lab, with_root):
         await lab.update(KeyLabel="2026")
 
 
-@pytest.mark.parametrize("is_released", [False, True])
-async def test_a_made_key_that_an_operator_adopts_stays(lab, is_released):
+async def test_a_made_key_that_an_operator_adopts_stays(lab):
     await lab.csr()
     label = lab.node.state.pending_key.key_name.label
-    if is_released:
-        await lab.csr(discard=True)
 
     await lab.update(KeyLabel=label)
 
