@@ -37,6 +37,7 @@ LONGEST = (
     "e2e/fortnight",
     "e2e/examples",
     "e2e/from_consul",
+    "fault/hsm",
     "fault/company_root",
     "fault/soak",
     "contract/api/fuzz",

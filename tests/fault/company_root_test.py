@@ -38,11 +38,11 @@ class Company:
         )
         self.root = self._root.read_text()
 
-    def sign(self, csr):
+    def sign(self, csr, *, pathlen=1):
         """Return the file with the intermediate and the root."""
         request, extensions, chain = (self._directory / name for name in ("mesh.csr", "extensions", "chain.pem"))
         request.write_text(csr)
-        extensions.write_text(f"basicConstraints=critical,CA:TRUE,pathlen:1\n{USAGE}\n")
+        extensions.write_text(f"basicConstraints=critical,CA:TRUE,pathlen:{pathlen}\n{USAGE}\n")
         signed = openssl.run(
             *("x509", "-req", "-in", str(request), "-CA", str(self._root), "-CAkey", str(self._key), "-days", "730"),
             *("-copy_extensions", "copy", "-extfile", str(extensions)),

@@ -146,6 +146,7 @@ class Node:
     module: list[str] = field(default_factory=lambda: ["caserver"])  # what Python runs
     program: Path | None = None  # an installed caserver that runs instead
     tls: ssl.SSLContext | None = None  # of clients, if ``http_port`` serves HTTPS
+    environ: dict[str, str] = field(default_factory=dict)  # further variables of its process
 
     @property
     def config_file(self) -> Path:
@@ -447,7 +448,7 @@ class Cluster:
 
     def _spawn(self, node: Node, log: IO[bytes]) -> subprocess.Popen[bytes] | Fork:
         command, python = self.command(node), dies_with_us([sys.executable, "-m"])
-        environ = {**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1"}
+        environ = {**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1", **node.environ}
         if self.templates is not None and command[: len(python)] == python:
             return self.templates.start(command[len(python) :], ROOT, environ, log)
         return subprocess.Popen(

@@ -1,21 +1,24 @@
 """Debian's SoftHSM: a token in a directory, and the ways of servers to it. ``pkcs11-tool`` looks into it."""
 
+import json
 import re
 import shutil
 import subprocess
+from contextlib import suppress
 from pathlib import Path
-
-import pytest
 
 from caserver.config.device_settings import DeviceSettings
 from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.providers.pkcs11.process import ModuleProcesses
+from tests.testkit.processes.cluster import Cluster
 
 MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
 LABEL, PIN = "mesh", "pin-4711"
 
 
 def require():
+    import pytest  # here, so that scripts/devcluster runs without the test packages
+
     if not (MODULE.exists() and all(map(shutil.which, ("softhsm2-util", "pkcs11-tool", "cc")))):
         pytest.skip("needs the Debian packages softhsm2, opensc and gcc")
 
@@ -23,7 +26,7 @@ def require():
 class SoftHSM:
     """One token, which several servers may share."""
 
-    def __init__(self, directory):
+    def __init__(self, directory: Path) -> None:
         self.directory = Path(directory)
         self.tokens = self.directory / "tokens"
         self.tokens.mkdir(parents=True)
@@ -39,6 +42,32 @@ class SoftHSM:
 
     def labels(self, kind="privkey"):
         return sorted(re.findall(r"^\s+label:\s+(.*)$", self.tool("--list-objects", "--type", kind), re.MULTILINE))
+
+    def protections(self) -> list[tuple[str, list[str]]]:
+        """Return the label of each private key, with what the token says about it, such as "never extractable"."""
+        listed = self.tool("--list-objects", "--type", "privkey")
+        found = re.findall(r"^\s+label:\s+([^\n]*)$.*?^\s+Access:\s+([^\n]*)$", listed, re.MULTILINE | re.DOTALL)
+        return sorted((label, access.split(", ")) for label, access in found)
+
+    def attach(self, cluster: Cluster, *, faulty: bool = False) -> dict[str, "Access"]:
+        """Give each server of a cluster its way to the token before it starts; return the ways by name."""
+        ways = {node.name: self.access(node.name, faulty=faulty) for node in cluster}
+        for node in cluster:
+            config = json.loads(node.config_file.read_text())
+            config["connect"]["pkcs11"] = ways[node.name].config
+            node.config_file.write_text(json.dumps(config, indent=2))
+            node.environ.update(ways[node.name].environ)
+        return ways
+
+    def module_processes(self) -> dict[int, int]:
+        """Return the parent of each process that has loaded the faulty module of this token, by process ID."""
+        found = {}
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):  # it has ended
+                is_child = b"caserver.providers.pkcs11" in (process / "cmdline").read_bytes()
+                if is_child and str(self._faulty_module()) in (process / "maps").read_text():
+                    found[int(process.name)] = int((process / "stat").read_text().rpartition(")")[2].split()[1])
+        return found
 
     def generate(self, label, key_type="EC:prime256v1", key_id="01"):
         self.tool("--keypairgen", "--key-type", key_type, "--label", label, "--id", key_id, "--usage-sign")
