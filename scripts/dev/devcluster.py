@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from scripts.dev import devcluster_hsm as hsm
 from scripts.dev import devcluster_vault as vault
 from tests.testkit.processes.cluster import Cluster, Node, NotInTime
 
@@ -30,7 +31,10 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="scripts/devcluster", description=__doc__)
     parser.add_argument(
-        "story", nargs="?", choices=["vault"], help="vault: keep the CA keys in OpenBao, and rotate there"
+        "story",
+        nargs="?",
+        choices=["vault", "hsm"],
+        help="vault: keep the CA keys in OpenBao, and rotate there; hsm: keep the CA key in SoftHSM",
     )
     parser.add_argument("--once", action="store_true", help="stop after the verified leaf")
     parser.add_argument("--nodes", type=int, default=3, metavar="N", help=f"servers, 1 to {NODES_MAX} (default 3)")
@@ -39,7 +43,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     options = parser.parse_args(arguments)
     if options.story and options.keep:
-        parser.error("--keep does not work with vault: OpenBao keeps its data in memory")
+        parser.error(f"--keep does not work with {options.story}, which makes new CA keys at each start")
     if not 1 <= options.nodes <= NODES_MAX:
         parser.error(f"--nodes must be 1 to {NODES_MAX}")
     return options
@@ -141,7 +145,8 @@ def play(options: argparse.Namespace, directory: Path, stack: ExitStack) -> None
     """Start the cluster and show that it works."""
     ports, secret = remembered(directory, options.nodes)
     names = [f"n{number + 1}" for number in range(options.nodes)]
-    server = stack.enter_context(vault.server(directory, say)) if options.story else None
+    server = stack.enter_context(vault.server(directory, say)) if options.story == "vault" else None
+    device = hsm.token(directory, say) if options.story == "hsm" else None
     token = "" if server is None else vault.restricted_token(server, say)
     say(f"writing the configuration of {len(names)} server(s) and a cluster_secret to {directory}")
     cluster = Cluster(
@@ -150,17 +155,22 @@ def play(options: argparse.Namespace, directory: Path, stack: ExitStack) -> None
         preferred_ports=ports,
         secret=secret,
         settings={"log_level": "INFO"},
-        connect=None if server is None else vault.connect(server, token),
+        connect=hsm.CONNECT if device else vault.connect(server, token) if server else None,
     )
     stack.callback(cluster.close)
+    if device is not None:
+        device.attach(cluster)
     try:
         start(cluster)
         verify_a_leaf(cluster, directory)
         if server is not None:
             vault.rotate(cluster, directory, server, token, say)
+        if device is not None:
+            hsm.show(cluster, device, say)
         if not options.once:
             invite(cluster, directory)
-            print("" if server is None else vault.invitation(server, directory), flush=True)
+            more = hsm.invitation(cluster, device) if device else vault.invitation(server, directory) if server else ""
+            print(more, flush=True)
             remain(cluster)
     except (NotInTime, AssertionError, OSError):
         print(cluster.logs(), file=sys.stderr)
