@@ -9,6 +9,9 @@ Rounds alternate the order of the targets. The table shows medians, and the rati
 The leaves of --names have a common name and a DNS name. Those of the 500 services also have a granted DNS name and IP
 address. Its ratio is the cost of a leaf with names, as a multiple of one without.
 
+The servers of --hsm have their CA key in one token of SoftHSM. Its ratio is the cost of a leaf there, as a multiple of one
+from the built-in provider. Its processor time includes the processes of the module.
+
 A refused or broken request, a timeout or an invalid certificate ends the benchmark.
 """
 
@@ -48,6 +51,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "--package", type=Path, metavar="PROGRAM", help="also measure this caserver of scripts/package"
     )
     command.add_argument("--names", action="store_true", help="also measure a caserver whose leaves have names")
+    command.add_argument("--hsm", action="store_true", help="also measure a caserver with its key in SoftHSM")
     command.add_argument("--json", type=Path, metavar="FILE", help="write the results")
     command.add_argument("--svg", type=Path, metavar="FILE", help="draw a chart")
 
@@ -61,6 +65,9 @@ def start(stack: ExitStack, options: argparse.Namespace) -> tuple[list[Target], 
     if options.names:
         targets.append(stack.enter_context(start_caserver(directory / "names", names=True)))
         versions[targets[-1].name] = versions[PRODUCT]
+    if options.hsm:
+        targets.append(stack.enter_context(start_caserver(directory / "hsm", hsm=True)))
+        versions[targets[-1].name] = version_of("softhsm2-util", "--version")
     if package:
         targets.append(stack.enter_context(start_caserver(directory / "package", package.resolve(strict=True))))
         versions[targets[-1].name] = version_of(str(package))

@@ -39,7 +39,7 @@ from tests.testkit.processes.cluster import (
     is_free,
     wait_for,
 )
-from tests.testkit.programs import openbao
+from tests.testkit.programs import openbao, softhsm
 from tests.testkit.programs.consul import ConsulCluster, find_program
 
 WORKS = {
@@ -232,16 +232,22 @@ class Signer:
 
 
 @contextmanager
-def start_caserver(directory: Path, program: Path | None = None, *, names: bool = False) -> Iterator[Mesh]:
+def start_caserver(
+    directory: Path, program: Path | None = None, *, names: bool = False, hsm: bool = False
+) -> Iterator[Mesh]:
     """Start three durable servers with ACLs and audit trails, without a limit of CSRs. ``program``: of a package."""
     settings = {"performance": {"raft_multiplier": 3}, "log_level": "WARN", "acl": ACL_SETTINGS}
     settings["limits"] = {"http_max_conns_per_client": 0}
-    with Cluster(directory, settings=settings, connect={"ca_config": {"csr_max_per_second": 0}}) as cluster:
+    connect = {"ca_provider": "pkcs11" if hsm else "consul", "ca_config": {"csr_max_per_second": 0}}
+    name = "package" if program else "names" if names else "SoftHSM" if hsm else "caserver"
+    with Cluster(directory, settings=settings, connect=connect) as cluster:
+        if hsm:
+            softhsm.SoftHSM(directory / "softhsm").attach(cluster)
         for node in cluster:
             node.extra = ["-hcl", f'audit {{ file = "{directory}/{node.name}-audit.log" }}']
             node.program = program
         cluster.start_ready()
-        yield Mesh("package" if program else "names" if names else "caserver", cluster, signs=True, names=names)
+        yield Mesh(name, cluster, signs=True, names=names)
 
 
 @contextmanager
@@ -319,8 +325,8 @@ PEERS = {
 }
 
 
-def version_of(program: str) -> str:
+def version_of(program: str, argument: str = "version") -> str:
     """Return the version that a program prints."""
-    printed = subprocess.run([program, "version"], capture_output=True, text=True, check=True).stdout
+    printed = subprocess.run([program, argument], capture_output=True, text=True, check=True).stdout
     found = re.search(r"\d+\.\d+\.\d+", printed)
     return found[0] if found else printed.strip()

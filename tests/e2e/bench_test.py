@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.testkit.processes.cluster import ROOT
+from tests.testkit.programs import softhsm
 
 
 def bench(*arguments: str) -> str:
@@ -24,13 +25,14 @@ def bench(*arguments: str) -> str:
 
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="no wrk; scripts/bench compare installs it")
 def test_new_leaves_and_signed_csrs_are_measured(tmp_path: Path) -> None:
+    softhsm.require()
     report = tmp_path / "report.json"
     options = ["--rounds=1", "--seconds=1", "--connections=4", "--work=new-leaf", "--work=sign", f"--json={report}"]
 
-    bench("compare", *options, "--names", "--without=consul", "--without=cfssl")
+    bench("compare", *options, "--names", "--hsm", "--without=consul", "--without=cfssl")
 
     measured = {(row["work"], row["target"]) for row in json.loads(report.read_text())["rows"] if row["rate"] > 0}
-    assert measured == {*product(("new-leaf", "sign"), ("caserver", "names")), ("sign", "OpenBao")}
+    assert measured == {*product(("new-leaf", "sign"), ("caserver", "names", "SoftHSM")), ("sign", "OpenBao")}
 
 
 def test_a_rotation_reaches_every_waiting_client() -> None:
