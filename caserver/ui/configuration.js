@@ -8,7 +8,7 @@ import { MINUTE, SECOND, count, plural, sentence } from './words.js';
 
 const PATH = '/v1/connect/ca/configuration', REDACTED = '<redacted>';
 const CHANGE_TIMEOUT = 150e3; // longer than that of the server
-const PROVIDERS = { consul: 'Built-in', vault: 'Vault' };
+const PROVIDERS = { consul: 'Built-in', pkcs11: 'HSM', vault: 'Vault' };
 
 let base = null; // provider and index of the configuration that is being edited
 let latest = 0; // number of the latest draft; plans of earlier ones are dropped

@@ -12,6 +12,7 @@ from scripts.packager import elf, release, runtime
 from scripts.packager.formats import Packer
 from scripts.packager.tools import BuildFailed
 from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.manual import section
 from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import ROOT, wait_for
 
@@ -173,6 +174,36 @@ def test_no_uncommitted_file_gets_into_a_package(tmp_path):
     source = release.export(clone, tmp_path / "source")
 
     assert [(each.name, each.read_text()) for each in source.glob("configs/*")] == [("root.hcl", "example")]
+
+
+def test_a_package_signs_in_an_hsm_from_within_the_sandbox_of_its_unit(built, host, tmp_path):
+    if not (hosts.TREE / "usr/bin/softhsm2-util").exists():
+        pytest.skip("needs the Debian package softhsm2")
+    shutil.move(file := pack(built, "deb", 1, tmp_path), host.path("/root"))
+    host.run(f"apt-get install -y ./{file.name}; caserver init -out=cluster ca1={host.address}")
+    host.run("caserver install cluster/ca1; . cluster/admin.env")
+    (settings,) = re.findall(r"(?s)```hcl\n(.+?) *```", section("guides/hsm.md#move-to-the-hsm"))
+    allowed = re.findall(
+        r"`((?:ReadWritePaths|SupplementaryGroups)=.+?)`", section("reference/pkcs11.md#under-systemd")
+    )
+    host.path("/etc/caserver/conf.d/hsm.hcl").write_text(settings)
+    host.run(
+        "install -d -m 2770 -g softhsm /var/lib/softhsm /var/lib/softhsm/tokens; "
+        "setpriv --reuid=caserver --groups=softhsm softhsm2-util --init-token --free --label mesh --pin 4711 --so-pin 4712; "
+        "echo 4711 | install -o caserver -m 0400 /dev/stdin /etc/caserver/pin; mkdir /etc/systemd/system/caserver.service.d; "
+        f"printf '%s\\n' '[Service]' {' '.join(allowed)} > /etc/systemd/system/caserver.service.d/override.conf; "
+        "systemctl daemon-reload; systemctl restart caserver"
+    )
+    wait_for("a root", lambda: "-----BEGIN" in host.attempt(ROOTS).stdout or None)
+
+    host.run(
+        "caserver connect ca update Provider=pkcs11; caserver connect ca leaf -cert-out=web.crt -key-out=web.key web"
+    )
+
+    assert host.run(f"{ROOTS} > roots.pem; openssl verify -CAfile roots.pem -untrusted web.crt web.crt").endswith(
+        "OK\n"
+    )
+    assert '"pkcs11"' in host.run("caserver connect ca get-config")
 
 
 @pytest.mark.parametrize("way", WHOLE)
