@@ -170,9 +170,10 @@ def assemble(
         providers=providers,
         ask=lambda server, check: leader.ask(server, Caller(source=config.node_name), check),
         transfer=raft.transfer_leadership,
+        may_lead=lambda: authority.clock_guard.fault() is None and not (trail and trail.blocks),
         clock=clock,
     )
-    authority = Authority(
+    authority: Authority = Authority(
         audited_log,
         providers=providers,
         keyring=keyring,

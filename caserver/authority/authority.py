@@ -313,6 +313,7 @@ class Authority:
             self._retry_now.clear()
             if await self._try_to_start():
                 break
+            await self._cleanups.destroy_unused_keys()
             pause = backoff.next(at_most=CHECK_EVERY if self.clock_guard.fault() else RETRY_MAX)
             await first(self._clock.sleep(pause), self._retry_now.wait())
             if self._retry_now.is_set():

@@ -25,7 +25,9 @@ from caserver.state.log import Log
 from caserver.state.model import CAState
 
 CHECK_EVERY = 5.0  # seconds
+_REPLICATION_PAUSES = (0.5, 1.0, 2.0, 4.0)  # seconds; a new key may need them to reach other devices
 _SEARCH_PAUSE = 1.0  # seconds between two searches for another leader
+_REMEDY = "give every server the same token, or tokens that replicate their keys"
 
 _log = structlog.get_logger("caserver.authority.key_reach")
 
@@ -57,12 +59,13 @@ class KeyReach:
         providers: Providers,
         ask: Callable[[str, CheckKey], Awaitable[KeyChecked]],
         transfer: Callable[[str], Awaitable[bool]],
+        may_lead: Callable[[], bool],
         clock: Clock,
     ) -> None:
         """``ask`` sends a request to another server, and ``transfer`` gives it the leadership."""
         self._log = log
         self._providers = providers
-        self._ask, self._transfer = ask, transfer
+        self._ask, self._transfer, self._may_lead = ask, transfer, may_lead
         self._clock = clock
         self._watched: CheckKey | None = None
         self._problem = ""  # with the watched key
@@ -118,11 +121,16 @@ class KeyReach:
         Such a majority could be left alone, and then sign nothing. If it cannot sign today either, nothing is lost.
         """
         names = sorted(self._log.leadership.peers)
-        answers = await asyncio.gather(*(self._asked(name, check, check.operation.timeout) for name in names))
-        unable = [each for each in answers if each and each.problem]
-        if not force and 2 * len(unable) > len(names) + 1 and any(each.signs_today for each in unable):
-            remedy = "give every server the same token, or tokens that replicate their keys"
-            raise InvalidConfig("\n".join(("most servers could not sign:", *(each.problem for each in unable), remedy)))
+        pauses = list(_REPLICATION_PAUSES if check.label else ())
+        while True:
+            answers = await asyncio.gather(*(self._asked(name, check, check.operation.timeout) for name in names))
+            unable = [each for each in answers if each and each.problem]
+            if force or 2 * len(unable) <= len(names) + 1 or not any(each.signs_today for each in unable):
+                break
+            if not pauses:
+                lines = ("most servers could not sign:", *(each.problem for each in unable), _REMEDY)
+                raise InvalidConfig("\n".join(lines))
+            await self._clock.sleep(pauses.pop(0))
         unknown = (name for name, answer in zip(names, answers, strict=True) if answer is None)
         return (
             *(each.problem for each in unable),
@@ -132,7 +140,7 @@ class KeyReach:
     async def _answer(self, _caller: Caller, check: CheckKey) -> KeyChecked:
         # The latest result comes at once, also if the device hangs.
         problem = self._problem if check == self._watched == active_key(self._log.state) else await self._tested(check)
-        return KeyChecked(problem, signs_today=not self.problem)
+        return KeyChecked(problem, signs_today=not self.problem, may_lead=self._may_lead())
 
     async def _tested(self, check: CheckKey) -> str:
         factory = self._providers.get(check.provider)
@@ -159,7 +167,7 @@ class KeyReach:
             if self._log.leadership.is_leader and self._clock.monotonic() >= self._search_at:
                 for name in sorted(self._log.leadership.peers):
                     answer = await self._asked(name, check, PEER_TIMEOUT)
-                    if answer is not None and not answer.problem and await self._transfer(name):
+                    if answer is not None and answer.may_lead and not answer.problem and await self._transfer(name):
                         _log.warning("transferred leadership, because this server cannot use the device", to=name)
                         return True
                 self._search_at = self._clock.monotonic() + _SEARCH_PAUSE

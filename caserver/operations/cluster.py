@@ -80,6 +80,7 @@ class KeyChecked(Answer, frozen=True):
 
     problem: str  # names the server; empty if it can
     signs_today: bool  # it can use the key of the active root
+    may_lead: bool  # neither its clock nor its audit trail would make it hand over
 
 
 @operation(None, STEP_TIMEOUT, anywhere=True, level=3)

@@ -159,8 +159,8 @@ class KeyDevice(Protocol):
     async def check(self, label: str, public_key: bytes) -> None:
         """Test a key with a signature; without a label, only log in."""
 
-    async def destroy(self, name: KeyName) -> None:
-        """Destroy the key that ``create`` has made, if it exists, and never another one."""
+    async def destroy(self, name: KeyName) -> bool:
+        """Destroy the key that ``create`` has made, and never another one; return whether it existed."""
 
 
 class ProviderFactory(ConfigFormat, Protocol):

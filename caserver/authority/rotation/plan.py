@@ -166,6 +166,8 @@ def _effect(
         return Effect.ROTATE, reason
     if wanted.root_cert is not None and _has_other_chain(active, inspection):
         return Effect.RENEW, "another intermediate is given" if inspection.chain else "the root itself signs leaves"
+    if wanted.root_cert is not None and wanted.key_name != (active.key_name or None):
+        return Effect.RENEW, "its key has another label"
     if same_meaning(stored, wanted):
         return Effect.NOTHING, ""
     if _intermediate_settings(stored) == _intermediate_settings(wanted):

@@ -68,7 +68,7 @@ class Preparation:
             require_not_barred(state, prepared.root_pem, now, chain=prepared.chain, readmits=change.readmits or ())
         if name := configuration.key_name:
             check = CheckKey(name.provider, name.label, key_of(new.lineage.signer))
-            unable = await self._reach.survey(check, force=change.force)
+            unable = await self._reach.survey(check, force=change.force or bool(change.distrusts))
             prepared = replace(prepared, warnings=(*prepared.warnings, *unable))
         if renewed is not None:
             return await self._renewal(state, change, configuration, renewed, new, prepared)
@@ -119,6 +119,7 @@ class Preparation:
         # A given chain may have other limits than the present one, so it must prove itself under the former roots, too.
         is_tested = (
             is_given
+            and new.lineage.chain != lineage(root).chain
             and not configuration.force_without_cross_signing
             and lineage(root).usable_until > epoch_seconds(self._clock)
         )

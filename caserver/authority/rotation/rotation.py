@@ -176,7 +176,7 @@ class Rotation:
         require_level_for(state, self._log.leadership, intent.configuration)
         if intent.may_readmit:
             require_level(state, self._log.leadership, BeginReturn.level, "the return of a withdrawn root")
-        return await self._plan(state, intent, stored, force=request.force)
+        return await self._plan(state, intent, stored, force=request.force or bool(intent.distrusts))
 
     async def _plan(
         self, state: CAState, intent: Intent, stored: CAConfiguration, *, force: bool = False

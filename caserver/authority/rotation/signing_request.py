@@ -117,7 +117,8 @@ class SigningRequest:
         signer = await self._tasks.at_provider(device.create(name, *key_type))
         public_key = public_key_der(signer.key.public_key())
         try:
-            await self._reach.survey(CheckKey(name.provider, name.label, public_key))
+            for warning in await self._reach.survey(CheckKey(name.provider, name.label, public_key)):
+                _log.warning("the key of the CSR may be missing on a server", warning=warning)
             return PendingKey(Sealed(b""), public_key, await self._csr(state, signer, subject), name)
         except CaserverError:
             with suppress(CaserverError):

@@ -7,6 +7,7 @@ provider may be gone for good, and only an operator knows that: operators can li
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
 
@@ -67,6 +68,13 @@ class Cleanups:
         """Attempt one cleanup, unless another task is running; return whether it is done."""
         return not self._tasks.busy and await self._tasks.run(partial(self._attempt, cleanup), provider_timeout=TIMEOUT)
 
+    async def destroy_unused_keys(self) -> None:
+        """Attempt the cleanups of keys in a device, while the CA cannot start. Each failed start may leave a key."""
+        for cleanup in self._log.state.cleanups:
+            if cleanup.destroys and self._log.state.active_root is None:
+                with suppress(CaserverError):
+                    await self.attempt(cleanup)
+
     async def read(self, _caller: Caller, _request: ReadCleanups) -> CleanupsRead:
         """List all pending cleanups."""
         await self._log.barrier()
@@ -98,9 +106,12 @@ class Cleanups:
 
     async def _remove(self, state: CAState, cleanup: PendingCleanup) -> None:
         if name := cleanup.destroys:
-            if name.label not in keys_in_use(state):  # a backup may have its cleanup while the cluster uses it
-                await self._keys.device(name).destroy(name)
+            if name.label in keys_in_use(state):  # a backup may have its cleanup while the cluster uses it
+                return
+            if await self._keys.device(name).destroy(name):
                 _log.info("CA key destroyed", key=name.label)
+            else:
+                _log.warning("the CA key to destroy is not in the device; look for it in other ones", key=name.label)
             return
         former, provider = self._keys.configuration(cleanup.configuration), self._keys.cleanup(cleanup.configuration)
         if provider is None:

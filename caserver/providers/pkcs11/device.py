@@ -53,10 +53,9 @@ class Device:
         """Test a key with a signature; without a label, only log in."""
         await self._run([Sign(label, public_key, hashes.SHA256.name, b"caserver tests this key")] if label else [])
 
-    async def destroy(self, name: KeyName) -> None:
-        """Destroy a key that ``create`` has made."""
-        if name.made:
-            await self._run([Destroy(name.label)])
+    async def destroy(self, name: KeyName) -> bool:
+        """Destroy a key that ``create`` has made; return whether the token had it."""
+        return name.made and (await self._run([Destroy(name.label)]))[0].destroyed > 0
 
     async def _run(self, jobs: Sequence[Job]) -> list[Result]:
         if self._module is None:

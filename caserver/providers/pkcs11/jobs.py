@@ -20,7 +20,7 @@ class Login(_Job, frozen=True):
     module: str
     token: str
     pin: str
-    is_known: bool  # the token has accepted this PIN before
+    is_doubted: bool  # the former login had no answer, so its PIN may have been wrong
 
     __repr__ = object.__repr__  # hides the PIN
 
@@ -74,5 +74,6 @@ class Result(Struct, frozen=True, omit_defaults=True):
 
     signature: bytes = b""  # as X.509 has it
     keys: tuple[FoundKey, ...] = ()
+    destroyed: int = 0  # private keys
     problem: str = ""
     is_wrong_pin: bool = False

@@ -49,8 +49,11 @@ class Token:
             raise _Problem(f"{self._name} {'is not unique' if found else 'is missing'}; the module has: {labels}")
         if found[0].flags & TokenFlag.USER_PIN_LOCKED:
             raise _Problem(f"the PIN of {self._name} is locked; its security officer must unlock it")
-        if found[0].flags & TokenFlag.USER_PIN_FINAL_TRY and not login.is_known:
+        if found[0].flags & TokenFlag.USER_PIN_FINAL_TRY:
             raise _Problem(f"one more wrong PIN would lock {self._name}; first log in with the tool of its vendor")
+        if found[0].flags & TokenFlag.USER_PIN_COUNT_LOW and login.is_doubted:
+            remedy = "check pin_file, and log in once with the tool of its vendor"
+            raise _Problem(f"the last login had no answer, and {self._name} has counted a wrong PIN; {remedy}")
         is_writable = not found[0].flags & TokenFlag.WRITE_PROTECTED
         self._session = found[0].open(rw=is_writable, user_pin=login.pin)
         self._signers: dict[tuple[str, bytes], tuple[Any, bool]] = {}  # the key, and whether it is an EC key
@@ -81,10 +84,10 @@ class Token:
 
     def destroy(self, job: Destroy) -> Result:
         """Destroy both halves of a key. Labels are not unique, so the ID must be ours, too."""
-        for kind in (ObjectClass.PRIVATE_KEY, ObjectClass.PUBLIC_KEY):
-            for each in self._objects(kind, _mark(job.label)):
-                each.destroy()
-        return Result()
+        keys = self._objects(ObjectClass.PRIVATE_KEY, _mark(job.label))
+        for each in (*keys, *self._objects(ObjectClass.PUBLIC_KEY, _mark(job.label))):
+            each.destroy()
+        return Result(destroyed=len(keys))
 
     def sign(self, job: Sign) -> Result:
         """Sign with the key that has this label and this public key."""

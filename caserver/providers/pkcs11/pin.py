@@ -23,18 +23,18 @@ _log = structlog.get_logger(__name__)
 class Pin:
     """Reads the PIN for each login. The methods use the disk, so they run on a worker, one at a time.
 
-    Only the content of the file counts: systemd and Kubernetes write it anew at each start.
+    The record of a wrong PIN is a salted hash. Only the content of the PIN's file counts: systemd and Kubernetes write it
+    anew at each start. An empty record stands for a login that has had no answer.
     """
 
     def __init__(self, settings: DeviceSettings, data_dir: Path | None, entropy: Entropy) -> None:
         self._settings = settings
         self._file = None if data_dir is None else data_dir / REFUSED_FILE
         self._entropy = entropy
-        self._unsaved = b""  # the record of a wrong PIN that is in no file
-        self._accepted: Secret | None = None
+        self._unsaved: bytes | None = None  # a record that is in no file
 
-    def read(self) -> tuple[Secret, bool]:
-        """Return the PIN, and whether the token has accepted it before; ProviderUnavailable if it must not be tried."""
+    def for_login(self) -> tuple[Secret, bool]:
+        """Return the PIN, and whether the last login had no answer; ProviderUnavailable if it must not be tried."""
         path = self._settings.pin_file
         try:
             pin = Secret(read_text(path).strip())
@@ -44,32 +44,38 @@ class Pin:
             raise ProviderUnavailable(f"pin_file: {path} has several lines; write only the PIN into it")
         if (record := self._record()) and record == self._hashed(pin, record[:_SALT_BYTES]):
             raise self._refusal()
-        return pin, pin == self._accepted
+        self._keep(b"")
+        return pin, record == b""
 
-    def note_accepted(self, pin: Secret) -> None:
-        """Forget a wrong PIN."""
-        self._accepted, self._unsaved = pin, b""
+    def forget(self) -> None:
+        """Note that the token has counted no wrong PIN."""
+        self._unsaved = None
         if self._file is not None:
             with suppress(OSError):
                 self._file.unlink()
 
     def note_refused(self, pin: Secret) -> ProviderUnavailable:
         """Remember a wrong PIN, and return the error."""
-        self._accepted, self._unsaved = None, self._hashed(pin, self._entropy.bytes(_SALT_BYTES))
+        if error := self._keep(self._hashed(pin, self._entropy.bytes(_SALT_BYTES))):
+            _log.error("cannot remember the wrong PIN; correct pin_file before a restart", error=str(error))
+        return self._refusal()
+
+    def _keep(self, record: bytes) -> OSError | None:
+        self._unsaved = record
         if self._file is not None:
             try:
                 self._file.touch(mode=0o600)
-                self._file.write_bytes(self._unsaved)
-                self._unsaved = b""
+                self._file.write_bytes(record)
             except OSError as exc:
-                _log.error("cannot remember the wrong PIN; correct pin_file before a restart", error=str(exc))
-        return self._refusal()
+                return exc
+            self._unsaved = None
+        return None
 
-    def _record(self) -> bytes:
+    def _record(self) -> bytes | None:
         try:
-            return self._unsaved or (self._file.read_bytes() if self._file else b"")
+            return self._file.read_bytes() if self._file and self._unsaved is None else self._unsaved
         except FileNotFoundError:
-            return b""
+            return None
         except OSError as exc:
             raise ProviderUnavailable(f"cannot read {self._file} ({exc.strerror}), so the PIN is not tried") from exc
 

@@ -91,13 +91,14 @@ class ModuleProcesses:
 
     async def _log_in(self, ask: _Ask) -> None:
         async with self._one_login:
-            pin, is_known = await self._workers.run(self._pin.read)
-            result = await ask(Login(str(self._settings.module), self._settings.token, pin.reveal(), is_known))
+            pin, is_doubted = await self._workers.run(self._pin.for_login)
+            result = await ask(Login(str(self._settings.module), self._settings.token, pin.reveal(), is_doubted))
             if result.is_wrong_pin:
                 raise await self._workers.run(self._pin.note_refused, pin)
+            if not (result.problem and is_doubted):
+                await self._workers.run(self._pin.forget)
             if result.problem:
                 raise ProviderUnavailable(printable(result.problem))
-            await self._workers.run(self._pin.note_accepted, pin)
 
 
 class _Child:

@@ -31,8 +31,7 @@ class MemoryToken:
                     self.made[job.label] = self._entropy.private_key(job.key_type, job.bits)
                 return Result(keys=(_found(self.made[job.label]),))
             case Destroy():
-                self.made.pop(job.label, None)
-                return Result()
+                return Result(destroyed=int(self.made.pop(job.label, None) is not None))
             case Sign():
                 for key in (each for each in self.keys(job.label) if _found(each).public_key == job.public_key):
                     algorithm = getattr(hashes, job.hash_name.upper())()

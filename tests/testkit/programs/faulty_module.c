@@ -11,7 +11,7 @@ typedef number (*function)(number, number, number, number, number);
 /* CK_FUNCTION_LIST and the places in it: PKCS#11 2.40, pkcs11f.h. */
 typedef struct { unsigned char version[2]; function call[68]; } list;
 enum { GET_TOKEN_INFO = 6, LOGIN = 18, SIGN = 43 };
-enum { DEVICE_REMOVED = 0x32, FLAGS_AT = 96, FINAL_TRY = 0x20000 };
+enum { DEVICE_REMOVED = 0x32, FLAGS_AT = 96, FINAL_TRY = 0x20000, LOCKED = 0x40000 };
 
 static list *real, own;
 
@@ -26,6 +26,7 @@ static int is_set(const char *name) { return access(path(name), F_OK) == 0; }
 static number token_info(number slot, number info, number c, number d, number e) {
     number result = real->call[GET_TOKEN_INFO](slot, info, c, d, e);
     if (is_set("final-try")) *(number *)(info + FLAGS_AT) |= FINAL_TRY;
+    if (is_set("locked")) *(number *)(info + FLAGS_AT) |= LOCKED;
     return result;
 }
 
@@ -35,7 +36,9 @@ static number login(number a, number b, number c, number d, number e) {
     fclose(count);
     puts("the module talks");
     fflush(stdout);
-    return real->call[LOGIN](a, b, c, d, e);
+    number result = real->call[LOGIN](a, b, c, d, e);
+    if (is_set("crash-in-login")) raise(SIGSEGV);
+    return result;
 }
 
 static number sign(number a, number b, number c, number d, number e) {

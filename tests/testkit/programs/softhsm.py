@@ -119,7 +119,7 @@ class Access:
         (self.directory / "tokens").unlink()
 
     def fault(self, name, *, is_on=True):
-        """One of crash, hang, removed, session-ends (once) and final-try."""
+        """One of crash, crash-in-login, hang, removed, session-ends (once), final-try and locked."""
         (self.directory / name).touch() if is_on else (self.directory / name).unlink()
 
     def processes(self, *, data_dir=None, clock=None, environ=None):

@@ -12,7 +12,7 @@ from caserver.agent.assembly import Server
 from caserver.environment import InlineWorkers
 from caserver.errors import CaserverError, InvalidConfig, ProviderUnavailable
 from caserver.node import frames
-from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, MakeCSR, RotateRoot, SignLeaves
+from caserver.operations.ca import ChangeConfiguration, DistrustRoot, IssuedLeaf, MakeCSR, RotateRoot, SignLeaves
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.pkcs11.jobs import Create
 from caserver.state.commands import IssueLeaves
@@ -44,10 +44,10 @@ class Three(dict):
         super().__init__()
         self.clock, self.token, self.tasks = ManualClock(), MemoryToken(), []
 
-    async def start(self, provider, *, unplugged=()):
+    async def start(self, provider, *, unplugged=(), separate=()):
         first = FakeLog("n1")
         for seed, log in enumerate((first, first.elsewhere("n2"), first.elsewhere("n3"))):
-            module, entropy = MemoryModule(self.token), SeededEntropy(seed)
+            module, entropy = MemoryModule(MemoryToken() if log.node in separate else self.token), SeededEntropy(seed)
             module.problem = "unplugged" if log.node in unplugged else ""
             builtin = BuiltinFactory(self.clock, entropy, InlineWorkers())
             server = assembled(
@@ -131,6 +131,75 @@ async def test_the_request_that_meets_the_fault_is_signed_by_the_next_leader(thr
 
     assert await three.signs()
     assert three.leader == "n2"
+
+
+async def test_leadership_does_not_go_to_a_server_with_a_wrong_clock(three):
+    await three.start("pkcs11")
+    three["n2"].log.clock_offset = 600.0
+    three.unplug("n1")
+
+    assert await three.signs()
+    assert three.leader == "n3"
+
+
+async def test_a_change_goes_to_a_server_whose_device_is_back(three):
+    await three.start("pkcs11")
+    three.unplug(*three)
+    await three.clock.advance(7)
+    three.unplug("n1", "n3")
+    three["n1"].log.link("n2", up=False)
+    await three.clock.advance(4.5)  # n2 has tested its key, but n1 has not heard of it
+    three["n1"].log.link("n2", up=True)
+
+    await three.ask(RotateRoot())
+
+    assert (three.leader, len(three.state.roots)) == ("n2", 2)
+
+
+async def test_a_late_failure_of_the_former_key_moves_no_leader(three):
+    await three.start("pkcs11")
+    module, former, released = three["n1"].module, three.state.active_root.key_name.label, asyncio.Event()
+    run = module.run
+
+    async def late(jobs):
+        module.run = run
+        await released.wait()
+        raise ProviderUnavailable(f"the token has no key {former}")
+
+    module.run = late
+    signing = asyncio.ensure_future(three.signs())
+    await settle()
+    await three.ask(RotateRoot())
+    released.set()
+
+    with pytest.raises(ProviderUnavailable, match=former):
+        await signing
+    assert (three.leader, "KeyUnreachable" in three["n1"].codes) == ("n1", False)
+
+
+async def test_a_first_start_with_a_token_for_each_server_does_not_fill_the_device(three):
+    await three.start("pkcs11", separate=["n2", "n3"])
+
+    await three.clock.advance(600)
+
+    assert "most servers could not sign" in three["n1"].codes["CATrouble"]
+    assert len(three.token.made) <= 1
+
+
+@pytest.mark.parametrize(("request_", "lag", "warnings"), [(RotateRoot(), 3, 0), (DistrustRoot(root_id=""), 60, 2)])
+async def test_a_new_key_may_reach_the_other_devices_late(three, request_, lag, warnings):
+    await three.start("pkcs11")
+    three["n2"].module.token = three["n3"].module.token = copy = MemoryToken()
+    copy.made = dict(three.token.made)
+
+    async def replicate():
+        await three.clock.sleep(lag)
+        copy.made = dict(three.token.made)
+
+    three.tasks.append(asyncio.ensure_future(replicate()))
+    plan = await three.ask(request_)
+
+    assert (len(three.state.roots), sum("cannot sign" in each for each in plan.warnings)) == (2, warnings)
 
 
 async def test_without_any_device_the_leader_stays_and_records_no_leaf(three):

@@ -128,7 +128,7 @@ ANSWERS: list[Answer] = [
     cluster.ReadAt(12),
     cluster.UpgradeFinished(2, 12),
     cluster.ServersRead((SERVER,)),
-    cluster.KeyChecked("n2 cannot sign", signs_today=False),
+    cluster.KeyChecked("n2 cannot sign", signs_today=False, may_lead=True),
     cluster.BackupsRead((("BackupOverdue", "the disk is full"),)),
     cluster.LeadershipMoved("n2"),
     cluster.PeersChanged(("n1", "n2"), "n3 catches up"),

@@ -28,7 +28,7 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.pkcs11.jobs import Create
 from caserver.state.codec import encode_state
 from caserver.state.commands import RestoreChunk, RestoreCommit
-from caserver.state.device_keys import keys_in_use
+from caserver.state.device_keys import keys_in_use, with_released_keys
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.state.restore_report import restore_report
 from caserver.state.sealing import keys_in_state, sealed_values
@@ -301,6 +301,45 @@ async def test_a_made_key_that_an_operator_adopts_stays(lab):
 
     assert label in await lab.keys_after(11 * DAY)
     assert await lab.signs() == 1
+
+
+async def test_an_adopted_key_is_followed_to_its_new_label(lab):
+    lab.token.foreign["old"] = private_key("ec-384")
+    await lab.update(KeyLabel="old", RootCert=operator_root("ec-384")["RootCert"])
+    root = active(lab.node)
+    lab.token.foreign["new"] = lab.token.foreign.pop("old")
+
+    assert (await lab.update(KeyLabel="new")).effect is Effect.RENEW
+
+    assert (active(lab.node).id, lab.label, await lab.signs()) == (root.id, "new", 2)
+
+
+async def test_signatures_that_have_begun_get_ten_seconds(lab):
+    await lab.keys_after()
+    await lab.node.change(DistrustRoot(root_id=""))
+
+    assert [len(await lab.keys_after(seconds)) for seconds in (9, 2)] == [2, 1]
+
+
+async def test_the_cleanup_in_a_backup_destroys_no_key_in_use(lab):
+    state = lab.node.state
+    released = with_released_keys(state, replace(state, roots=()), 0)
+
+    await lab.restore(replace(state, cleanups=released.cleanups))
+
+    assert (await lab.keys_after(), lab.node.state.cleanups, await lab.signs()) == ({lab.label}, (), 1)
+
+
+async def test_a_return_without_room_stores_no_flag_of_the_operator(lab, company):
+    await lab.node.change(InstallChain(company.pem + company.sign(await lab.csr(), pathlen=0)))
+
+    plan = await lab.node.change(UndoRotation())
+
+    assert "leaves no room to cross-sign" in plan.warnings[-1]
+    assert (plan.rotation.cross_signed, lab.node.state.configuration.stored.force_without_cross_signing) == (
+        False,
+        False,
+    )
 
 
 async def test_naming_the_generated_key_changes_nothing(lab):

@@ -81,8 +81,7 @@ async def test_a_foreign_key_with_the_same_label_is_neither_used_nor_destroyed(h
     await device.destroy(KeyName("pkcs11", NAME.label))  # not as a made one
     assert hsm.labels() == [NAME.label] * 2
 
-    for _ in range(2):
-        await device.destroy(NAME)
+    assert [await device.destroy(NAME) for _ in range(2)] == [True, False]
 
     assert hsm.tool("--list-objects") == before
     with pytest.raises(ProviderUnavailable, match="has another key with the label"):
@@ -162,15 +161,31 @@ async def test_a_file_that_is_no_pin_costs_no_attempt(access, start, text, fault
     assert access.logins == 0
 
 
-async def test_the_last_attempt_is_only_for_a_pin_that_has_worked(access, start):
-    running = Device(start())
-    await running.check("", b"")
-    access.fault("final-try")
+@pytest.mark.parametrize(("flag", "fault"), [("final-try", "one more wrong PIN would lock"), ("locked", "is locked")])
+async def test_no_server_spends_the_last_attempt(access, start, flag, fault):
+    device = Device(start())
+    await device.check("", b"")  # the PIN of the token may have changed since
+    access.fault(flag)
 
-    with pytest.raises(ProviderUnavailable, match="one more wrong PIN would lock"):
-        await Device(start()).check("", b"")
+    with pytest.raises(ProviderUnavailable, match=fault):
+        await device.check("", b"")
+
     assert access.logins == 1
-    await running.check("", b"")
+
+
+@pytest.mark.parametrize("is_right", [True, False])
+async def test_a_login_without_an_answer_is_repeated_unless_the_token_has_counted_it(access, start, is_right):
+    access.settings.pin_file.write_text(softhsm.PIN if is_right else "wrong-4711")
+    access.fault("crash-in-login")
+    with pytest.raises(ProviderUnavailable, match="crashed"):
+        await Device(start()).check("", b"")
+    access.fault("crash-in-login", is_on=False)
+
+    for _ in range(2):
+        with contextlib.nullcontext() if is_right else pytest.raises(ProviderUnavailable, match="counted a wrong PIN"):
+            await Device(start()).check("", b"")
+
+    assert access.logins == (3 if is_right else 1)
 
 
 async def test_after_a_crash_a_new_child_signs(access, start):
