@@ -71,11 +71,12 @@ def checked_path(given: str | Path, *, any_form: bool = False, within: Path | No
     """
     path, kind = Path(within or "", given), content_kind(str(given))
     is_placed = path.parent.name and (path.is_absolute() or os.path.isdir(path.parent))  # noqa: PTH112 - never raises
+    is_placed = is_placed or str(given).startswith("./")  # which Path drops
     if (kind or "\n" in str(given).strip() or (any_form and not is_placed)) and not os.path.lexists(path):
         raise NotAPath(
             f"this looks like {kind}: it is the content, not a file"
             if kind
-            else "there is no such file, and the value may be the secret itself"
+            else "there is no such file; its name is not shown, because it may be the secret itself"
         ) from None  # a traceback would show the path in the error of ``open``
     return path
 

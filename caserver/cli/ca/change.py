@@ -18,7 +18,7 @@ from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.text import untrusted_json
 from caserver.text.fields import fold, nearest
 from caserver.text.pem import ignored_in_chain
-from caserver.text.text_files import content_kind
+from caserver.text.text_files import NotAPath, checked_path, content_kind
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _WARNING_WAIT = 5  # seconds in which an operator can stop a withdrawal
@@ -27,6 +27,7 @@ _REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  
 _PLAN = "/v1/connect/ca/plan"
 _FAILURE = "Error setting CA configuration"
 _NUMBER = re.compile(r"(0|[1-9][0-9]*)(\.[0-9]+)?")
+_SECRET_KEY = re.compile(r"(?:authmethod\.params\.)?(?:token|privatekey|secretid|password|jwt)\b")  # folded
 _WORDS = {"": None, "true": True, "false": False}
 
 
@@ -50,6 +51,7 @@ def _plan(parsed: Parsed, environ: Mapping[str, str]) -> int:
 def _update(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if not parsed.arguments:
         raise UsageError("name a setting: caserver connect ca update LeafCertTTL=24h")
+    _require_settings(parsed.arguments)
     settings = [*map(_setting, parsed.arguments)]
     api, dry_run = API(parsed, environ), parsed.switch(DRY_RUN.name)
     present = api.get("Error querying CA configuration", CONFIGURATION)
@@ -145,13 +147,26 @@ def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, bo
     return _report(parsed, answer, done, dry_run=dry_run)
 
 
+def _require_settings(words: Sequence[str]) -> None:
+    """Refuse an argument that is not ``KEY=VALUE``. Beside the key of a secret, it may be the value: ``Token= VALUE``."""
+    has_secret = any(_SECRET_KEY.match(fold(each)) for each in words)
+    for number, word in enumerate(words, 1):
+        key, equals, _ = word.partition("=")
+        if kind := content_kind(key + equals):  # base64 ends with an equals sign
+            raise UsageError(f"the argument that looks like {kind} is not a setting: write KEY=VALUE")
+        if not (key and equals):
+            shown = f"argument {number}, which may be a secret," if has_secret else f'"{word}"'
+            raise UsageError(f"{shown} is not a setting: write KEY=VALUE")
+
+
 def _setting(word: str) -> tuple[str, object]:
     """Return key and value of ``KEY=VALUE``; ``KEY=@FILE`` reads a file, ``KEY=`` returns to the default."""
-    key, equals, value = word.partition("=")
-    if not equals or not key:
-        shown = f"the argument that looks like {kind}" if (kind := content_kind(word)) else f'"{word}"'
-        raise UsageError(f"{shown} is not a setting: write KEY=VALUE")
+    key, _, value = word.partition("=")
     if value.startswith("@"):
+        try:
+            checked_path(value[1:], any_form=bool(_SECRET_KEY.fullmatch(fold(key))))
+        except NotAPath as exc:
+            raise CommandFailed(f"Error reading file of {key}: {exc.strerror}; {exc.remedy}") from None
         return key, text_of(value[1:], "file")
     if value and ("." in key or fold(key) == fold("KeyLabel")):  # texts that may look like numbers
         return key, value

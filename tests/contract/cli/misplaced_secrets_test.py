@@ -110,6 +110,25 @@ def test_a_secret_of_any_form(password: str, capsys: pytest.CaptureFixture[str])
     assert "may be the secret itself" in refusal(f"members {NOBODY} -token-file=@@", password, capsys)
 
 
+@pytest.mark.parametrize("key", ["Token", "private_key", "AuthMethod.Params.secret_id", "AuthMethod.Params.password"])
+@pytest.mark.parametrize("form", ["{}=@@@", "{}= @@", "{}:@@", "@@ {}="])
+def test_update_never_repeats_the_value_of_a_secret_key(
+    key: str, form: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert "may be" in refusal(f"connect ca update {NOBODY} {form.format(key)}", "correct-horse-battery", capsys)
+
+
+def test_update_sends_no_padded_secret_as_a_key(capsys: pytest.CaptureFixture[str]) -> None:
+    assert "looks like a secret" in refusal(f"connect ca update {NOBODY} @@", CLUSTER_SECRET, capsys)
+
+
+@pytest.mark.parametrize("argument", ["RootCert=@a.crt", "Token=@./a.token", "Token=@own/a.token", "LeafCertTTL"])
+def test_update_names_what_is_no_secret(argument: str, capsys: pytest.CaptureFixture[str]) -> None:
+    Path("own").mkdir()
+
+    assert argument.rpartition("@")[2] in refusal(f"connect ca update {NOBODY} {argument}", "", capsys)
+
+
 def test_every_flag_that_reads_a_file_is_checked(capsys: pytest.CaptureFixture[str]) -> None:
     others = {"token-sink-file", "pid-file", "log-file", "disable-keyring-file"}
     flags = {flag.name: verb for verb, each in VERBS.items() for _, group in each.flags for flag in group}
