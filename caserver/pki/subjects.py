@@ -9,6 +9,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from caserver.errors import InvalidRequest
+from caserver.pki.paths import is_too_large
 from caserver.text.quoting import printable
 
 SUBJECT_MAX = 1024  # characters
@@ -95,6 +96,8 @@ def _attribute(key: str, escaped: str) -> x509.NameAttribute[str]:
     except ValueError:
         known = ", ".join(names.split()[0] for names, _ in _ATTRIBUTES.values())
         raise ValueError(f"{key} is unknown; use {known}, or an OID") from None
+    if is_too_large(oid):
+        raise ValueError(f"{key} has a number that Go cannot read; leave it out")
     value = _unescaped(key, escaped)
     pattern, alphabet = _ALPHABETS.get(oid, (".+", ""))
     if not value:

@@ -24,7 +24,7 @@ from caserver.operations.ca import Effect, Plan, RootChange
 from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
-from caserver.pki.java_paths import common_name_fault, java_warning
+from caserver.pki.java_paths import common_name_fault, java_warning, reading_faults
 from caserver.pki.operator_root import dns_name_faults
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
@@ -119,10 +119,11 @@ def plan_change(
 
 
 def _java_warnings(new: Lineage, rotation: RootChange | None) -> tuple[str, ...]:
-    """Apply Java's rule for names to the given certificates. The proof adds those that do not exist yet."""
+    """Apply Java's rules for names to the given certificates. The proof adds those that do not exist yet."""
     copy = (new.root,) if new.root and rotation and rotation.cross_signed else ()
     fault = common_name_fault([*map(load_certificate, (*new.given, *copy))])
-    return (java_warning(fault),) if fault else ()
+    lone = (new.root,) if new.root and not new.given else ()  # ``strict_warnings`` covers a chain
+    return tuple(map(java_warning, filter(None, (fault, *reading_faults(map(load_certificate, lone))))))
 
 
 def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfiguration, now: int) -> tuple[str, ...]:

@@ -53,6 +53,7 @@ def test_usual_notations_are_read(text, meant):
         ("/O=a\x1b[2J", ["control character", r"\u001b"]),
         ("O=#0c0141", ["write it as text"]),
         ("/O=a\\", ["is not NAME=VALUE"]),
+        ("/2.25.2147483648=a", ["Go cannot read"]),
         ("/O=a+O=a", ["duplicate"]),
         ("/O=a" * 300, ["the limit is 1024"]),
     ],

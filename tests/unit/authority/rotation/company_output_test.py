@@ -9,12 +9,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.errors import InvalidConfig
-from caserver.operations.ca import InstallChain
-from caserver.pki.certificates import LEAF_KEY_USAGE, load_certificate
+from caserver.operations.ca import ChangeConfiguration, InstallChain
+from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, LEAF_KEY_USAGE, load_certificate
 from caserver.pki.given_chain import read_chain
 from caserver.pki.keys import pkcs8_pem
+from caserver.text.fields import Secret
 from caserver.text.pem import Block, certificates, ignored_in_chain
-from tests.testkit.builders.company import Company
+from tests.testkit.builders.company import Company, uris
 from tests.testkit.builders.mesh import NOW
 from tests.testkit.rigs.nodes import TRUST_DOMAIN
 from tests.unit.authority.rotation.external_root_test import company, csr, node, refusals
@@ -66,6 +67,28 @@ async def test_what_only_some_verifiers_reject_is_one_warning_also_in_the_dry_ru
     for dry_run in (True, False):
         assert sum(warning in each for each in (await node.change(InstallChain(chain, dry_run=dry_run))).warnings) == 1
     assert await refusals(node) == []
+
+
+async def test_the_dry_run_of_an_own_root_warns_of_java_as_the_real_run_does(node):
+    terms = limited([URI(TRUST_DOMAIN), URI("https://example.com")])["extensions"]
+    own = Company.root(node.clock.now(), extensions=[*terms, *uris(f"spiffe://{TRUST_DOMAIN}")["extensions"]])
+    body = json.dumps(
+        {"Provider": "consul", "Config": {"RootCert": own.pem, "PrivateKey": pkcs8_pem(own.key).reveal()}}
+    )
+    for dry_run in (True, False):
+        plan = await node.change(ChangeConfiguration(body=Secret(body), dry_run=dry_run))
+        assert sum("but Java reads only" in each for each in plan.warnings) == 1
+
+
+async def test_an_oid_that_go_cannot_read_is_refused_wherever_it_stands(node, company):
+    request, large = x509.load_pem_x509_csr((await csr(node)).encode()), x509.ObjectIdentifier(f"2.25.{1 << 31}")
+    for subject, extensions in (
+        (x509.Name([x509.NameAttribute(large, "x"), *request.subject]), []),
+        (request.subject, [(x509.UnrecognizedExtension(large, b"\5\0"), False)]),
+        (request.subject, [(x509.ExtendedKeyUsage([large, *LEAF_EXTENDED_KEY_USAGE]), False)]),
+    ):
+        own = company.certify(subject, request.public_key(), extensions=extensions)
+        assert f"{large.dotted_string}, whose numbers Go" in await refusal(node, own + company.pem)
 
 
 async def test_the_first_refusal_names_every_fault_of_every_certificate(node, company):
