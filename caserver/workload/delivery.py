@@ -31,6 +31,7 @@ from caserver.workload.files import (
 from caserver.workload.settings import Workload
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
+_WITHOUT_KEYSTORE = "Once the present keystore is gone, as from /run after a reboot, the service gets no files"
 HANGS_AFTER = 10.0  # seconds
 _HANGS = f"the disk has not answered for {HANGS_AFTER:g} seconds"
 _LEAF_TIME = 1.0  # seconds that a command waits for the successor of a rejected leaf; a second run must wait longer
@@ -155,7 +156,7 @@ class Delivery:
             self._refused.add(service)
             return str(exc)
         self._refused.discard(service)
-        warning = f"{fault.filename}: {fault.strerror}; {fault.remedy}" if fault else ""
+        warning = f"{fault.filename}: {fault.strerror}; {fault.remedy}. {_WITHOUT_KEYSTORE}" if fault else ""
         if warning not in ("", self._warnings.get(service)):
             _log.warning("the keystores keep a password that Java may reject", service=service, warning=warning)
         self._warnings[service] = warning

@@ -67,6 +67,15 @@ async def test_a_corrected_file_is_used_without_a_reload(tmp_path: Path) -> None
         assert rig.delivery.complete.is_set()
 
 
+async def test_a_service_with_a_corrected_file_is_awaited_again(tmp_path: Path) -> None:
+    async with delivering(Host("web"), java(tmp_path, b"")) as rig:
+        assert rig.delivery.settled.is_set()
+        java(tmp_path, b"changeit")
+        await rig.clock.advance(30)
+
+        assert not rig.delivery.settled.is_set()
+
+
 async def test_a_password_that_the_present_keystore_has_stays_in_use_with_a_warning(tmp_path: Path) -> None:
     host, password, store = Host("java"), "grün".encode(), tmp_path / "java/current/keystore.p12"
     store.parent.with_name("former").mkdir(parents=True)
@@ -79,4 +88,5 @@ async def test_a_password_that_the_present_keystore_has_stays_in_use_with_a_warn
 
     assert read_files(workload) == (host.identities.leaves["java"], host.identities.bundle)
     assert pkcs12.load_pkcs12(store.read_bytes(), password).cert
-    assert ["Java" in each["event"] for each in logged if each["log_level"] == "warning"] == [True]
+    (warning,) = (each for each in logged if each["log_level"] == "warning")
+    assert ("Java" in warning["event"], "reboot" in warning["warning"]) == (True, True)
