@@ -60,6 +60,11 @@ async def test_a_chain_that_older_servers_refuse_waits_for_level_3():
         lax = company.sign(request, extensions=[(x509.BasicConstraints(ca=True, path_length=None), False)])
         answer = await world.fetch("PUT", f"{CA}/install-chain", AS_MASTER, (lax + company.pem).encode())
         assert (answer.status, "critical Basic Constraints needs cluster level 3" in answer.text) == (409, True)
+        limits = x509.NameConstraints(None, [x509.DirectoryName(x509.Name.from_rfc4514_string("O=Other"))])
+        root = Company.root(world.clock.now(), extensions=[(limits, False)])
+        for chain in (company.sign(request, extensions=[(limits, False)]) + company.pem, root.sign(request) + root.pem):
+            answer = await world.fetch("PUT", f"{CA}/install-chain", AS_MASTER, chain.encode())
+            assert (answer.status, "directory names needs cluster level 3" in answer.text) == (409, True)
         assert await install(world, company.sign(request) + company.pem) == "rotate"
 
 

@@ -107,6 +107,14 @@ async def test_a_proxy_carries_tls_and_alone_gets_its_password(site: Site) -> No
         assert "hidden" not in str(refused.value)
 
 
+async def test_a_direct_fetch_ignores_the_proxy(site: Site) -> None:
+    environ = {"HTTPS_PROXY": site.http}
+    with pytest.raises(ValueError, match=r"^(?!.*HTTPS_PROXY)"):
+        await fetch(f"https://{'x' * 64}.test/keys", site.ca, direct=True, environ=environ)  # too long to be looked up
+
+    assert site.heads == []
+
+
 @pytest.mark.parametrize(
     ("host", "skipped", "is_direct"),
     [
