@@ -31,7 +31,6 @@ from caserver.workload.files import (
 from caserver.workload.settings import Workload
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
-_WITHOUT_KEYSTORE = "Once the present keystore is gone, as from /run after a reboot, the service gets no files"
 HANGS_AFTER = 10.0  # seconds
 _HANGS = f"the disk has not answered for {HANGS_AFTER:g} seconds"
 _LEAF_TIME = 1.0  # seconds that a command waits for the successor of a rejected leaf; a second run must wait longer
@@ -148,17 +147,16 @@ class Delivery:
 
     async def _password_error(self, workload: Workload) -> str:
         """Return why the password file of a service is refused, or an empty text."""
-        service, fault = workload.service, None
+        service, warning = workload.service, ""
         try:
             if workload.pkcs12_password_file is not None:
-                _, fault = await self._workers.run(keystore_password, workload)
+                _, warning = await self._workers.run(keystore_password, workload)
         except Unreadable as exc:
             self._refused.add(service)
             return str(exc)
         self._refused.discard(service)
-        warning = f"{fault.filename}: {fault.strerror}; {fault.remedy}. {_WITHOUT_KEYSTORE}" if fault else ""
         if warning not in ("", self._warnings.get(service)):
-            _log.warning("the keystores keep a password that Java may reject", service=service, warning=warning)
+            _log.warning("Java cannot open the keystores with their password file", service=service, warning=warning)
         self._warnings[service] = warning
         return ""
 

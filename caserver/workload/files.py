@@ -30,7 +30,6 @@ from caserver.client.leaf import Leaf, TrustBundle, read_leaf
 from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
 from caserver.text.fields import Secret
-from caserver.text.text_files import Unreadable
 from caserver.workload.password import read_password
 from caserver.workload.settings import Workload
 
@@ -184,22 +183,10 @@ def _content(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> tuple[dict[
     return {name: text.encode() for name, text in texts.items()}, keystore_password(workload)[0]
 
 
-def keystore_password(workload: Workload) -> tuple[bytes | None, Unreadable | None]:
-    """Return the password of the keystores, and its fault; Unreadable if the fault rules it out.
-
-    A password that Java may reject stays in use if the present keystore has it: the service may work with that store.
-    """
-    if workload.pkcs12_password_file is None or workload.directory is None:
-        return None, None
-    password, fault = read_password(workload.pkcs12_password_file)
-    if fault is not None:
-        try:
-            _check_keystore(read_regular(workload.directory / _CURRENT / KEYSTORE), password)
-        except (OSError, ValueError):
-            raise fault from None
-        if not password:
-            raise fault
-    return password, fault
+def keystore_password(workload: Workload) -> tuple[bytes | None, str]:
+    """Return the password of the keystores, and why Java may reject it; Unreadable."""
+    file = workload.pkcs12_password_file
+    return (None, "") if file is None or workload.directory is None else read_password(file)
 
 
 def _holds(version: Path, texts: Mapping[str, bytes], password: bytes | None) -> bool:

@@ -13,17 +13,20 @@ _MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _PRINTABLE = re.compile(r"[ -~\n]*")
 
 
-def read_password(file: Path) -> tuple[bytes, Unreadable | None]:
-    """Return the password, and why ``keytool -storepass:file`` would not open a store with it; Unreadable."""
+def read_password(file: Path) -> tuple[bytes, str]:
+    """Return the password, and why ``keytool -storepass:file`` would not open a store with it; Unreadable if it is empty.
+
+    That is only a warning: other programs open such a store, and the service may need only the PEM files.
+    """
     raw = read_bytes(file)
-    first, _, rest = decode(raw).partition("\n")
-    text = f"{first}\n{rest}".rstrip("\n") if rest.strip() else first
+    text = decode(raw).rstrip("\n")
+    if not text:
+        raise Unreadable(file, "it is empty", _REMEDY)
     is_marked = raw.startswith(_MARKS) or b"\0" in raw[:2]
     causes = {
-        "it is empty": not text.strip(),
         "it is UTF-16 or has a byte order mark, which keytool misreads": is_marked,
-        "it has several lines, and keytool reads only the first": rest.strip(),
+        "it has several lines, and keytool reads only the first": "\n" in text,
         "the password is not printable ASCII, which Java 17 requires": not _PRINTABLE.fullmatch(text),
     }
     found = "; ".join(cause for cause, applies in causes.items() if applies)
-    return text.encode(), Unreadable(file, found, _REMEDY) if found else None
+    return text.encode(), found and f"{file}: {found}; {_REMEDY}"

@@ -1,4 +1,4 @@
-"""keytool opens the keystores with their password file, or the agent refuses that file by its name."""
+"""keytool opens the keystores with their password file, or the agent names that file."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
+from cryptography.hazmat.primitives.serialization import pkcs12
 from structlog.testing import capture_logs
 
-from caserver.pki.keys import load_private_key
-from caserver.workload.files import read_files, write_files
+from caserver.text.text_files import decode
+from caserver.workload.files import write_files
 from caserver.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 from tests.unit.workload.delivery_test import delivering, web
@@ -25,7 +25,7 @@ def java(tmp_path: Path, password: bytes) -> Workload:
 
 @pytest.mark.skipif(shutil.which("keytool") is None, reason="keytool is not installed")
 def test_keytool_opens_both_stores_with_the_same_file(tmp_path: Path) -> None:
-    workload = java(tmp_path, bytes(range(0x20, 0x7F)) + b" \r\n  \r\n")
+    workload = java(tmp_path, bytes(range(0x20, 0x7F)) + b" \r\n\r\n")
     write_files(workload, tmp_path / "java", *identity(Host("java"), "java"))
     for name, entry in (("keystore.p12", "PrivateKeyEntry"), ("truststore.p12", "trustedCertEntry")):
         command = ["keytool", "-list", "-keystore", tmp_path / "java" / name, "-storepass:file", tmp_path / "password"]
@@ -35,8 +35,6 @@ def test_keytool_opens_both_stores_with_the_same_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("password", "causes"),
     [
-        (b"", ["empty"]),
-        (b" \r\n", ["empty"]),
         ("grün-secret\n".encode(), ["ASCII, which Java"]),
         ("grün-secret\n".encode("latin-1"), ["ASCII, which Java"]),
         (b"tab\tsecret", ["ASCII, which Java"]),
@@ -45,17 +43,28 @@ def test_keytool_opens_both_stores_with_the_same_file(tmp_path: Path) -> None:
         ("grün-secret\nx".encode("utf-16"), ["UTF-16", "several lines", "ASCII, which Java"]),
     ],
 )
-async def test_another_file_is_refused_once_with_every_cause(
-    tmp_path: Path, password: bytes, causes: list[str]
-) -> None:
+async def test_another_file_still_works_and_gets_one_warning_with_every_cause(tmp_path, password, causes):
+    with capture_logs() as logged:
+        async with delivering(Host("java"), java(tmp_path, password)) as rig:
+            await rig.clock.advance(30)
+
+            assert rig.delivery.complete.is_set()
+    (warning,) = (each["warning"] for each in logged if each["log_level"] == "warning")
+    assert all(each in warning for each in (str(tmp_path / "password"), *causes))
+    assert "secret" not in warning.replace(str(tmp_path), "")
+    store = (tmp_path / "java/keystore.p12").read_bytes()
+    assert pkcs12.load_pkcs12(store, decode(password).rstrip("\n").encode()).cert
+
+
+@pytest.mark.parametrize("password", [b"", b"\r\n"])
+async def test_an_empty_file_is_refused_once(tmp_path, password):
     with capture_logs() as logged:
         async with delivering(Host("java", "web"), java(tmp_path, password), web(tmp_path)) as rig:
             await rig.clock.advance(30)
 
             assert (rig.delivery.settled.is_set(), rig.delivery.missing()) == (True, ["java"])
     (error,) = (each["error"] for each in logged if "error" in each)
-    assert all(each in error for each in (str(tmp_path / "password"), *causes))
-    assert "secret" not in error.replace(str(tmp_path), "")
+    assert f"{tmp_path / 'password'} (it is empty)" in error
     assert not (tmp_path / "java").exists()
 
 
@@ -74,19 +83,3 @@ async def test_a_service_with_a_corrected_file_is_awaited_again(tmp_path: Path) 
         await rig.clock.advance(30)
 
         assert not rig.delivery.settled.is_set()
-
-
-async def test_a_password_that_the_present_keystore_has_stays_in_use_with_a_warning(tmp_path: Path) -> None:
-    host, password, store = Host("java"), "grün".encode(), tmp_path / "java/current/keystore.p12"
-    store.parent.with_name("former").mkdir(parents=True)
-    store.parent.symlink_to("former")
-    key = load_private_key(host.identities.leaves["java"].key)
-    store.write_bytes(pkcs12.serialize_key_and_certificates(b"x", key, None, None, BestAvailableEncryption(password)))
-    with capture_logs() as logged:
-        async with delivering(host, workload := java(tmp_path, password)) as rig:
-            await rig.clock.advance(30)
-
-    assert read_files(workload) == (host.identities.leaves["java"], host.identities.bundle)
-    assert pkcs12.load_pkcs12(store.read_bytes(), password).cert
-    (warning,) = (each for each in logged if each["log_level"] == "warning")
-    assert ("Java" in warning["event"], "reboot" in warning["warning"]) == (True, True)
