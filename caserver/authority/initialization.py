@@ -94,7 +94,9 @@ class Initialization:
         cluster_id, inspection = await (
             self._id_beside(configuration, chosen) if chosen else self._id_as_domain(configuration, cluster_id)
         )
-        require_level_for(self._log.state, self._log.leadership, configuration, inspection.chain)
+        require_level_for(
+            self._log.state, self._log.leadership, configuration, inspection.chain, inspection.root_pem or ""
+        )
         for pem in filter(None, (*inspection.chain, inspection.root_pem)):
             if faults := dns_name_faults(pem, configuration.effective.leaf_domains):
                 raise InvalidConfig(fault_text(faults))

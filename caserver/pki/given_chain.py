@@ -175,13 +175,12 @@ def _strict_lacks(authority: x509.Certificate, *, is_anchor: bool) -> list[str]:
     return [name for name, has in needs.items() if not has]
 
 
-def refused_before_level_3(intermediates: Sequence[str], *, root_cert: str | None) -> str | None:
-    """Return the property of an accepted chain that older servers refuse. With ``root_cert``, it signs leaves itself."""
-    chain = [*map(load_certificate, intermediates)]
-    chain += [each for each in map(load_certificate, read_chain(root_cert) if root_cert else ()) if is_root(each)]
+def refused_before_level_3(intermediates: Sequence[str], root: str, *, signs_leaves: bool) -> str | None:
+    """Return the property of an accepted chain that older servers refuse. ``signs_leaves``: its first certificate does."""
+    chain = [*map(load_certificate, (*intermediates, root))]
     if any(directory_names(extension(each, x509.NameConstraints)) for each in chain):
         return "a chain with a Name Constraint for directory names"
-    lacking = _strict_lacks(chain[0], is_anchor=False) if root_cert else ()
+    lacking = _strict_lacks(chain[0], is_anchor=False) if signs_leaves else ()
     return f"an intermediate without {', '.join(lacking)}" if lacking else None
 
 

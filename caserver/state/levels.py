@@ -28,9 +28,9 @@ def require_level(state: CAState, leadership: Leadership, level: int, feature: s
 
 
 def require_level_for(
-    state: CAState, leadership: Leadership, configuration: CAConfiguration, chain: Sequence[str] = ()
+    state: CAState, leadership: Leadership, configuration: CAConfiguration, chain: Sequence[str] = (), root: str = ""
 ) -> None:
-    """Raise Conflict unless all servers know a CA configuration, and the ``chain`` below an external root that it leads to."""
+    """Raise Conflict unless all servers know a CA configuration, and the ``chain`` below an external ``root`` that it leads to."""
     settings = configuration.settings
     name = ", ".join(settings.values) if configuration.provider == DEFAULT_PROVIDER else configuration.provider
     require_level(state, leadership, settings.level, name)
@@ -39,7 +39,7 @@ def require_level_for(
             require_level(state, leadership, GRANTS_LEVEL, key)
     if chain or len(blocks(configuration.root_cert or "")) > 1:
         require_level(state, leadership, CHAIN_LEVEL, "a chain of certificates")
-    if chain and (feature := refused_before_level_3(chain, root_cert=configuration.root_cert)):
+    if chain and (feature := refused_before_level_3(chain, root, signs_leaves=configuration.root_cert is not None)):
         require_level(state, leadership, LENIENT_CHAIN_LEVEL, feature)
 
 

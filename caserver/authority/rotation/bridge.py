@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 from msgspec import Struct
 
-from caserver.authority.rotation.path_limits import length_refusal, serial_refusal
+from caserver.authority.rotation.path_limits import path_refusal, serial_refusal
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import format_time, load_certificate
 from caserver.pki.chain import intermediates_for, same_authority
@@ -53,8 +53,13 @@ class Without(Bridge, frozen=True, kw_only=True):
     """Proxies need the new root first."""
 
 
-def bridge(state: CAState, new: Lineage, wanted: CAConfiguration, now: int, *, distrusts: RootID) -> Bridge:
-    """Decide the way to ``new``; InvalidConfig if it would break leaves, unless the operator has accepted that."""
+def bridge(
+    state: CAState, new: Lineage, wanted: CAConfiguration, now: int, *, distrusts: RootID, force: bool = False
+) -> Bridge:
+    """Decide the way to ``new``; InvalidConfig if it would break leaves, unless the operator has accepted that.
+
+    ``force``: the operator accepts a failed proof, so names that a listed root excludes are left to the proof.
+    """
     active = state.active_root
     if active is None:
         return Without()
@@ -63,7 +68,7 @@ def bridge(state: CAState, new: Lineage, wanted: CAConfiguration, now: int, *, d
         return found
     _require_begun(state, active, new, now)
     refusal = serial_refusal(new) if found.is_promised or NewChains(state, active).carried_until(now) else None
-    refusal = refusal or (length_refusal(state, new, found.signer, now) if found.is_promised else None)
+    refusal = refusal or (path_refusal(state, new, found.signer, now, names=not force) if found.is_promised else None)
     # OpenSSL follows only the first link of a root. A new one would hide the way to a third root, or make it too long.
     has_third = any(not root.active and root.id != new.root_id for root in linked_roots(state, now))
     if (refusal or has_third) and (plain := plain_return(state, new, found.links)):

@@ -44,6 +44,7 @@ class Intent(Struct, frozen=True):
     reason: str = "a new one was requested"  # for ``at_least``
     returns_to: RootID = RootID("")  # a listed root to activate again
     distrusts: RootID = RootID("")  # the active root, if its key is compromised
+    force: bool = False  # the operator accepts a failed proof
     may_readmit: bool = False  # the operator allows the return of a withdrawn external root
     readmits: tuple[RootID, ...] = ()  # as in ``BeginReturn``; the plan sets it
 

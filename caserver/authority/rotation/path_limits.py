@@ -5,12 +5,15 @@ The handshakes of step 3 find them, too, but only after the provider has created
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
-from caserver.pki.certificates import load_certificate, path_length_limit
+from cryptography import x509
+
+from caserver.pki.certificates import extension, load_certificate, path_length_limit
 from caserver.pki.chain import intermediates_for, named
 from caserver.pki.given_chain import names_issuer_serial
+from caserver.pki.name_constraints import exclusion, is_readable, permits_name
 from caserver.state.lifecycle import linked_roots
 from caserver.state.lineage import Lineage, lineage
 from caserver.state.model import CARoot, CAState
@@ -33,13 +36,28 @@ def serial_refusal(new: Lineage) -> str | None:
     )
 
 
-def length_refusal(state: CAState, new: Lineage, signer: str | None, now: int) -> str | None:
-    """Return why the path from new leaves to a listed root is too long, and what helps. ``signer`` will cross-sign."""
+def path_refusal(state: CAState, new: Lineage, signer: str | None, now: int, *, names: bool) -> str | None:
+    """Return why a listed root would reject the path of new leaves, and what helps. ``signer`` will cross-sign."""
     for root in sorted(linked_roots(state, now), key=lambda each: not each.active):
-        path = _planned_path(root, state, new, signer, now)
-        if path and (found := too_short((*path, root.pem), len(new.chain))):
+        if not (path := _planned_path(root, state, new, signer, now)):
+            continue
+        if found := too_short((*path, root.pem), len(new.chain)):
             return _refusal(root, new, found)
+        if names and (excluded := "; ".join(_exclusions((*path, root.pem), new))):
+            remedy = "leave these names out of the new certificates"
+            return f"{excluded}, so proxies that know only the root {root.id} would reject new leaves; {remedy}"
     return None
+
+
+def _exclusions(path: Sequence[str], new: Lineage) -> Iterator[str]:
+    """Name the constraints in a path that exclude an alternative name of the new CAs below it."""
+    below = (load_certificate(pem) for pem in (*new.given, new.root) if pem)
+    names = dict.fromkeys(name for each in below for name in extension(each, x509.SubjectAlternativeName) or ())
+    for authority in (load_certificate(pem) for pem in path if pem.strip()):
+        if (limits := extension(authority, x509.NameConstraints)) is not None and is_readable(limits):
+            yield from (
+                f"{named(authority)} {exclusion(limits, each)}" for each in names if not permits_name(limits, each)
+            )
 
 
 def _planned_path(former: CARoot, state: CAState, new: Lineage, signer: str | None, now: int) -> tuple[str, ...]:

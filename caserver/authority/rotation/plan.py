@@ -25,7 +25,7 @@ from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
 from caserver.pki.java_paths import common_name_fault, java_warning, reading_faults
-from caserver.pki.operator_root import dns_name_faults
+from caserver.pki.operator_root import dns_name_faults, operator_chain
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.state.custody import Keeper
@@ -80,7 +80,7 @@ def plan_change(
         if intent.may_readmit and effect is Effect.ROTATE:
             intent = replace(intent, readmits=returning_roots(state, inspection.root_pem, inspection.chain, now))
         require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain, readmits=intent.readmits)
-        way = bridge(state, new, wanted, now, distrusts=intent.distrusts)
+        way = bridge(state, new, wanted, now, distrusts=intent.distrusts, force=intent.force)
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
     rotation = expected_root_change(state, wanted, inspection, way, now, leaves) if effect is Effect.ROTATE else None
@@ -139,6 +139,19 @@ def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfig
         f"a client that renews by NotAfter alone; for those, raise LeafCertTTL after {format_time(max(carried.values()))}"
     )
     return (warning,)
+
+
+def with_granted_names(refusal: InvalidConfig, state: CAState, wanted: CAConfiguration) -> InvalidConfig:
+    """Add the granted names that a refused chain excludes, too: each further refusal costs another signature."""
+    try:
+        chain = operator_chain(wanted.root_cert or "", None)
+    except (InvalidConfig, ValueError):
+        return refusal
+    try:
+        require_claims_allowed(state, NameRules.of(wanted.effective, (*chain.intermediates, chain.root)))
+    except InvalidConfig as exc:
+        return InvalidConfig("\n".join(dict.fromkeys((*refusal.detail.split("\n"), *exc.detail.split("\n")))))
+    return refusal
 
 
 def require_own_path(inspection: Inspection) -> None:

@@ -78,7 +78,7 @@ class Preparation:
         self, state: CAState, change: Change, configuration: CAConfiguration, new: NewIssuer, prepared: Prepared
     ) -> PreparedChange:
         now = epoch_seconds(self._clock)
-        way = bridge(state, new.lineage, configuration, now, distrusts=change.distrusts)
+        way = bridge(state, new.lineage, configuration, now, distrusts=change.distrusts, force=change.force)
         old = self._old_issuer(state) if way.is_promised else None  # otherwise its provider is not called at all
         crossed = await self._cross_sign(state, old, prepared, way.until) if old and isinstance(way, CrossSign) else ""
         chain = await self._proof.of_rotation(state, old, new, new_links(state, prepared.root_pem, way, now, crossed))

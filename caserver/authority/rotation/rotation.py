@@ -25,7 +25,7 @@ from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.key_reach import KeyReach
 from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
-from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change
+from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change, with_granted_names
 from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
 from caserver.authority.rotation.root_change import completed_root_change
 from caserver.environment import Clock, Entropy, epoch_seconds
@@ -176,11 +176,12 @@ class Rotation:
         require_level_for(state, self._log.leadership, intent.configuration)
         if intent.may_readmit:
             require_level(state, self._log.leadership, BeginReturn.level, "the return of a withdrawn root")
-        return await self._plan(state, intent, stored, force=request.force or bool(intent.distrusts))
+        try:
+            return await self._plan(state, replace(intent, force=request.force), stored)
+        except InvalidConfig as exc:
+            raise with_granted_names(exc, state, intent.configuration) from exc
 
-    async def _plan(
-        self, state: CAState, intent: Intent, stored: CAConfiguration, *, force: bool = False
-    ) -> PlannedChange:
+    async def _plan(self, state: CAState, intent: Intent, stored: CAConfiguration) -> PlannedChange:
         active, wanted = state.active_root, intent.configuration
         try:
             root = state.root(intent.returns_to) or (active if keeps_external_root(intent, stored) else None)
@@ -195,7 +196,7 @@ class Rotation:
             inspection = Inspection(
                 root_id=active.id, root_pem=active.pem, warnings=(exc.detail,), chain=lineage(active).given
             )
-        require_level_for(state, self._log.leadership, wanted, inspection.chain)
+        require_level_for(state, self._log.leadership, wanted, inspection.chain, inspection.root_pem or "")
         if state.chosen_domain and inspection.root_id and state.root(inspection.root_id) is None:
             shared = (
                 f"no other cluster below this root may have the trust domain {state.chosen_domain}: "
@@ -207,6 +208,7 @@ class Rotation:
         if planned.way.is_promised:
             await self._require_signer(state, stored)
         if wanted.custody.is_in_device and planned.plan.effect in {Effect.RENEW, Effect.ROTATE}:
+            force = intent.force or bool(intent.distrusts)
             label = wanted.key_name.label if wanted.key_name and inspection.public_key else ""  # otherwise it is new
             unable = await self._reach.survey(CheckKey(wanted.provider, label, inspection.public_key), force=force)
             planned = replace(planned, plan=replace(planned.plan, warnings=(*planned.plan.warnings, *unable)))

@@ -353,7 +353,7 @@ async def test_a_listed_root_can_always_return(node, company, history):
     assert (planned.warnings, planned.rotation.chain_certificates) == (done.warnings, done.rotation.chain_certificates)
 
 
-async def test_undo_does_without_a_cross_signature_that_fails_the_proof(node, company):
+async def test_undo_does_without_a_cross_signature_whose_names_the_chain_excludes(node, company):
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(URI), x509.DNSName("ca.other")])
     own = Company.root(company.now, "Own", extensions=[(names, False)])
     await node.configure({"PrivateKey": pkcs8_pem(own.key).reveal(), "RootCert": own.pem})
@@ -362,7 +362,8 @@ async def test_undo_does_without_a_cross_signature_that_fails_the_proof(node, co
 
     planned, done = await node.change(UndoRotation(dry_run=True)), await node.change(UndoRotation())
 
-    assert (planned.rotation.cross_signed, done.rotation.cross_signed) == (True, False)
+    assert (planned.rotation.cross_signed, done.rotation.cross_signed) == (False, False)
+    assert planned.warnings == done.warnings
     assert (active(node).pem, "no room to cross-sign" in done.warnings[-1]) == (own.pem, True)
 
 

@@ -1,0 +1,64 @@
+"""Dry run and change refuse for the same reasons. The proof stays the last judge."""
+
+import pytest
+import pytest_asyncio
+from cryptography import x509
+
+from caserver.acl.permissions import Caller
+from caserver.errors import InvalidConfig
+from caserver.operations.ca import InstallChain, UndoRotation
+from caserver.operations.grants import ChangeGrant, Names
+from tests.testkit.builders.company import Company
+from tests.testkit.doubles.fakes import FakeLog
+from tests.testkit.rigs.nodes import DAY, active, build_node, running
+from tests.unit.authority.rotation.external_root_test import csr, install
+
+MESH_ONLY = [(x509.NameConstraints([x509.DNSName("mesh.example")], None), True)]
+
+
+@pytest_asyncio.fixture
+async def node():
+    async with running(build_node(FakeLog(), handshakes=True)) as found:
+        yield found
+
+
+@pytest.fixture
+def company(node):
+    return Company.root(node.clock.now())
+
+
+async def test_a_dry_run_names_the_constraint_that_excludes_the_next_chain(node, company):
+    await install(node, company, extensions=MESH_ONLY)
+    other = Company.root(company.now, "Next")
+    names = x509.SubjectAlternativeName([x509.DNSName("ca.other")])
+    chain = other.pem + other.sign(await csr(node), extensions=[(names, False)])
+
+    (fault,) = (await node.change(InstallChain(chain, dry_run=True))).faults
+
+    assert "ca.other" in fault
+    with pytest.raises(InvalidConfig) as caught:
+        await node.change(InstallChain(chain))
+    assert caught.value.detail == fault
+    assert (await node.change(InstallChain(chain, force=True))).rotated
+
+
+async def test_undo_does_without_a_cross_signature_that_fails_the_proof(node, company):
+    first = active(node)
+    await install(node, company)
+    await node.clock.advance(DAY)
+    node.control.useless_cross_signing = True
+
+    done = await node.change(UndoRotation())
+
+    assert (active(node).id, "no room to cross-sign" in done.warnings[-1]) == (first.id, True)
+
+
+async def test_the_first_refusal_also_names_granted_names(node, company):
+    await node.execute(Caller(), ChangeGrant("db", Names(("db.other.example",)), None))
+    chain = company.pem + company.sign(await csr(node), days=1, extensions=MESH_ONLY)
+
+    faults = "\n".join((await node.change(InstallChain(chain, dry_run=True))).faults)
+
+    assert "before a leaf of 72h" in faults
+    assert faults.count("would take granted names away") == 1
+    assert "db.other.example" in faults
