@@ -392,6 +392,11 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]
         )
     if _SECRET_FILE.name in parsed.given and "datacenter" not in parsed.given:
         complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
+    if (root := snapshot.state.active_root) and root.key_name:
+        complain(
+            f"Warning: the CA signs with the key {printable(root.key_name.label)} in an HSM; give each server "
+            "connect { pkcs11 { ... } } and its PIN, as `caserver help hsm` says"
+        )
     saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else "an unknown time"
     cluster = f" (cluster ID {snapshot.state.cluster_id})" if snapshot.state.chosen_domain else ""
     return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, (

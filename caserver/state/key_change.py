@@ -13,7 +13,7 @@ from msgspec import Struct
 from caserver.internode.keyring import sealed_key_id
 from caserver.raft.ports import KeyReport, Leadership
 from caserver.state.login import HOST_METHOD, Host
-from caserver.state.model import CAState
+from caserver.state.model import CARoot, CAState
 from caserver.state.sealing import keys_in_state, sealed_values
 
 
@@ -56,6 +56,10 @@ class KeyHistory(Struct, frozen=True):
             former=tuple(sorted({*self.former, *replaced} - {held[0]})),
             older_roots=tuple(root.id for root in state.roots) if replaced or has_ended else self.older_roots,
         )
+
+    def exposed(self, state: CAState) -> list[CARoot]:
+        """Return the listed roots that a former secret may sign with. It opens no key in a device."""
+        return [root for root in state.roots if root.id in self.older_roots and not root.custody.is_in_device]
 
     def is_new(self, key: str) -> bool:
         """Whether a key has never sealed here."""

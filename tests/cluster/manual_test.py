@@ -167,6 +167,7 @@ def test_the_manual_moves_to_an_hsm_and_back(tmp_path):
         {typed("guides/hsm.md#check")}
         caserver snapshot save hsm.snap
         caserver snapshot inspect hsm.snap
+        caserver init -restore=hsm.snap -secret-file=cluster/n1-data/cluster_secret -out=new n1=127.0.0.1 2>&1
         {typed("guides/hsm.md#the-way-back")}
         caserver connect ca get-config
     """
@@ -175,6 +176,7 @@ def test_the_manual_moves_to_an_hsm_and_back(tmp_path):
         printed = run(script, tmp_path, CONSUL_HTTP_ADDR=cluster.start_ready().nodes[0].url)
 
     assert re.findall(r"^KeyLabel +(.+)", printed, re.MULTILINE) == hsm.labels() != []
+    assert f"the CA signs with the key {hsm.labels()[0]} in an HSM" in printed
     assert '"Provider": "consul"' in printed
 
 

@@ -223,6 +223,6 @@ async def get_keyring(node: NodeView, call: Call) -> Reply:
         before_removal=steps_for_clients(state, len(behind)) if changes_ca else (),
         next_step=next_step(status, history, len(behind)),
         hosts_behind=tuple(KeyringHost(each.id, each.name or "", each.services) for each in behind),
-        older_roots=tuple(root.id for root in state.roots if root.id in history.older_roots),
+        older_roots=tuple(root.id for root in history.exposed(state)),
     )
     return json_reply(node, call, document)

@@ -31,12 +31,19 @@ class Bridge(Struct, frozen=True, kw_only=True):
 
     @property
     def is_promised(self) -> bool:
-        """Whether proxies that know only the active root must accept new leaves. The proof then needs its key."""
+        """Whether proxies that know only the active root must accept new leaves."""
         return isinstance(self, Given | CrossSign)
+
+    @property
+    def needs_old_key(self) -> bool:
+        """Whether the present issuer must sign: a cross-signature, or a leaf for the proof."""
+        return self.is_promised or (isinstance(self, SameRoot) and self.is_compared)
 
 
 class SameRoot(Bridge, frozen=True, kw_only=True):
     """The root stays, with another provider or chain."""
+
+    is_compared: bool = False  # every former root that accepts the present chain must accept the new one
 
 
 class Given(Bridge, frozen=True, kw_only=True):
@@ -79,6 +86,13 @@ def bridge(
     raise InvalidConfig(f"{refusal}, or accept that {command if distrusts else f'with {_FORCE}'}")
 
 
+def same_root(active: CARoot, new: Lineage, wanted: CAConfiguration, now: int) -> SameRoot:
+    """Return the way to another issuer below the active root. An operator's chain may have other limits than the present one."""
+    old = lineage(active)
+    is_given = wanted.root_cert is not None and wanted.provider == active.provider and new.chain != old.chain
+    return SameRoot(is_compared=is_given and not wanted.force_without_cross_signing and now < old.usable_until)
+
+
 def plain_return(state: CAState, new: Lineage, links: tuple[str, ...] = ()) -> Without | None:
     """Return the way back to a former root, if an external root may leave no room for a cross-signature.
 
@@ -97,7 +111,7 @@ def plain_return(state: CAState, new: Lineage, links: tuple[str, ...] = ()) -> W
 def _first_choice(state: CAState, active: CARoot, new: Lineage, wanted: CAConfiguration, now: int) -> Bridge:
     """Return the way that the active root and the operator allow, whatever the limits of the listed roots."""
     if active.id == new.root_id:
-        return SameRoot()
+        return same_root(active, new, wanted, now)
     old = lineage(active)
     given = _given_links(old, new, now)
     if wanted.force_without_cross_signing:

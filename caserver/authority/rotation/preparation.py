@@ -15,7 +15,7 @@ from msgspec.structs import asdict, replace
 from caserver.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_key
 from caserver.authority.key_reach import KeyReach
 from caserver.authority.rotation.barred_roots import require_not_barred
-from caserver.authority.rotation.bridge import CrossSign, bridge, plain_return
+from caserver.authority.rotation.bridge import Bridge, CrossSign, SameRoot, bridge, plain_return, same_root
 from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
 from caserver.authority.rotation.root_change import new_links
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
@@ -79,8 +79,8 @@ class Preparation:
     ) -> PreparedChange:
         now = epoch_seconds(self._clock)
         way = bridge(state, new.lineage, configuration, now, distrusts=change.distrusts, force=change.force)
-        old = self._old_issuer(state) if way.is_promised else None  # otherwise its provider is not called at all
-        crossed = await self._cross_sign(state, old, prepared, way.until) if old and isinstance(way, CrossSign) else ""
+        old = self._old_issuer(state, way)
+        crossed = await self._cross_sign(state, old, prepared, way) if old and isinstance(way, CrossSign) else ""
         chain = await self._proof.of_rotation(state, old, new, new_links(state, prepared.root_pem, way, now, crossed))
         notes = _unreachable_warning(state, chain.unreachable)
         if chain.failures and (plain := plain_return(state, new.lineage)):  # the proof is the last judge
@@ -116,14 +116,8 @@ class Preparation:
         if root.custody.signs_here and not is_given and key_id != root.signing_key_id:
             raise ProviderRefused("the new intermediate has another key than the one in the cluster")
         links = unexpired(lineage(root).links, self._clock.now())
-        # A given chain may have other limits than the present one, so it must prove itself under the former roots, too.
-        is_tested = (
-            is_given
-            and new.lineage.chain != lineage(root).chain
-            and not configuration.force_without_cross_signing
-            and lineage(root).usable_until > epoch_seconds(self._clock)
-        )
-        proven = await self._proof.of_renewal(state, self._keys.issuer(state) if is_tested else None, new, links)
+        way = same_root(root, new.lineage, configuration, epoch_seconds(self._clock))
+        proven = await self._proof.of_renewal(state, self._old_issuer(state, way), new, links)
         _require_proof(change, proven.failures)
         command = SetIntermediate(
             request_id=change.request_id,
@@ -147,13 +141,14 @@ class Preparation:
         nonce = self._entropy.bytes(NONCE_BYTES)
         return seal_root_key(prepared.signing_key, self._keys.keyring, root_id=root_id, nonce=nonce)
 
-    def _old_issuer(self, state: CAState) -> Issuer:
+    def _old_issuer(self, state: CAState, way: Bridge) -> Issuer | None:
+        """Return the issuer in force if it is needed; otherwise its provider is not called at all."""
         try:
-            return self._keys.issuer(state)
+            return self._keys.issuer(state) if way.needs_old_key else None
         except CaserverError as exc:
-            raise cannot_cross_sign(exc) from exc
+            raise without_old_key(exc, way) from exc
 
-    async def _cross_sign(self, state: CAState, old: Issuer, prepared: Prepared, until: int) -> str:
+    async def _cross_sign(self, state: CAState, old: Issuer, prepared: Prepared, way: CrossSign) -> str:
         now = self._clock.now().replace(microsecond=0)
         above = (*lineage(old.root).above_signer, *(root.pem for root in state.roots))
         try:
@@ -162,10 +157,10 @@ class Preparation:
                 csr_pem=prepared.root_csr,
                 serial=serial_from(self._entropy.bytes(16)),
                 not_before=now - timedelta(seconds=BACKDATED),
-                not_after=datetime.fromtimestamp(until, UTC),
+                not_after=datetime.fromtimestamp(way.until, UTC),
             )
         except ProviderUnavailable as exc:
-            raise cannot_cross_sign(exc) from exc
+            raise without_old_key(exc, way) from exc
 
     def _new_root(self, configuration: CAConfiguration, prepared: Prepared, links: tuple[str, ...]) -> CARoot:
         new, name = prepared.lineage(configuration), f"{configuration.provider.capitalize()} CA Root Cert"
@@ -206,8 +201,13 @@ def _require_proof(change: Change, failures: tuple[str, ...]) -> None:
         raise InvalidConfig("\n".join((heading, *failures, *(() if change.renew else (remedy,)))))
 
 
-def cannot_cross_sign(exc: CaserverError) -> ProviderUnavailable:
-    """Return the error for a rotation whose old root cannot be used."""
+def without_old_key(exc: CaserverError, way: Bridge) -> ProviderUnavailable:
+    """Return the error for a change that needs the key of the present issuer, which cannot be used."""
+    if isinstance(way, SameRoot):
+        return ProviderUnavailable(
+            f"the present key cannot sign a leaf for the proof: {exc.detail}; if it is lost, add "
+            "-force-without-cross-signing (ForceWithoutCrossSigning = true), which keeps the root"
+        )
     return ProviderUnavailable(
         f"the active root cannot cross-sign the new one: {exc.detail}; "
         "set ForceWithoutCrossSigning = true to rotate without it"

@@ -24,9 +24,10 @@ from caserver.authority.ca_keys import NONCE_BYTES, CAKeys
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.key_reach import KeyReach
+from caserver.authority.rotation.bridge import Bridge
 from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change, with_granted_names
-from caserver.authority.rotation.preparation import Preparation, PreparedChange, cannot_cross_sign
+from caserver.authority.rotation.preparation import Preparation, PreparedChange, without_old_key
 from caserver.authority.rotation.root_change import completed_root_change
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import (
@@ -205,8 +206,8 @@ class Rotation:
             inspection = replace(inspection, warnings=(*inspection.warnings, shared))
         now, leaves = epoch_seconds(self._clock), self._reissued(state)
         planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves)
-        if planned.way.is_promised:
-            await self._require_signer(state, stored)
+        if planned.way.needs_old_key:
+            await self._require_signer(state, stored, planned.way)
         if wanted.custody.is_in_device and planned.plan.effect in {Effect.RENEW, Effect.ROTATE}:
             force = intent.force or bool(intent.distrusts)
             label = wanted.key_name.label if wanted.key_name and inspection.public_key else ""  # otherwise it is new
@@ -214,7 +215,7 @@ class Rotation:
             planned = replace(planned, plan=replace(planned.plan, warnings=(*planned.plan.warnings, *unable)))
         return planned
 
-    async def _require_signer(self, state: CAState, stored: CAConfiguration) -> None:
+    async def _require_signer(self, state: CAState, stored: CAConfiguration, way: Bridge) -> None:
         """Raise ProviderUnavailable if the key of the active root cannot be used."""
         try:
             if name := (issuer := self._keys.issuer(state)).root.key_name:
@@ -223,7 +224,7 @@ class Rotation:
                 with suppress(InvalidConfig, ProviderRefused):  # it may sign all the same
                     await self._inspect(state, stored)
         except CaserverError as exc:
-            raise cannot_cross_sign(exc) from exc
+            raise without_old_key(exc, way) from exc
 
     async def _inspect(self, state: CAState, wanted: CAConfiguration, root: CARoot | None = None) -> Inspection:
         """Inspect the given root, or the one that ``wanted`` leads to."""

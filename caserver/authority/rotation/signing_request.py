@@ -22,13 +22,14 @@ from caserver.errors import CaserverError, Conflict, NotFound, NotInitialized
 from caserver.internode.keyring import Sealed
 from caserver.operations.ca import CSRMade, MakeCSR
 from caserver.operations.cluster import CheckKey
-from caserver.pki.certificates import make_intermediate_csr
+from caserver.pki.certificates import load_certificate, make_intermediate_csr
 from caserver.pki.keys import load_private_key, pkcs8_pem, public_key_der
 from caserver.pki.subjects import read_subject
 from caserver.providers.local_key import LocalKey
 from caserver.providers.ports import OpenKey
 from caserver.state.commands import SetCSR, SetPendingKey
 from caserver.state.device_keys import new_key_name
+from caserver.state.lineage import lineage
 from caserver.state.log import Log, commit
 from caserver.state.model import CAState, KeyName, PendingKey
 from caserver.state.sealing import PENDING_KEY_PURPOSE
@@ -78,7 +79,7 @@ class SigningRequest:
             if subject is None or caller.request_id in state.requests:
                 return CSRMade(state.pending_key.csr)
             return await self._rename(caller, state, state.pending_key, subject)
-        key = None if request.discard else await self._new_key(state, subject)
+        key = None if request.discard else await self._new_key(state, subject or _present_subject(state))
         await commit(self._log, SetPendingKey(caller.request_id, epoch_seconds(self._clock), key))
         _log.info("CSR discarded" if key is None else "CSR created", source=caller.source)
         return CSRMade("" if key is None else key.csr)
@@ -130,6 +131,15 @@ class SigningRequest:
         return await signer.use(
             partial(make_intermediate_csr, signer.key, trust_domain=domain, cluster_id=cluster, subject=subject)
         )
+
+
+def _present_subject(state: CAState) -> x509.Name | None:
+    """Return the subject that the company has accepted for the present intermediate, without its common name."""
+    root = state.active_root
+    if root is None or not lineage(root).given:
+        return None
+    parts = load_certificate(lineage(root).signer).subject.rdns
+    return x509.Name([each for each in parts if not each.get_attributes_for_oid(x509.NameOID.COMMON_NAME)])
 
 
 def _subject_of(csr: str) -> bytes:

@@ -21,7 +21,7 @@ def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _shown(cleanup: Mapping[str, Any]) -> str:
     rows = [(name, cleanup.get(name)) for name in ("ID", "Provider", "Address", "Namespace", "Path")]
-    rows += [("Left", each) for each in cleanup.get("Left") or ()]
+    rows += [("Left", each) for each in cleanup.get("Left") or ("nothing known at the provider",)]
     rows += [("Not Before", cleanup.get("NotBefore"))]
     rows += [("Reason", cleanup.get("Reason") or "the leader has not tried it yet")]
     width = max(len(name) for name, _ in rows)

@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from dataclasses import dataclass
 
 import pytest
@@ -23,12 +24,14 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
+from caserver.pki.certificates import describe
 from caserver.pki.keys import pkcs8_pem
 from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.pkcs11.jobs import Create
 from caserver.state.codec import encode_state
 from caserver.state.commands import RestoreChunk, RestoreCommit
 from caserver.state.device_keys import keys_in_use, with_released_keys
+from caserver.state.key_change import KeyHistory
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.state.restore_report import restore_report
 from caserver.state.sealing import keys_in_state, sealed_values
@@ -272,6 +275,19 @@ async def test_a_lost_key_is_left_only_without_cross_signing(lab):
     assert await lab.signs() == 1
 
 
+async def test_a_lost_intermediate_is_replaced_below_the_same_root_with_the_same_subject(lab, company):
+    await lab.install(company, await lab.csr(subject="/C=DE/O=Example/CN=Mesh CA"))
+    root = active(lab.node)
+    del lab.token.made[lab.label]
+
+    (fault,) = (await lab.install(company, dry_run=True)).faults
+    assert "-force-without-cross-signing" in fault
+    await lab.install(company, without_cross_signing=True)
+
+    assert (active(lab.node).id, await lab.signs()) == (root.id, 2)
+    assert re.fullmatch(r"CN=pri-\w+ mesh CA \w+,O=Example,C=DE", describe(active(lab.node).intermediates[0]).subject)
+
+
 @pytest.mark.parametrize("with_root", [False, True])
 async def test_an_adopted_key_is_never_destroyed(lab, with_root):
     lab.token.foreign["2026"] = private_key("ec-384")
@@ -455,3 +471,11 @@ async def test_a_dry_run_agrees_with_the_change(builtin, seed):
         lab.node.clock.jump(chance.choice([0, 4 * DAY]))
         await lab.node.clock.advance(70)
     assert rotations >= 2
+
+
+async def test_a_former_cluster_secret_is_no_danger_to_a_key_in_the_device(builtin):
+    sealed = active(builtin.node)
+    await builtin.update("pkcs11")
+    history = KeyHistory(older_roots=tuple(root.id for root in builtin.node.state.roots))
+
+    assert [root.id for root in history.exposed(builtin.node.state)] == [sealed.id]
