@@ -20,7 +20,7 @@ class Login(_Job, frozen=True):
     module: str
     token: str
     pin: str
-    is_doubted: bool  # the former login had no answer, so its PIN may have been wrong
+    doubt: str  # not empty if the former login had no answer: how an operator ends the doubt
 
     __repr__ = object.__repr__  # hides the PIN
 

@@ -51,8 +51,8 @@ class Token:
             raise _Problem(f"the PIN of {self._name} is locked; its security officer must unlock it")
         if found[0].flags & TokenFlag.USER_PIN_FINAL_TRY:
             raise _Problem(f"one more wrong PIN would lock {self._name}; first log in with the tool of its vendor")
-        if found[0].flags & TokenFlag.USER_PIN_COUNT_LOW and login.is_doubted:
-            remedy = "check pin_file, and log in once with the tool of its vendor"
+        if found[0].flags & TokenFlag.USER_PIN_COUNT_LOW and login.doubt:
+            remedy = f"check pin_file, then {login.doubt}"
             raise _Problem(f"the last login had no answer, and {self._name} has counted a wrong PIN; {remedy}")
         is_writable = not found[0].flags & TokenFlag.WRITE_PROTECTED
         self._session = found[0].open(rw=is_writable, user_pin=login.pin)

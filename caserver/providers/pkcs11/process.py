@@ -21,7 +21,7 @@ import msgspec
 from caserver.config.device_settings import DeviceSettings
 from caserver.environment import Clock, Entropy, Workers, wait_at_most, within
 from caserver.errors import ProviderUnavailable
-from caserver.providers.pkcs11.jobs import Job, Login, Result, Sign
+from caserver.providers.pkcs11.jobs import Job, Result, Sign
 from caserver.providers.pkcs11.pin import Pin
 from caserver.text.quoting import printable
 
@@ -47,7 +47,6 @@ class ModuleProcesses:
         entropy: Entropy,
         workers: Workers,
     ) -> None:
-        self._settings = settings
         self._pin = Pin(settings, data_dir, entropy)
         self._environ = {name: value for name, value in environ.items() if not name.startswith(_SECRET_VARIABLES)}
         self._environ["PYTHONPATH"] = os.pathsep.join(sys.path)
@@ -91,14 +90,8 @@ class ModuleProcesses:
 
     async def _log_in(self, ask: _Ask) -> None:
         async with self._one_login:
-            pin, is_doubted = await self._workers.run(self._pin.for_login)
-            result = await ask(Login(str(self._settings.module), self._settings.token, pin.reveal(), is_doubted))
-            if result.is_wrong_pin:
-                raise await self._workers.run(self._pin.note_refused, pin)
-            if not (result.problem and is_doubted):
-                await self._workers.run(self._pin.forget)
-            if result.problem:
-                raise ProviderUnavailable(printable(result.problem))
+            login = await self._workers.run(self._pin.login)
+            await self._workers.run(self._pin.note, login, await ask(login))
 
 
 class _Child:

@@ -13,7 +13,7 @@ from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
 from caserver.providers.pkcs11.device import Device
 from caserver.providers.pkcs11.factory import Pkcs11Factory
-from caserver.providers.pkcs11.pin import REFUSED_FILE
+from caserver.providers.pkcs11.pin import REFUSED_FILE, UNANSWERED_FILE
 from caserver.state.model import KeyName
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import ManualClock
@@ -131,6 +131,16 @@ async def test_a_wrong_pin_is_tried_once_until_its_file_changes(access, start, t
     assert (access.logins, record.stat().st_mode & 0o777) == (1, 0o600)
     assert not leaks(record.read_bytes() + errors[0].detail.encode(), "wrong-4711")
 
+    pin_file.write_text("other-4711")  # which is never tried
+    access.take_away()
+    with pytest.raises(ProviderUnavailable, match="does not start"):
+        await device.check("", b"")
+    access.give()
+    pin_file.write_text("wrong-4711")
+    with pytest.raises(ProviderUnavailable, match="refused the PIN"):
+        await device.check("", b"")
+    assert access.logins == 1
+
     record.unlink()
     with pytest.raises(ProviderUnavailable, match="refused the PIN"):
         await device.check("", b"")
@@ -174,7 +184,7 @@ async def test_no_server_spends_the_last_attempt(access, start, flag, fault):
 
 
 @pytest.mark.parametrize("is_right", [True, False])
-async def test_a_login_without_an_answer_is_repeated_unless_the_token_has_counted_it(access, start, is_right):
+async def test_a_login_without_an_answer_is_repeated_unless_the_token_has_counted_it(access, start, tmp_path, is_right):
     access.settings.pin_file.write_text(softhsm.PIN if is_right else "wrong-4711")
     access.fault("crash-in-login")
     with pytest.raises(ProviderUnavailable, match="crashed"):
@@ -186,6 +196,12 @@ async def test_a_login_without_an_answer_is_repeated_unless_the_token_has_counte
             await Device(start()).check("", b"")
 
     assert access.logins == (3 if is_right else 1)
+    if not is_right:
+        access.settings.pin_file.write_text(softhsm.PIN)
+        with pytest.raises(ProviderUnavailable, match=f"then remove {tmp_path / UNANSWERED_FILE}"):
+            await Device(start()).check("", b"")
+        (tmp_path / UNANSWERED_FILE).unlink()
+        await Device(start()).check("", b"")
 
 
 async def test_after_a_crash_a_new_child_signs(access, start):
