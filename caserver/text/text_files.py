@@ -121,7 +121,11 @@ def read_text(
     file: Path | None, *, may_be_empty: bool = False, limit: int = MAX_BYTES, may_be_der: bool = False
 ) -> str:
     """Return the text of a file or, for None, of standard input; Unreadable. ``limit`` is in bytes, a multiple of 1 MiB."""
-    path, raw = file or "standard input", read_bytes(file, limit)
+    return as_text(read_bytes(file, limit), file or "standard input", may_be_empty=may_be_empty, may_be_der=may_be_der)
+
+
+def as_text(raw: bytes, path: Path | str, *, may_be_empty: bool = False, may_be_der: bool = False) -> str:
+    """Like ``read_text``, for the content of a file."""
     text = (may_be_der and der_as_pem(raw)) or decode(raw)
     if problem := _encoding_problem(text):
         if raw.startswith(_DER):

@@ -6,7 +6,7 @@ import codecs
 import re
 from pathlib import Path
 
-from caserver.text.text_files import Unreadable, decode, read_bytes
+from caserver.text.text_files import Unreadable, as_text, read_bytes
 
 _REMEDY = "write one line of printable ASCII into this pkcs12_password_file, without a byte order mark"
 _MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
@@ -14,12 +14,12 @@ _PRINTABLE = re.compile(r"[ -~\n]*")
 
 
 def read_password(file: Path) -> tuple[bytes, str]:
-    """Return the password, and why ``keytool -storepass:file`` would not open a store with it; Unreadable if it is empty.
+    """Return the password, and why ``keytool -storepass:file`` would not open a store with it; Unreadable without one.
 
     That is only a warning: other programs open such a store, and the service may need only the PEM files.
     """
     raw = read_bytes(file)
-    text = decode(raw).rstrip("\n")
+    text = as_text(raw, file, may_be_empty=True).rstrip("\n")
     if not text:
         raise Unreadable(file, "it is empty", _REMEDY)
     is_marked = raw.startswith(_MARKS) or b"\0" in raw[:2]

@@ -36,7 +36,6 @@ def test_keytool_opens_both_stores_with_the_same_file(tmp_path: Path) -> None:
     ("password", "causes"),
     [
         ("grün-secret\n".encode(), ["ASCII, which Java"]),
-        ("grün-secret\n".encode("latin-1"), ["ASCII, which Java"]),
         (b"tab\tsecret", ["ASCII, which Java"]),
         ("a-secret".encode("utf-8-sig"), ["mark, which keytool"]),
         (b"# comment\na-secret\n", ["several lines"]),
@@ -56,15 +55,23 @@ async def test_another_file_still_works_and_gets_one_warning_with_every_cause(tm
     assert pkcs12.load_pkcs12(store, decode(password).rstrip("\n").encode()).cert
 
 
-@pytest.mark.parametrize("password", [b"", b"\r\n"])
-async def test_an_empty_file_is_refused_once(tmp_path, password):
+@pytest.mark.parametrize(
+    ("password", "cause"),
+    [
+        (b"", "it is empty"),
+        (b"\r\n", "it is empty"),
+        (b"pass\0\n", "it is not text"),
+        (b"p\xe4ss", "line 1 is not UTF-8"),
+    ],
+)
+async def test_a_file_without_a_password_is_refused_once(tmp_path, password, cause):
     with capture_logs() as logged:
         async with delivering(Host("java", "web"), java(tmp_path, password), web(tmp_path)) as rig:
             await rig.clock.advance(30)
 
             assert (rig.delivery.settled.is_set(), rig.delivery.missing()) == (True, ["java"])
     (error,) = (each["error"] for each in logged if "error" in each)
-    assert f"{tmp_path / 'password'} (it is empty)" in error
+    assert f"{tmp_path / 'password'} ({cause}" in error
     assert not (tmp_path / "java").exists()
 
 
