@@ -51,7 +51,7 @@ from caserver.pki.name_constraints import (
     permits_name,
     shown,
 )
-from caserver.pki.paths import has_strong_hash
+from caserver.pki.paths import has_strong_hash, oid_problems
 from caserver.pki.spiffe import normalise_cluster_id, signing_uri
 from caserver.text.fields import Fault
 
@@ -247,7 +247,7 @@ def _ca_faults(certificate: x509.Certificate) -> list[Fault]:
 
 
 def _root_faults(certificate: x509.Certificate, uri: str) -> list[Fault]:
-    faults = []
+    faults = [Fault(_FIELD, each, "create it without that") for each in oid_problems(certificate)]
     if not has_strong_hash(certificate):
         faults.append(Fault(_FIELD, "is not signed with SHA-256, SHA-384 or SHA-512", "sign it with SHA-256"))
     elif not is_root(certificate):

@@ -88,6 +88,16 @@ def path_faults(path: _Path, names: Sequence[x509.GeneralName], further: int = 0
 def _encoding_problems(authority: x509.Certificate) -> Iterator[str]:
     if public_key_der(authority) not in authority.tbs_certificate_bytes:
         yield "has its key in a form that Go cannot read, such as a compressed point"
+    yield from oid_problems(authority)
+    if unknown := set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}:
+        yield f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})"
+    for each in authority.extensions:
+        if isinstance(each.value, x509.NameConstraints):
+            yield from form_problems(each.value, critical=each.critical)
+
+
+def oid_problems(authority: x509.Certificate) -> Iterator[str]:
+    """Name each OID for which Go rejects a certificate."""
     identifiers = {
         "policy": [each.policy_identifier for each in extension(authority, x509.CertificatePolicies) or ()],
         "subject attribute": [each.oid for each in authority.subject],
@@ -97,11 +107,6 @@ def _encoding_problems(authority: x509.Certificate) -> Iterator[str]:
     for kind, found in identifiers.items():
         for oid in filter(is_too_large, found):
             yield f"has the {kind} {oid.dotted_string}, whose numbers Go 1.19 cannot read"
-    if unknown := set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}:
-        yield f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})"
-    for each in authority.extensions:
-        if isinstance(each.value, x509.NameConstraints):
-            yield from form_problems(each.value, critical=each.critical)
 
 
 def is_too_large(oid: x509.ObjectIdentifier) -> bool:

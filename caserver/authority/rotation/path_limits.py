@@ -43,15 +43,16 @@ def path_refusal(state: CAState, new: Lineage, signer: str | None, now: int, *, 
             continue
         if found := too_short((*path, root.pem), len(new.chain)):
             return _refusal(root, new, found)
-        if names and (excluded := "; ".join(_exclusions((*path, root.pem), new))):
+        # Only a cross-signed copy that the cluster makes repeats the names of the root.
+        if names and (excluded := "; ".join(_exclusions((*path, root.pem), (*new.given, new.root if signer else "")))):
             remedy = "leave these names out of the new certificates"
             return f"{excluded}, so proxies that know only the root {root.id} would reject new leaves; {remedy}"
     return None
 
 
-def _exclusions(path: Sequence[str], new: Lineage) -> Iterator[str]:
+def _exclusions(path: Sequence[str], new: Sequence[str]) -> Iterator[str]:
     """Name the constraints in a path that exclude an alternative name of the new CAs below it."""
-    below = (load_certificate(pem) for pem in (*new.given, new.root) if pem)
+    below = (load_certificate(pem) for pem in new if pem)
     names = dict.fromkeys(name for each in below for name in extension(each, x509.SubjectAlternativeName) or ())
     for authority in (load_certificate(pem) for pem in path if pem.strip()):
         if (limits := extension(authority, x509.NameConstraints)) is not None and is_readable(limits):
