@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, get_args, get_origin
 
 import msgspec
-from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 from immutables import Map
 from msgspec import inspect
@@ -39,7 +39,7 @@ from tests.testkit.builders import acl_states, states
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
 RELEASED = 2  # levels up to this one are never recorded again
 RUNS, STEPS = 100, 100
-_FAULTS_MAX = 3
+_FAULTS_MAX, _MORE_ROUNDS = 3, 10
 _UNSET = " (may be unset)"
 
 
@@ -251,6 +251,7 @@ def _endings(state: CAState, name: str, at: int) -> list[commands.Command]:
 def record(level: int) -> None:
     """Record ``level``, which is the highest one of the imported code."""
     runs: list[str] = []
+    missing = {each.__name__ for each in get_args(commands.Command) if each.level <= level} - {"RaiseLevel"}
 
     @settings(
         max_examples=RUNS,
@@ -266,9 +267,15 @@ def record(level: int) -> None:
         for _ in range(STEPS):
             steps += [_step(machine, each) for each in _some_commands(data, machine.state, earlier)]
             earlier.append(machine.state)
-        runs.append(json.dumps([b"".join(codec.encode_state(first)).decode(), steps]))
+        new = missing.intersection(command.split('"')[1] for command, effect in steps if effect.startswith("applied"))
+        missing.difference_update(new)
+        if new or len(runs) < RUNS:
+            runs.append(json.dumps([b"".join(codec.encode_state(first)).decode(), steps]))
 
     run()
+    for number in range(_MORE_ROUNDS):  # chance may leave out a command
+        if missing:
+            seed(number)(run)()
     (RECORDINGS / f"{level}.log.xz").write_bytes(lzma.compress("\n".join(runs).encode()))
     (RECORDINGS / f"{level}.shapes").write_text(
         "".join(f"{each}\n" for each in sorted(shapes() - recorded_shapes(level - 1)))
