@@ -59,6 +59,8 @@ def restore(world: World) -> None:
 def restore_into_new_cluster(world: World) -> None:
     backup = _backup(world)
     world.cluster.begin_anew(backup.snapshot)
+    if (name := world.cluster.machine.state.active_root.key_name) and not world.cluster.token.keys(name.label):
+        world.chores.append(lambda: rotate_without_cross_signing(world))  # the manual's remedy for a lost key
     world.chores.append(world.operator.compare_hosts)
     if world.witness.withdrawn - backup.withdrawn:
         world.chores.append(lambda: withdraw_at_once(world))
