@@ -24,7 +24,7 @@ from caserver.pki.certificates import (
 )
 from caserver.pki.chain import leads_to, named, path_between
 from caserver.pki.java_paths import java_warning, reading_faults
-from caserver.pki.name_constraints import directory_names, is_readable, permits_name, shown
+from caserver.pki.name_constraints import directory_names, permits_name, readable_limits, shown
 from caserver.pki.paths import has_strong_hash, path_faults
 from caserver.pki.spiffe import signing_uri
 from caserver.text import pem
@@ -141,8 +141,8 @@ def chain_problems(
 
 def _subject_limit(authority: x509.Certificate) -> str | None:
     """Verifiers accept leaves without a subject below such a CA. But the cluster could never leave it without an outage."""
-    limits = extension(authority, x509.NameConstraints)
-    if limits is None or not is_readable(limits) or permits_name(limits, _OUR_SUBJECT):
+    limits = readable_limits(authority)
+    if limits is None or permits_name(limits, _OUR_SUBJECT):
         return None
     return (
         f"limits subjects with the Name Constraint {', '.join(map(shown, directory_names(limits)))}, so OpenSSL and Java "

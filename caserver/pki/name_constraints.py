@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from caserver.pki.certificates import extension
 from caserver.text.quoting import printable
 
 _ADDRESS = re.compile(r"[0-9.]+|[0-9a-f]*:[0-9a-f:]*")
@@ -57,6 +58,18 @@ def permits_domain(limits: x509.NameConstraints, domain: str) -> bool:
 def is_readable(limits: x509.NameConstraints) -> bool:
     """Return whether Go can read the constraints; otherwise it rejects the certificate."""
     return all(map(_is_readable, subtrees(limits)))
+
+
+def readable_limits(authority: x509.Certificate) -> x509.NameConstraints | None:
+    """Return the constraints of a CA; None if it has none, or ``form_problems`` refuses them as unreadable."""
+    limits = extension(authority, x509.NameConstraints)
+    return limits if limits is not None and is_readable(limits) else None
+
+
+def exclusions(authority: x509.Certificate, names: Iterable[x509.GeneralName]) -> Iterator[str]:
+    """Explain each name that the readable constraints of a CA do not permit."""
+    if (limits := readable_limits(authority)) is not None:
+        yield from (exclusion(limits, each) for each in dict.fromkeys(names) if not permits_name(limits, each))
 
 
 def form_problems(limits: x509.NameConstraints, *, critical: bool) -> Iterator[str]:

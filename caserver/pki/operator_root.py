@@ -49,6 +49,7 @@ from caserver.pki.name_constraints import (
     is_readable,
     permits_domain,
     permits_name,
+    readable_limits,
     shown,
 )
 from caserver.pki.paths import has_strong_hash, oid_problems
@@ -172,8 +173,8 @@ def _chain_faults(chain: GivenChain, own: list[Fault], problems: list[str], doma
     if no_usage := key_usage_fault(load_certificate(chain.signer)):
         faults.append(Fault(_FIELD, no_usage, "create it with keyUsage=critical,keyCertSign,cRLSign"))
     for pem in (*chain.intermediates, chain.root):
-        limits = extension(load_certificate(pem), x509.NameConstraints)
-        faults += dns_name_faults(pem, domains) if limits is not None and is_readable(limits) else []
+        if readable_limits(load_certificate(pem)) is not None:
+            faults += dns_name_faults(pem, domains)
     if not faults:
         return []
     if problems:

@@ -19,7 +19,7 @@ from cryptography.x509.oid import ExtensionOID
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
 from caserver.pki.keys import STRONG_HASHES
-from caserver.pki.name_constraints import exclusion, form_problems, is_readable, permits_name, subject_names
+from caserver.pki.name_constraints import exclusions, form_problems, is_readable, subject_names
 from caserver.pki.spiffe import signing_uri
 
 _CANDIDATES_MAX = 100  # Go gives up after so many signature checks
@@ -153,8 +153,7 @@ def limit_problems(authority: x509.Certificate, below: int, names: Iterable[x509
         yield f"limits the path length to {constraints.path_length}, but this path has the length {below}"
     if usage is not None and not usage.key_cert_sign:
         yield "may not sign certificates: its Key Usage lacks keyCertSign"
-    if (limits := extension(authority, x509.NameConstraints)) is not None and is_readable(limits):
-        yield from (exclusion(limits, each) for each in dict.fromkeys(names) if not permits_name(limits, each))
+    yield from exclusions(authority, names)
 
 
 def _names(certificate: x509.Certificate) -> list[x509.GeneralName]:

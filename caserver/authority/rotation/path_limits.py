@@ -13,7 +13,7 @@ from cryptography import x509
 from caserver.pki.certificates import extension, load_certificate, path_length_limit
 from caserver.pki.chain import intermediates_for, named
 from caserver.pki.given_chain import names_issuer_serial
-from caserver.pki.name_constraints import exclusion, is_readable, permits_name
+from caserver.pki.name_constraints import exclusions
 from caserver.state.lifecycle import linked_roots
 from caserver.state.lineage import Lineage, lineage
 from caserver.state.model import CARoot, CAState
@@ -53,12 +53,9 @@ def path_refusal(state: CAState, new: Lineage, signer: str | None, now: int, *, 
 def _exclusions(path: Sequence[str], new: Sequence[str]) -> Iterator[str]:
     """Name the constraints in a path that exclude an alternative name of the new CAs below it."""
     below = (load_certificate(pem) for pem in new if pem)
-    names = dict.fromkeys(name for each in below for name in extension(each, x509.SubjectAlternativeName) or ())
+    names = [name for each in below for name in extension(each, x509.SubjectAlternativeName) or ()]
     for authority in (load_certificate(pem) for pem in path if pem.strip()):
-        if (limits := extension(authority, x509.NameConstraints)) is not None and is_readable(limits):
-            yield from (
-                f"{named(authority)} {exclusion(limits, each)}" for each in names if not permits_name(limits, each)
-            )
+        yield from (f"{named(authority)} {each}" for each in exclusions(authority, names))
 
 
 def _planned_path(former: CARoot, state: CAState, new: Lineage, signer: str | None, now: int) -> tuple[str, ...]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from cryptography import x509
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -22,11 +21,11 @@ from caserver.authority.rotation.returning_root import return_warnings, returnin
 from caserver.authority.rotation.root_change import expected_root_change, with_effective
 from caserver.errors import InvalidConfig
 from caserver.operations.ca import Effect, Plan, RootChange
-from caserver.pki.certificates import describe, extension, format_time, load_certificate
+from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
 from caserver.pki.java_paths import common_name_fault, java_warning, reading_faults
-from caserver.pki.name_constraints import is_readable
+from caserver.pki.name_constraints import readable_limits
 from caserver.pki.operator_root import dns_name_faults, operator_chain
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration, same_meaning, same_pem
@@ -149,8 +148,8 @@ def with_granted_names(refusal: InvalidConfig, state: CAState, wanted: CAConfigu
         chain = operator_chain(wanted.root_cert or "", None)
     except (InvalidConfig, ValueError):
         return refusal
-    limits = {pem: extension(load_certificate(pem), x509.NameConstraints) for pem in (*chain.intermediates, chain.root)}
-    readable = (pem for pem, each in limits.items() if each is not None and is_readable(each))  # others exclude all
+    pems = dict.fromkeys((*chain.intermediates, chain.root))
+    readable = [pem for pem in pems if readable_limits(load_certificate(pem)) is not None]  # others exclude all
     try:
         require_claims_allowed(state, NameRules.of(wanted.effective, readable))
     except InvalidConfig as exc:
