@@ -3,7 +3,6 @@
 import json
 
 import pytest
-import pytest_asyncio
 from cryptography import x509
 
 from caserver.acl.permissions import Caller
@@ -13,22 +12,12 @@ from caserver.operations.grants import ChangeGrant, Names
 from caserver.pki.keys import pkcs8_pem
 from caserver.text.fields import Secret
 from tests.testkit.builders.company import Company
-from tests.testkit.doubles.fakes import FakeLog
-from tests.testkit.rigs.nodes import DAY, active, build_node, running
-from tests.unit.authority.rotation.external_root_test import csr, install
+from tests.testkit.rigs.nodes import DAY, active
+from tests.unit.authority.rotation.external_root_test import company, csr, install, node
+
+__all__ = ["company", "node"]
 
 MESH_ONLY = [(x509.NameConstraints([x509.DNSName("mesh.example")], None), True)]
-
-
-@pytest_asyncio.fixture
-async def node():
-    async with running(build_node(FakeLog(), handshakes=True)) as found:
-        yield found
-
-
-@pytest.fixture
-def company(node):
-    return Company.root(node.clock.now())
 
 
 async def test_a_dry_run_names_the_constraint_that_excludes_the_next_chain(node, company):
