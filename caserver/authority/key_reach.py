@@ -1,4 +1,4 @@
-"""Which servers can sign with a CA key in a device.
+"""Checks of a CA key in a device, on this server and on the others.
 
 Every server tests the key of the active root with a signature, because each one may become the leader. A leader that cannot
 sign hands over to a server that can. Without such a key, nothing runs.
@@ -100,7 +100,9 @@ class KeyReach:
 
         ``failure`` is that of a signature with this key.
         """
-        if (check := active_key(self._log.state) if failure or self._problem else None) is None:
+        if failure is None and not self._problem:  # as before nearly every leaf
+            return
+        if (check := active_key(self._log.state)) is None:
             return
         if failure is not None:
             self._note(check, self._reason(failure))

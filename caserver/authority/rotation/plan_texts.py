@@ -140,11 +140,12 @@ def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[str, 
 def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:
     _, path = wanted.settings.root_setting
     where = f" at {path} in {wanted.provider.capitalize()}" if path else ""
-    where = " in the device" if wanted.custody.is_in_device and not rotation.to_root_id else where
     if rotation.to_root_id:
         return f"Use the root {rotation.to_root_id}{where}."
     if wanted.custody.own:
         return f"Create a root for your {wanted.custody.key_setting}."
+    if wanted.custody.is_in_device:
+        where = " in the device"
     return (
         f"Generate a root with an {wanted.effective.private_key_type} {wanted.effective.private_key_bits} key{where}."
     )
