@@ -78,7 +78,7 @@ class CAConfiguration(msgspec.Struct, frozen=True):
 
     @property
     def custody(self) -> Custody:
-        """Who keeps the keys of its root."""
+        """The keepers of the keys of its root."""
         is_given = self.key_name is not None and (self.root_cert is not None or not self.key_name.made)
         return Custody(self.settings.top_key, self.settings.leaf_key, own=is_given or self.private_key is not None)
 

@@ -1,4 +1,4 @@
-"""Who keeps the keys of an issuer. Stored roots and configurations both answer with a ``Custody``."""
+"""The custody of an issuer's keys, for stored roots and configurations alike."""
 
 from __future__ import annotations
 

@@ -114,7 +114,7 @@ class CARoot(Value, frozen=True):
 
     @property
     def custody(self) -> Custody:
-        """Who keeps its keys."""
+        """The keepers of its keys."""
         held = Keeper.STATE if self.sealed_key is not None else Keeper.DEVICE if self.key_name else Keeper.NOBODY
         if not self.backend:
             return Custody(held, held, self.own)

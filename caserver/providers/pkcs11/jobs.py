@@ -1,4 +1,4 @@
-"""What a server asks of the child that has the module, and the answers. Each is one line of JSON.
+"""Jobs for the child that has the module, and their results. Each is one line of JSON.
 
 Public keys are a SubjectPublicKeyInfo in DER.
 """

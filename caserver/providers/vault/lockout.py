@@ -31,7 +31,7 @@ class Attempt:
 
 @dataclass(slots=True)
 class _User:
-    """What is known since the latest successful login. Times are monotonic."""
+    """The failures of one user since its latest successful login. Times are monotonic."""
 
     working: Secret | None = None  # the secret of that login, until a session that had worked is refused
     refused: set[Secret] = field(default_factory=set)

@@ -1,4 +1,4 @@
-"""What the CAs of companies produce is read, or refused once with every true cause."""
+"""Chains from company CAs are read, or refused once with every true cause."""
 
 import base64
 import json
