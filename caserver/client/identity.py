@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Protocol, Self
 
 from caserver.client.client import ClientError
+from caserver.client.directory import Directory
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
 from caserver.client.servers import Servers
@@ -33,7 +34,7 @@ _log = logging.getLogger("caserver.client")
 
 
 class Source(Protocol):
-    """Keeps identities current: the workload agent or the servers."""
+    """Keeps identities current: the workload agent, the servers, or a directory."""
 
     @property
     def identities(self) -> Identities:
@@ -69,14 +70,20 @@ class Identity:
         timeout: float = FIRST_WITHIN,
         trust_domain: str = "",
         state_file: str | Path = "",
+        directory: str | Path = "",
     ) -> None:
         """Wait for the first certificate; ClientError after ``timeout`` seconds without one.
 
-        It comes from the workload agent at ``socket`` (``unix:///path``), from any of the ``servers``, or from ``source``.
-        Without them, SPIFFE_ENDPOINT_SOCKET or CONSUL_HTTP_ADDR names the place.
+        It comes from the workload agent at ``socket`` (``unix:///path``), from any of the ``servers``, from the files in
+        ``directory``, or from ``source``. Without them, SPIFFE_ENDPOINT_SOCKET or CONSUL_HTTP_ADDR names the place.
 
         ``trust_domain`` is the only one to accept. ``state_file`` keeps certificate, key and roots for the next start.
         """
+        if directory:
+            others = {"socket": socket, "servers": servers, "source": source, "state_file": state_file}
+            if given := " and ".join(name for name, value in others.items() if value):
+                raise ValueError(f"directory cannot be combined with {given}: the identity comes only from its files")
+            source = Directory(Path(directory), service, trust_domain)
         source = source or _source(service, socket, servers, trust_domain, state_file, timeout)
         self._service, self._source, self._process = service, source, os.getpid()
         clock = SystemClock()
