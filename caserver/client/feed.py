@@ -252,7 +252,10 @@ class Feed:
         self._asked_grants = shown
         try:
             if shown.grants and (self._memory.lacks_grants or token != self._granted_to):
-                self._advance(Granted(dict(self._revisions([*self._memory.services])), shown.grants))
+                revisions = dict(self._revisions([*self._memory.services]))
+                for service in self._memory.services.keys() - revisions.keys():  # the answer leaves them out
+                    self._servers.forbidden("service:write", service)
+                self._advance(Granted(revisions, shown.grants))
         except ClientError as exc:
             self._note({_GRANTS: str(exc)})
         else:
@@ -293,6 +296,7 @@ class Feed:
                 new[service] = _checked(result, key, _spiffe_id(asked, service))
             except ValueError as exc:
                 problems[service] = str(exc)
+                self._servers.note_refusal(result.error)
         with self._changed:
             # After a rotation, a leaf may arrive before its root.
             self._changed.wait_for(lambda: self._closed or all(map(self._accepts, new.values())), _ROOTS_TIME)

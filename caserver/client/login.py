@@ -1,6 +1,8 @@
 """Short-lived tokens instead of a stored one: log in with a JWT of the platform, or with the key of this host.
 
 ``Login`` keeps one token and replaces it at half of its life, when a call asks for it. Threads can share it.
+
+A token has the permissions of the time of its login. So a refusal causes earlier logins, which become rarer while it lasts.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
+from math import inf
 from pathlib import Path
 from typing import Protocol
 
@@ -31,6 +34,9 @@ from caserver.text.text_files import Unreadable, read_text
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
 _OUTAGE_RETRY = 4.0  # seconds until the last repetition while the servers cannot answer
 _WITHOUT_ACLS = 60.0  # seconds for which no token is needed after the cluster said that ACLs are off
+# The pause between two logins for a missing permission: a share of the time since its first refusal, and the least seconds.
+_EARLY_SHARE, _EARLY_MIN = 0.25, 5.0
+_REFUSAL_MEMORY = 3600.0  # seconds without a refusal after which the next one counts as the first
 
 _log = logging.getLogger("caserver.client")
 
@@ -170,8 +176,13 @@ class Login:
         self._secret: Secret | None = None
         self._renew_at = self._ends_at = self._retry_at = float("-inf")  # monotonic
         self._backoff = Backoff(*_RETRY, entropy or runtime.entropy)
+        self._life = 0.0  # seconds, of the last token
         self._is_stale = False  # the next call logs in
         self._problem = ClientError("not logged in yet")
+        self._tried_at, self._early_at = -inf, inf  # of the last login, and of the next one for a missing permission
+        self._refusals: dict[tuple[str, str], tuple[float, float]] = {}  # the first and the last time, by permission
+        self._refusals_lock = runtime.lock()  # never held during a request
+        self._former: tuple[Secret | None, float] = None, -inf  # the token before the present one, and its end
 
     def token(self) -> Secret | None:
         """Return a valid token, after a login if necessary, or None while ACLs are off; ClientError if there is none."""
@@ -196,17 +207,53 @@ class Login:
         """Log in again at the next call. The present token stays valid until then."""
         self._is_stale = True
 
+    def forbidden(self, permission: str, name: str) -> None:
+        """Plan one early login, because a new binding rule may grant the permission that the token lacks."""
+        now = self._clock.monotonic()
+        with self._refusals_lock:
+            first, last = self._refusals.get((permission, name), (now, now))
+            first = first if self._is_recent(last, now) else now
+            self._refusals[permission, name] = first, now
+            pause = max(_EARLY_MIN, _EARLY_SHARE * (now - first))
+            self._early_at = min(self._early_at, self._tried_at + pause)
+
+    def give_up(self) -> Secret | None:
+        """Return the former token if the login that is due would make it the third valid one.
+
+        Many clients may share a subject, whose tokens are limited. The servers delete the surplus tokens of a host.
+        """
+        if isinstance(self._request, HostLogin) or not self._lock.acquire(blocking=False):
+            return None
+        try:
+            now, (secret, ends_at) = self._clock.monotonic(), self._former
+            if not self._is_due(now):
+                return None
+            self._former = None, -inf
+            return secret if now + _EARLY_MIN < ends_at else None
+        finally:
+            self._lock.release()
+
     def take(self, answer: Answer) -> None:
         """Start with the token of a login that was just sent in another way."""
         with suppress(ClientError):  # then the first call logs in
             self._take(answer, self._clock.monotonic())
 
+    def _is_recent(self, refused_at: float, now: float) -> bool:
+        """Whether a refusal still counts. Some requests are repeated only with the next token."""
+        return now - refused_at < max(_REFUSAL_MEMORY, self._life)
+
+    def _is_due(self, now: float) -> bool:
+        return now >= self._retry_at and (self._is_stale or now >= min(self._renew_at, self._early_at))
+
     def _renew(self) -> None:
         now = self._clock.monotonic()
         if self._is_stale:
             self._is_stale, self._renew_at = False, float("-inf")
-        if now < max(self._renew_at, self._retry_at):
+        if not self._is_due(now):
             return
+        with self._refusals_lock:  # only a further refusal repeats an early login
+            self._tried_at, self._early_at = now, inf
+            self._refusals = {key: each for key, each in self._refusals.items() if self._is_recent(each[1], now)}
         self._retry_at = now + self._backoff.next(at_most=_OUTAGE_RETRY if is_outage(self._problem) else _RETRY[1])
         try:
             self._take(self._send(), now)
@@ -231,5 +278,6 @@ class Login:
         except (TypeError, KeyError, ValueError):
             raise ClientError("the answer to the login is not a token that expires; is this a caserver?") from None
         self._backoff.reset()
-        self._secret = secret
+        self._former = self._secret, self._ends_at
+        self._secret, self._life = secret, life
         self._renew_at, self._ends_at = now + life / 2, now + life

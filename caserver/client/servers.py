@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import ssl
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from caserver.client.authorities import Authorities
 from caserver.client.client import (
@@ -35,7 +37,8 @@ from caserver.text.quoting import without_password
 from caserver.text.text_files import Unreadable, read_text
 
 _UNKNOWN = "ACL not found"  # answer to an unknown or expired token
-_ROOTS = "/v1/connect/ca/roots"
+_LACKS = re.compile(r"""lacks permission '([^']*)'(?: on "([^"]*)")?""")  # not the answer for a denied service
+_ROOTS, _LOGOUT = "/v1/connect/ca/roots", "/v1/acl/logout"
 # Seconds. A silent server is left after _WAIT + _LATE. Common proxies end a request after 60.
 _WAIT, _WAIT_MIN = 25, 3  # of a blocking query
 _LATE = 10.0  # by which its answer may be late
@@ -63,6 +66,19 @@ class Credentials(Protocol):
 
     def renew(self) -> None:
         """Note that a new token may have other permissions."""
+        ...
+
+
+@runtime_checkable
+class Renewable(Protocol):
+    """Further methods of credentials whose next token may have more permissions."""
+
+    def forbidden(self, permission: str, name: str) -> None:
+        """Note that the token lacks a permission, such as ``service:write`` on ``name``."""
+        ...
+
+    def give_up(self) -> Secret | None:
+        """Return a former token that is to be logged out now, and forget it."""
         ...
 
 
@@ -145,6 +161,7 @@ class Servers:
         self.addresses = tuple(dict.fromkeys(addresses))
         self._on_list, self._list_index = on_list, ""
         self._credentials = credentials or FixedToken(None)
+        self._renewable = credentials if isinstance(credentials, Renewable) else None
         self.authorities = authorities or Authorities()
         self._current = self.addresses[start % len(self.addresses)]
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
@@ -224,8 +241,22 @@ class Servers:
 
     def log_in(self) -> Secret | None:
         """Return the token, after a login if one is due; ClientError if there is none."""
+        if self._renewable is not None and (former := self._renewable.give_up()) is not None:
+            with suppress(ClientError):  # it expires anyway
+                at = self._usable()
+                self._call_one(self._client(at, former, self._timeout), at, "POST", _LOGOUT, query=None, body=None)
         self._token = self._credentials.token()
         return self._token
+
+    def forbidden(self, permission: str, name: str) -> None:
+        """Note that the token lacks a permission, so that credentials with a login try another token."""
+        if self._renewable is not None:
+            self._renewable.forbidden(permission, name)
+
+    def note_refusal(self, text: str) -> None:
+        """Call ``forbidden`` if an error names a missing permission. ``call`` does so, but not for the items of a list."""
+        if found := _LACKS.search(text):
+            self.forbidden(found[1], found[2] or "")
 
     def call(
         self,
@@ -249,6 +280,8 @@ class Servers:
             except ClientError as exc:
                 if not anonymous and is_unknown_token(exc):
                     self._credentials.refused(token)
+                elif not anonymous and isinstance(exc, UnexpectedResponse):
+                    self.note_refusal(exc.text)
                 if self._closed or not _is_of_one_server(exc, self.runtime.clock.now().timestamp()):
                     raise
                 failure = exc

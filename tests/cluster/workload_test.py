@@ -324,6 +324,37 @@ def test_an_agent_needs_no_stored_token(tmp_path: Path) -> None:
                 assert (directory / "web" / "cert.pem").exists()
 
 
+def test_a_running_agent_follows_a_new_binding_rule(tmp_path: Path) -> None:
+    jwt, file = tmp_path / "jwt", tmp_path / "workload.hcl"
+    with Cluster(tmp_path, ["n1"], dev=True, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
+        server = cluster.nodes[0]
+
+        def bind(service: str) -> None:
+            rule = {"AuthMethod": "platform", "BindType": "service", "BindName": service}
+            server.put("/v1/acl/binding-rule", rule, token=MANAGEMENT)
+
+        def configure(*services: str) -> None:
+            blocks = [f'workload "{each}" {{ directory = "{tmp_path}/{each}" }}' for each in services]
+            login = f'login {{ auth_method = "platform" bearer_token_file = "{jwt}" }}'
+            file.write_text("\n".join((f'servers = ["{server.url}"]', login, *blocks)))
+
+        method = {"Name": "platform", "Type": "jwt", "Config": jwts.config()}
+        server.put("/v1/acl/auth-method", method, token=MANAGEMENT)
+        jwt.write_text(jwts.sign(jwts.claims_at(time.time())))
+        bind("web")
+        configure("web")
+        with WorkloadAgent(tmp_path, f"-config-file={file}") as agent:
+            configure("web", "pay")
+            agent.reload()
+            wait_for("the refusal", lambda: "lacks permission" in agent.log or None)
+
+            bind("pay")
+
+            wait_for("the new service", lambda: (tmp_path / "pay" / "cert.pem").exists() or None, within=30)
+            tokens = server.get("/v1/acl/tokens?authmethod=platform", token=MANAGEMENT).json()
+            assert len(tokens) == 2  # of three logins
+
+
 def test_a_new_join_token_gives_a_running_host_more_services(tmp_path: Path) -> None:
     join_token, file = tmp_path / "join-token", tmp_path / "workload.hcl"
     with Cluster(tmp_path, ["n1"], dev=True, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
