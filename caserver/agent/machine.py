@@ -109,7 +109,8 @@ def channel_to_peers(config: AgentConfig, keyring: Keyring, log: RaftLog, *, con
         return None if address is None or name == config.node_name else (address.host, address.forward_port)
 
     bind = (config.bind_addr, config.ports.forward)
-    return Channel(NodeIdentity(keyring, config.node_name), address_of=address_of, bind=bind, connections=connections)
+    identity = NodeIdentity(keyring, config.node_name)
+    return Channel(identity, address_of=address_of, bind=bind, connections=connections, detour_of=log.detour_of)
 
 
 def providers_of(

@@ -142,15 +142,17 @@ class Channel:
         bind: tuple[str, int],
         connections: int = _CONNECTIONS_MAX,
         frame_max: int = FRAME_MAX,
+        detour_of: Callable[[str], str | None] = lambda _: None,
     ) -> None:
         """``address_of`` returns the present address of another server of the cluster, and None for any other name.
 
-        ``frame_max`` is the size limit for requests and answers, in bytes.
+        ``frame_max`` is the size limit for requests and answers, in bytes. ``detour_of`` returns the IP address of a server
+        whose DNS name has failed; it is tried before that name.
         """
         self._frame_max = frame_max
         self._message_max = frame_max + _NUMBER_BYTES + 1  # aiohttp refuses a message that has exactly the limit
         self._identity, self._client_context = identity, identity.client_context()
-        self._address_of = address_of
+        self._address_of, self._detour_of = address_of, detour_of
         self._bind = bind
         self._sessions: dict[str, aiohttp.ClientSession] = {}
         self._links: dict[str, asyncio.Task[_Link]] = {}  # to each peer; open, being opened, or failed
@@ -252,7 +254,14 @@ class Channel:
     async def _connect(self, node: str) -> _Link:
         if (address := self._address_of(node)) is None:
             raise NotLeader(f"{node} is not among the known servers")
-        url, identity = f"https://{host_port(*address)}{PATH}", self._identity
+        host, port = address
+        if (detour := self._detour_of(node)) is not None:
+            with suppress(aiohttp.ClientError, OSError):  # it may lead only to the port of Raft
+                return await self._open(node, detour, port)
+        return await self._open(node, host, port)
+
+    async def _open(self, node: str, host: str, port: int) -> _Link:
+        url, identity = f"https://{host_port(host, port)}{PATH}", self._identity
         async with asyncio.timeout(_CONNECT_TIMEOUT):
             socket = await self._session(node).ws_connect(
                 url,

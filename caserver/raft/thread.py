@@ -158,6 +158,10 @@ class RaftThread(Generic[Command, State, Result]):
         """The address for peers; None if this server does not listen."""
         return self._address
 
+    def detour_of(self, peer: str) -> str | None:
+        """Return the IP address at which a peer has answered while its DNS name failed; None if the name works."""
+        return None if self._streams is None else self._streams.detours.get(peer)
+
     @property
     def silent_for(self) -> float:
         """Seconds since the Raft thread was last seen to work; long if its disk hangs."""
@@ -392,6 +396,7 @@ class RaftThread(Generic[Command, State, Result]):
         if log.failed.done():  # its first tick writes the journal anew; no peer may hear of this server if that fails
             log.failed.result()
         if streams is not None:
+            streams.is_listed = lambda peer: peer in engine.members.others
             addresses.listens = await self._listen(streams, needed=bool(engine.members.others))
         self._calls = Mailbox(asyncio.get_running_loop(), after=log.turn_now)
         self._log, self._streams = log, streams

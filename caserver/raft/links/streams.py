@@ -5,6 +5,9 @@ so a reconnect never mixes an old and a new stream. A newer inbound connection o
 begins with a hello in each direction, and both ends refuse if they do not belong together (``Membership``). The certificate
 proves the name of the peer.
 
+A cached DNS name may still lead to the former address of a peer. If it fails, the address from which the peer has connected
+is tried, with the same checks. Such a *detour* lasts as long as its link, and never enters the address book.
+
 Unauthenticated connections cost little: few at a time, a short time each, small frames only, and one log line a minute. A
 peer that does not read what is sent to it is disconnected, so memory stays bounded.
 """
@@ -12,11 +15,13 @@ peer that does not read what is sent to it is disconnected, so memory stays boun
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 import itertools
 import socket
 import ssl
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 from zlib import crc32
 
@@ -123,6 +128,8 @@ class Streams:
         self._framed: tuple[Message, bytes] = (Heartbeat(0), b"")  # the last message sent
         self._throttle = Throttle()
         self.counts: Counter[str] = Counter()  # refusals and failures by kind
+        self.is_listed: Callable[[str], bool] = lambda _: False  # a new server must prove that its name works
+        self.detours: dict[str, str] = {}  # IP address by peer, while its outgoing link needs it
         self.renew(identity)
 
     def renew(self, identity: NodeIdentity) -> None:
@@ -204,41 +211,65 @@ class Streams:
                 self._dialled.remove(peer)
                 return
             try:
-                async with asyncio.timeout(self._limits.dial_seconds):
-                    link = await self._dial(peer, address)
+                link, used = await self._reach(peer, address)
             except _Refused as exc:
-                self._notice("peer_refused", peer, reason=str(exc), address=str(address))
                 addresses.failed(peer, f"{address}: {exc}")
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
-                self._notice("peer_unreachable", peer, address=str(address), error=_sentence(exc))
                 addresses.failed(peer, f"{address}: {_sentence(exc)}")
                 self._membership.lose(peer)
             else:
                 backoff.reset()
                 addresses.reached(peer, address)
-                await self._hold(link, address)
+                await self._hold(link, used, is_detour=used != address)
             # Spread the attempts of servers that start together; a hash instead of chance keeps runs repeatable.
             spread = crc32(f"{self._node} {peer} {attempt}".encode()) / (1 << 32)
             await asyncio.sleep(backoff.next() * (1 + spread) / 2)
 
+    async def _reach(self, peer: str, address: ServerAddress) -> tuple[_Link, ServerAddress]:
+        """Return a link with its address: ``address``, otherwise a detour. Only a failure of ``address`` is logged or raised."""
+        try:
+            return await self._dial(peer, address), address
+        except (_Refused, OSError, EOFError, ValueError) as exc:
+            if isinstance(exc, _Refused):
+                self._notice("peer_refused", peer, reason=str(exc), address=str(address))
+            else:
+                self._notice("peer_unreachable", peer, address=str(address), error=_sentence(exc))
+            if (detour := self._detour(peer, address)) is not None:
+                with suppress(_Refused, OSError, EOFError, ValueError):  # behind NAT or a proxy, it leads elsewhere
+                    return await self._dial(peer, detour), detour
+            raise
+
+    def _detour(self, peer: str, failed: ServerAddress) -> ServerAddress | None:
+        """Return the address from which a listed peer is connected, if the name that it gives itself has failed."""
+        link = self._inbound.get(peer)
+        if link is None or not self.is_listed(peer) or _is_ip(failed.host):
+            return None
+        source = link.transport.get_extra_info("peername")
+        if source is None or (link.hello.address or failed)[:2] != failed[:2]:  # then its own address is tried next
+            return None
+        return failed._replace(host=str(source[0]).removeprefix("::ffff:"))
+
     async def _dial(self, peer: str, address: ServerAddress) -> _Link:
         frames = self._frames()
         try:
-            await asyncio.get_running_loop().create_connection(
-                lambda: frames, address.host, address.port, ssl=self._client_context, server_hostname=""
-            )
-            return await self._greet(frames, peer)
+            async with asyncio.timeout(self._limits.dial_seconds):
+                await asyncio.get_running_loop().create_connection(
+                    lambda: frames, address.host, address.port, ssl=self._client_context, server_hostname=""
+                )
+                return await self._greet(frames, peer)
         except BaseException as exc:
             frames.abort()
             if _is_distrust(exc):
                 raise _Refused(peer, _DISTRUST) from exc
             raise
 
-    async def _hold(self, link: _Link, address: ServerAddress) -> None:
+    async def _hold(self, link: _Link, address: ServerAddress, *, is_detour: bool) -> None:
         """Keep an outgoing link until it ends; the other end never sends anything on it."""
         self._outbound[link.peer] = link
+        if is_detour:
+            self.detours[link.peer] = address.host
         _log.info("connected to a peer", peer=link.peer, address=str(address))
         try:
             self._on_link(link.peer, True)
@@ -254,6 +285,7 @@ class Streams:
             del self._inbound[link.peer]
         if self._outbound.get(link.peer) is link:
             del self._outbound[link.peer]
+            self.detours.pop(link.peer, None)
             _log.info("disconnected from a peer", peer=link.peer)
             self._on_link(link.peer, False)
 
@@ -436,6 +468,14 @@ def _tune(transport: asyncio.Transport) -> None:
         option = getattr(socket, name, None)
         if option is not None:
             connection.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
+def _is_ip(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _is_distrust(exc: BaseException) -> bool:

@@ -51,12 +51,14 @@ async def channel(
     keyring: Keyring = OURS,
     frame_max: int = 1 << 20,
     bind: tuple[str, int] = ("127.0.0.1", 0),
+    detours: dict[str, str] | None = None,
 ) -> AsyncIterator[Channel]:
     started = Channel(
         NodeIdentity(keyring, node),
         address_of=lambda name: None if name == node else addresses.get(name),
         bind=bind,
         frame_max=frame_max,
+        detour_of=(detours or {}).get,
     )
     await started.start(authority.execute)
     try:
@@ -90,6 +92,19 @@ async def test_an_ipv6_listener_answers_peers_with_ipv4_addresses() -> None:
         channel("n1", others | {"n2": ("127.0.0.1", serving.address[1])}, Authority()) as calling,
     ):
         assert decode_answer(await calling.send("n2", encode_request(CALLER, ReadIndex()), TIMEOUT)) == ReadAt(7)
+
+
+@pytest.mark.parametrize(("named", "detour"), [("127.0.0.9", "127.0.0.1"), ("127.0.0.1", "127.0.0.9")])
+async def test_a_frame_reaches_only_its_peer_by_name_or_by_detour(named: str, detour: str) -> None:
+    others, right, wrong = dict.fromkeys(NODES, ("127.0.0.1", 1)), Authority(), Authority()
+    async with (
+        channel("n2", others, right) as serving,
+        channel("n3", others, wrong, bind=("127.0.0.9", serving.address[1])),
+        channel("n1", {"n2": (named, serving.address[1])}, Authority(), detours={"n2": detour}) as calling,
+    ):
+        await calling.send("n2", encode_request(CALLER, ReadIndex()), TIMEOUT)
+
+    assert (len(right.seen), wrong.seen) == (1, [])
 
 
 async def test_a_frame_is_delivered_and_answered() -> None:
