@@ -186,6 +186,7 @@ def assemble(
         tokens=tokens,
         census=receipts.census,
         reissued=receipts.reissued,
+        pod_leaves=receipts.pod_leaves,
         withheld=receipts.note_withheld,
         checker=checker,
         reach=reach,

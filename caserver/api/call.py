@@ -41,6 +41,7 @@ from caserver.state.key_change import KeyHistory
 from caserver.state.lifecycle import links
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
+from caserver.text.fields import HOLDER_NAME, HOLDER_NAME_RULE
 from caserver.text.text_files import decode
 
 Key = TypeVar("Key")
@@ -233,10 +234,13 @@ class Call(Struct, frozen=True):
         address = (self.remote.rpartition(":")[0] or self.remote).removeprefix("::ffff:")
         if address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL):
             address += f" of {node.node_name}"  # at another server, it is another machine
+        name = self.options.flags.get("holder", "")
+        if name and not HOLDER_NAME.fullmatch(name):
+            raise InvalidQuery(f"Invalid holder; use {HOLDER_NAME_RULE}")
         try:
-            return holder_of(node.gate.token(Caller(self.options.token)), address, node.log.state.level)
+            return holder_of(node.gate.token(Caller(self.options.token)), address, node.log.state.level, name)
         except Unavailable:  # tokens cannot be checked, which does not matter while ACLs are off
-            return holder_of(None, address)
+            return holder_of(None, address, name=name)
 
     def is_pretty(self, node: NodeView) -> bool:
         """Whether the answer is indented."""

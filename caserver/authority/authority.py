@@ -95,6 +95,7 @@ from caserver.operations.cluster import (
     StageRestore,
 )
 from caserver.operations.grants import ChangeGrant, RenewLeaves
+from caserver.operations.pods import SignForPods
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import Handler, Handlers
 from caserver.providers.ports import Providers
@@ -104,6 +105,7 @@ from caserver.state.configuration import CAConfiguration
 from caserver.state.denial import denial
 from caserver.state.log import Log
 from caserver.state.model import CAState, Index, LeafBatch
+from caserver.state.pods import PodLeaves
 from caserver.state.settings import not_in_force
 
 RETRY_MIN, RETRY_MAX = 1.0, 60.0  # seconds between two attempts to start the CA
@@ -140,13 +142,15 @@ class Authority:
         tokens: Tokens,
         census: TakeCensus,
         reissued: Callable[[CAState], int],
+        pod_leaves: PodLeaves,
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
         checker: Checker | None,
         reach: KeyReach,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
 
-        ``reissued`` returns how many leaves a rotation replaces. ``withheld`` learns of each recorded leaf that nobody gets.
+        ``reissued`` returns how many leaves a rotation replaces, apart from ``pod_leaves``.
+        ``withheld`` learns of each recorded leaf that nobody gets.
         """
         self._log = log
         self._clock = clock
@@ -178,6 +182,7 @@ class Authority:
             guard=self.clock_guard,
             reach=reach,
             reissued=reissued,
+            pod_leaves=pod_leaves,
             clock=clock,
             entropy=entropy,
         )
@@ -189,6 +194,7 @@ class Authority:
             rotation=self._rotation,
             census=census,
             reissued=reissued,
+            pod_leaves=pod_leaves,
             gate=gate,
             tokens=tokens,
             guard=self.clock_guard,
@@ -212,9 +218,10 @@ class Authority:
         self._start_error = ""  # why the CA did not start; empty if it did
         self._retry_now = asyncio.Event()  # set when the configuration changed: do not wait for the backoff
         self._logged_writes: dict[str, None] = {}  # request IDs, oldest first
-        grants = ServiceGrants(log, reissued=reissued, clock=clock, guard=self.clock_guard)
+        grants = ServiceGrants(log, reissued=reissued, pod_leaves=pod_leaves, clock=clock, guard=self.clock_guard)
         connect: Handlers = {
             SignLeaves: self._sign,
+            SignForPods: self._sign_for_pods,
             SignForClients: self._sign_for_clients,
             ChangeConfiguration: self._change,
             ChangeDenial: Denials(log, clock=clock).change,
@@ -382,6 +389,11 @@ class Authority:
         clients = [partial(self._authorize, caller)] * request.size
         wanted = [(csr, request.terms) for csr in request.csrs]
         return await self._signed(partial(self._issuance.sign, wanted, authorize=clients, in_turn=True))
+
+    async def _sign_for_pods(self, caller: Caller, request: SignForPods) -> LeavesSigned:
+        self.clock_guard.require()
+        clients = [partial(self._authorize, caller)] * request.size
+        return await self._signed(partial(self._issuance.sign, request.keys, authorize=clients, in_turn=True))
 
     async def _sign_for_clients(self, caller: Caller, request: SignForClients) -> LeavesSigned:
         self.clock_guard.require()

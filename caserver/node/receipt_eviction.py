@@ -9,27 +9,30 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from operator import attrgetter
 
-from caserver.state.holders import Receipt
+from caserver.state.pods import PodReceipt, in_use
+from caserver.state.receipt import Receipt
 
 
-def evicted(receipts: Iterable[Receipt], kept: int) -> tuple[list[Receipt], int]:
+def evicted(receipts: Iterable[Receipt], kept: int, now: float) -> tuple[list[Receipt], int]:
     """Return the receipts to evict so that ``kept`` are left, and the highest index of one that a census needs, or 0.
 
-    A census needs the latest and the longest-lived receipt of each holder and service, and those of the leaves in caches.
+    A census needs the latest and the longest-lived receipt of each holder and service, those that pods use, and those of the
+    leaves in caches.
     """
     needed, outdated = defaultdict[str, list[Receipt]](list), defaultdict[str, list[Receipt]](list)
     ordered = sorted(receipts, key=attrgetter("at"), reverse=True)
-    seen, longest = set[tuple[str, str]](), dict[tuple[str, str], Receipt]()
+    latest, longest = dict[tuple[str, str], Receipt](), dict[tuple[str, str], Receipt]()
     for each in ordered:
-        if each.not_after > longest.setdefault((each.holder, each.service), each).not_after:
-            longest[each.holder, each.service] = each
+        if each.is_held and not isinstance(each, PodReceipt):
+            latest.setdefault(key := (each.holder, each.service), each)
+            if each.not_after > longest.setdefault(key, each).not_after:
+                longest[key] = each
+    used = {(each.serial, each.holder) for each in (*latest.values(), *longest.values(), *in_use(ordered, now))}
     for each in ordered:
-        key = each.holder, each.service
-        if key in seen and each is not longest[key] if each.holder else not each.cache:
-            outdated[each.holder].append(each)
-        else:
+        if (each.serial, each.holder) in used if each.holder else each.cache:
             needed[each.holder or f"cache {each.service}"].append(each)
-        seen.add(key)
+        else:
+            outdated[each.holder].append(each)
     lost = _above_share(needed.values(), kept)
     places = max(0, kept - sum(map(len, needed.values())))
     return lost + _above_share(outdated.values(), places), max((each.index for each in lost), default=0)

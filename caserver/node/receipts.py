@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from operator import itemgetter
 from sys import intern
 
 from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock, Entropy, epoch_seconds
@@ -28,10 +28,12 @@ from caserver.operations.ca import IssuedLeaf
 from caserver.operations.receipts import TALLIES_LEVEL, ExchangeReceipts, ReceiptPage, Tally
 from caserver.operations.table import Handlers
 from caserver.raft.ports import Leadership
-from caserver.state.holders import Census, Receipt
+from caserver.state.holders import Census
 from caserver.state.lifecycle import links
 from caserver.state.log import Log
 from caserver.state.model import HOUR, CAState, LeafBatch
+from caserver.state.pods import Pod, PodReceipt, in_use
+from caserver.state.receipt import RELEASED, Receipt
 from caserver.state.reissue import SPARE, reissued_leaves, renew_window
 
 RECEIPTS_MAX = 100_000  # then a quarter is evicted
@@ -88,26 +90,49 @@ class Receipts:
     def note(self, leaf: IssuedLeaf, holder: str = "", *, cached: bool = False) -> None:
         """Note that ``holder`` got a leaf, or nobody. ``cached``: it came from the cache; otherwise it is new."""
         known = self._known.get((leaf.serial, holder))
+        if known and known[1].first_at == RELEASED:
+            known = None
         if known and holder and len(self._log.state.roots) == 1 and self._log.leadership.leader is not None:
             return  # the holder cannot have got a leaf under another root in between
-        self._write(leaf, holder, self._process if cached else "", known[1].first_at if known else None)
+        first_at = known[1].first_at if known else None
+        self._write(self._receipt(leaf, holder, self._process if cached else "", first_at))
         if not cached:
             self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
 
+    def note_pod(self, leaf: IssuedLeaf, pod: Pod, refresh_at: int, anchor: str) -> None:
+        """Note that the signer of a pod got a new leaf for it."""
+        facts = asdict(self._receipt(leaf, pod.holder, "", None))
+        self._write(PodReceipt(**facts, pod=pod, refresh_at=refresh_at, anchor=intern(anchor)))
+        self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
     def note_cached(self, leaf: IssuedLeaf, *, is_new: bool, spare: bool) -> None:
         """Note that holders can get a leaf from the cache of this server. ``spare``: a rotation does not replace it."""
-        self._write(leaf, "", self._process, SPARE if spare else None)
+        self._write(self._receipt(leaf, "", self._process, SPARE if spare else None))
         if is_new:
             self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
 
     def note_dropped(self, leaf: IssuedLeaf) -> None:
         """Note that a leaf has left the cache."""
-        self._write(leaf, "", "", None)
+        self._write(self._receipt(leaf, "", "", None))
 
     def note_withheld(self, batch: LeafBatch | IssuedLeaf) -> None:
         """Note that one leaf of a recorded batch was not issued, so that nobody holds it."""
         self._tally(self._tallies.count(batch.root_id, batch.not_after, batch.index))
         self._pass_on()
+
+    async def held(self) -> list[Receipt]:
+        """Return the receipts of leaves with a holder, also the latest ones of the other servers."""
+        await self._exchange_with_all()
+        return [each for _, each in self._known.values() if each.is_held]
+
+    def release(self, receipts: Iterable[Receipt]) -> None:
+        """Note that their holders do not use these leaves."""
+        for each in receipts:
+            self._write(replace(each, first_at=RELEASED, at=self._next_time()))
+
+    def pod_leaves(self) -> list[PodReceipt]:
+        """Return the leaves that pods use."""
+        return in_use((each for _, each in self._known.values()), epoch_seconds(self._clock))
 
     def reissued(self, state: CAState) -> int:
         """Return how many leaves a rotation replaces."""
@@ -172,10 +197,13 @@ class Receipts:
 
     # -- the table
 
-    def _write(self, leaf: IssuedLeaf, holder: str, cache: str, first_at: float | None) -> None:
+    def _receipt(self, leaf: IssuedLeaf, holder: str, cache: str, first_at: float | None) -> Receipt:
         facts = intern(leaf.service), leaf.serial, intern(leaf.root_id), leaf.index, leaf.not_before, leaf.not_after
         at = self._next_time()
-        self._add(Receipt(*facts, intern(holder), cache, at if first_at is None else first_at, at))
+        return Receipt(*facts, intern(holder), cache, at if first_at is None else first_at, at)
+
+    def _write(self, receipt: Receipt) -> None:
+        self._add(receipt)
         self._pass_on()
 
     def _pass_on(self) -> None:
@@ -209,7 +237,7 @@ class Receipts:
         for key in [key for key, (_, each) in self._known.items() if each.not_after <= now]:
             del self._known[key]
         if len(self._known) > kept:
-            gone, floor = evicted((each for _, each in self._known.values()), kept)
+            gone, floor = evicted((each for _, each in self._known.values()), kept, now)
             self._floor = max(self._floor, floor)
             for each in gone:
                 del self._known[each.serial, each.holder]
@@ -264,16 +292,18 @@ class Receipts:
         has_tallies = not more and self._log.state.level >= TALLIES_LEVEL  # never before the receipts that they count
         if has_tallies:
             peer.offered = self._number
+        current = [each for number, each in news if self._known[each.serial, each.holder][0] == number]
         return ReceiptPage(
             process=self._process,
             after=peer.sent,
             until=news[-1][0] if more else self._number,
             more=more,
-            receipts=tuple([each for number, each in news if self._known[each.serial, each.holder][0] == number]),
+            receipts=tuple([each for each in current if not isinstance(each, PodReceipt)]),
             received=(peer.process, peer.received),
             floor=self._floor,
             restore=self._latest_restore(),
             tallies=tuple(self._tallies.after(peer.tallied)) if has_tallies else UNSET,
+            pod_receipts=tuple([each for each in current if isinstance(each, PodReceipt)]) or UNSET,
         )
 
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
@@ -287,7 +317,7 @@ class Receipts:
             return
         peer.received = max(peer.received, page.until)
         now = self._clock.now().timestamp()
-        for each in page.receipts:
+        for each in (*page.receipts, *(page.pod_receipts or ())):
             known = self._known.get((each.serial, each.holder))
             if (known is None or known[1].at < each.at) and each.not_after > now:
                 service, root_id, holder = intern(each.service), intern(each.root_id), intern(each.holder)

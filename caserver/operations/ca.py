@@ -264,6 +264,8 @@ class RevocationReport(Answer, frozen=True):
     holders_behind: int = 0
     behind: tuple[tuple[str, str], ...] = ()  # service and holder of the first ones
     unknown: str = ""  # why further holders may be behind
+    pod_seconds: int = 0  # until the pods that need these roots have new leaves without a restart
+    pod_advice: tuple[str, ...] = ()  # lines with that time, and the workloads to restart
 
 
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=3)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from caserver.operations.request import PEER_TIMEOUT, Answer, Request, operation
-from caserver.state.holders import Receipt
+from caserver.state.pods import PodReceipt
+from caserver.state.receipt import Receipt
 
 TALLIES_LEVEL = 3
 
@@ -32,6 +33,7 @@ class ReceiptPage(Answer, frozen=True):
     floor: int  # leaves up to this index may have lost receipts that a census needs
     restore: tuple[int, int]  # index of the latest restore, and when a server first saw it
     tallies: tuple[Tally, ...] | msgspec.UnsetType = msgspec.UNSET  # from level 3 on, and only on a last page
+    pod_receipts: tuple[PodReceipt, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
 
 
 @operation(None, PEER_TIMEOUT, anywhere=True, level=2)

@@ -45,7 +45,7 @@ _UNREADABLE = (
     f"they are damaged, or there are more than {ELEMENTS_MAX} extensions or names"
 )
 _URIS = "CSR SAN contains an invalid number of URIs: {}; exactly one SPIFFE ID is needed"
-_KEY_POLICY = "use an EC key on P-256, P-384 or P-521, or an RSA key of 2048 bits or more"
+KEY_POLICY = "use an EC key on P-256, P-384 or P-521, or an RSA key of 2048 bits or more"
 
 _Names = tuple[tuple[int, bytes], ...]  # tag and content of alternative names
 
@@ -129,20 +129,26 @@ def proven_key(request: x509.CertificateSigningRequest) -> bytes:
         public_key = request.public_key()
         algorithm = request.signature_hash_algorithm
     except (ValueError, UnsupportedAlgorithm) as exc:
-        raise InvalidCSR(f"the key type or signature algorithm of the CSR is not supported; {_KEY_POLICY}") from exc
-    if isinstance(public_key, ec.EllipticCurvePublicKey):
-        fault = None if public_key.curve.name in LEAF_CURVES else f"its curve is {public_key.curve.name}"
-    elif isinstance(public_key, rsa.RSAPublicKey):
-        fault = keys.rsa_fault(public_key)
-    else:
-        raise InvalidCSR(f"unsupported key type in the CSR; {_KEY_POLICY}")
-    if fault is not None:
-        raise InvalidCSR(f"the key of the CSR is refused: {fault}; {_KEY_POLICY}")
+        raise InvalidCSR(f"the key type or signature algorithm of the CSR is not supported; {KEY_POLICY}") from exc
+    public_key = allowed_key(public_key, "the CSR")
     if not isinstance(algorithm, keys.STRONG_HASHES):
         raise InvalidCSR("the CSR is not signed with SHA-256, SHA-384 or SHA-512")
     if not _is_signed(request, public_key):
         raise InvalidCSR("the signature of the CSR does not match its key; sign the CSR with the key that it contains")
     return keys.public_key_der(public_key)
+
+
+def allowed_key(public_key: object, source: str) -> keys.PublicKey:
+    """Return the key if a leaf may have it; otherwise InvalidCSR, which names its ``source``."""
+    if isinstance(public_key, ec.EllipticCurvePublicKey):
+        fault = None if public_key.curve.name in LEAF_CURVES else f"its curve is {public_key.curve.name}"
+    elif isinstance(public_key, rsa.RSAPublicKey):
+        fault = keys.rsa_fault(public_key)
+    else:
+        raise InvalidCSR(f"unsupported key type in {source}; {KEY_POLICY}")
+    if fault is not None:
+        raise InvalidCSR(f"the key of {source} is refused: {fault}; {KEY_POLICY}")
+    return public_key
 
 
 def _is_signed(request: x509.CertificateSigningRequest, key: keys.PublicKey) -> bool:

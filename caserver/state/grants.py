@@ -129,10 +129,10 @@ def settings_of(state: CAState) -> Effective:
     return state.configuration.stored.effective
 
 
-def check_ttl(seconds: float) -> None:
+def check_ttl(seconds: float, key: str = "TTL") -> None:
     """Raise InvalidRequest for a lifetime that is too short; 0 means the default."""
     if seconds and seconds < TTL_MIN:
-        raise InvalidRequest(f"TTL: {short_duration(seconds)} is too short; use at least {short_duration(TTL_MIN)}")
+        raise InvalidRequest(f"{key}: {short_duration(seconds)} is too short; use at least {short_duration(TTL_MIN)}")
 
 
 class _OwnPart(Struct, frozen=True):

@@ -14,50 +14,34 @@ from msgspec import Struct, field
 from caserver.state.acl import ANONYMOUS_ID, Token
 from caserver.state.contacts import is_shared, machines, successors
 from caserver.state.hosts import NAMES_LEVEL, host_title
-from caserver.state.ledger import BACKDATED, hour_is_over
+from caserver.state.ledger import hour_is_over
 from caserver.state.login import HOST_METHOD
-from caserver.state.model import HOUR, CAState, Index, LeafBatch, RootID
+from caserver.state.model import HOUR, CAState, LeafBatch
+from caserver.state.pods import PodReceipt, in_use
+from caserver.state.receipt import Receipt
 from caserver.state.removals import removals_of
-from caserver.state.value import Value
 
 _AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
 _NAMED_MAX = 3  # hosts in a reason
 
 
-class Receipt(Value, frozen=True, array_like=True, gc=False):
-    """A server sent a leaf to a holder, or got one that it has not sent."""
+def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name: str = "") -> str:
+    """Name a caller. The name outlasts a new login, and the address tells machines apart that share a token or key.
 
-    service: str
-    serial: int
-    root_id: str
-    index: int  # of the leaf's batch
-    not_before: int
-    not_after: int
-    holder: str  # empty: nobody
-    cache: str  # ID of the process in whose cache the leaf is; empty: no further holder can get the leaf
-    first_at: float  # epoch seconds; a holder can read a cached leaf many times
-    at: float  # of the latest time
-
-    @property
-    def batch(self) -> LeafBatch:
-        """The leaf in the form of the ledger."""
-        times = self.not_before, self.not_after
-        return LeafBatch(RootID(self.root_id), *times, (self.service,), (self.serial,), Index(self.index), BACKDATED)
-
-
-def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL) -> str:
-    """Name a caller. The name outlasts a new login, and the address tells machines apart that share a token or key."""
+    ``name`` replaces the address of a caller that knows a better one. A host has a name of its own.
+    """
+    place = f"on {name}" if name else f"at {address}"
     if token is None or token.accessor_id == ANONYMOUS_ID:
-        return f"address {address}"
+        return f"caller {place}" if name else f"address {address}"
     if token.auth_method == HOST_METHOD:
         return f"host {token.subject} at {address}" if level >= NAMES_LEVEL else f"host {token.subject}"
     if token.auth_method:
-        return f"login {token.auth_method}/{token.subject} at {address}"
-    return f"token {token.accessor_id} at {address}"
+        return f"login {token.auth_method}/{token.subject} {place}"
+    return f"token {token.accessor_id} {place}"
 
 
 class Census(Struct):
-    """The holders that depend on former roots. All but ``unlisted`` are by service."""
+    """The holders that depend on former roots. All but ``unlisted`` and ``pods`` are by service."""
 
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> the leaf that it got last
     deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
@@ -67,6 +51,7 @@ class Census(Struct):
     clones: dict[tuple[str, str], str] = field(
         default_factory=dict
     )  # service, root ID -> the host that makes it unknown
+    pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
@@ -104,18 +89,41 @@ class Census(Struct):
         accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         latest = dict[tuple[str, str], Receipt]()
         arrived = dict[tuple[str, str], float]()  # first receipt under the active root
-        renamed = successors(state.acl)
+        renamed, of_pods = successors(state.acl), list[Receipt]()
         for done, each in enumerate(receipts, 1):
             key = each.service, self._holder(state, each, renamed, active, now)
             if not each.cache or (not each.holder and each.cache in heard):
                 accounted[each.index, each.service] += 1
             is_over = each.not_after <= now and each.root_id not in active  # an earlier leaf may live longer
-            if each.holder and not is_over and each.at >= latest.get(key, each).at:
+            if isinstance(each, PodReceipt):
+                of_pods.append(each)
+            elif each.is_held and not is_over and each.at >= latest.get(key, each).at:
                 latest[key] = each
-            if each.holder and each.root_id in active:
+            if each.is_held and each.root_id in active:
                 arrived[key] = min(each.first_at, arrived.get(key, each.first_at))
             if done % _AT_ONCE == 0:
                 yield
+        self.pods = in_use(of_pods, now)
+        # A pod is behind as long as one of its leaves is.
+        latest |= {
+            (each.service, each.holder): each for each in sorted(self.pods, key=lambda x: x.root_id not in active)
+        }
+        yield from self._sort(state, latest, arrived, active)
+        yield from self._compare(state, accounted, active.union(complete), now)
+        self.unlisted |= {
+            root.id: "leaves of Consul, or from after the restored backup, are not in the ledger"
+            for root in state.roots
+            if not root.active and root.create_index <= state.restored_index and now < restored_at + root.leaf_ttl_max
+        }
+
+    def _sort(
+        self,
+        state: CAState,
+        latest: Mapping[tuple[str, str], Receipt],
+        arrived: Mapping[tuple[str, str], float],
+        active: Collection[str],
+    ) -> Iterator[None]:
+        """Enter each holder as moved, behind or deleted. The keys are service and holder."""
         deleted_tokens = set(removals_of(state).tokens or ())
         for done, (key, each) in enumerate(latest.items(), 1):
             if each.root_id in active:
@@ -123,15 +131,10 @@ class Census(Struct):
             else:
                 is_over = _is_deleted(state, each, deleted_tokens) or _lacks_service(state, *key)
                 found = self.deleted if is_over else self.behind
-                found.setdefault(each.service, {})[_named(state, key[1])] = each.batch
+                name = each.pod.title if isinstance(each, PodReceipt) else _named(state, key[1])
+                found.setdefault(each.service, {})[name] = each.batch
             if done % _AT_ONCE == 0:
                 yield
-        yield from self._compare(state, accounted, active.union(complete), now)
-        self.unlisted |= {
-            root.id: "leaves of Consul, or from after the restored backup, are not in the ledger"
-            for root in state.roots
-            if not root.active and root.create_index <= state.restored_index and now < restored_at + root.leaf_ttl_max
-        }
 
     def _holder(
         self, state: CAState, receipt: Receipt, renamed: Mapping[str, str], active: Collection[str], now: int

@@ -37,7 +37,7 @@ def progress(state: CAState, services: Iterable[str], census: Census, now: int, 
 
     None after the last leaf under a former root has expired: from then on, no service depends on such a root. Until the
     window for the reissue ends, the servers replace the leaves that they hold. Then only services are left that renew
-    their leaves themselves, late in their life.
+    their leaves themselves, late in their life. Pods renew when their kubelet asks.
     """
     state = with_plausible_times(state, now)
     former, active = state.former_root, state.active_root
@@ -51,11 +51,11 @@ def progress(state: CAState, services: Iterable[str], census: Census, now: int, 
     expected = list[Point]()
     if len(moved) < len(found):
         window_ends = began + int(window)
-        if now < window_ends:
-            expected = [(window_ends, len(found))]
-        else:
-            renewals = sorted(max(_renews_at(leaf, now) for leaf in census.old_leaves(name)) for name in waiting)
-            expected = [(at, len(moved) + count) for at, count in _sampled(renewals, _EXPECTED_POINTS)]
+        due = {name: window_ends if now < window_ends else _own_renewal(census, name, now) for name in waiting}
+        for leaf in (each for each in census.pods if each.root_id != active.id):
+            due[leaf.service] = max(due[leaf.service], leaf.renewed_by if leaf.renewed_by > now else leaf.not_after)
+        most = 1 if {*due.values()} == {window_ends} else _EXPECTED_POINTS
+        expected = [(at, len(moved) + count) for at, count in _sampled(sorted(due.values()), most)]
     return Progress(
         former,
         active,
@@ -76,6 +76,12 @@ def _last_expiries(state: CAState, census: Census) -> Iterator[int]:
             if root.id in census.unlisted:
                 yield root.rotated_out_at + root.leaf_ttl_max
     yield from (leaf.not_after for leaves in census.behind.values() for leaf in leaves.values())
+
+
+def _own_renewal(census: Census, service: str, now: int) -> int:
+    """Return when the holders of a service that are no pods have renewed their old leaves themselves."""
+    others = [leaf for holder, leaf in census.behind.get(service, {}).items() if not holder.startswith("pod ")]
+    return max((_renews_at(leaf, now) for leaf in (*others, *census.unknown.get(service, {}).values())), default=now)
 
 
 def _renews_at(leaf: LeafBatch, now: int) -> int:

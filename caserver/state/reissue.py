@@ -10,9 +10,10 @@ from collections import Counter
 from collections.abc import Iterable
 
 from caserver.state.acl import ACLState
-from caserver.state.holders import Receipt
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
+from caserver.state.pods import PodReceipt
+from caserver.state.receipt import Receipt
 
 RENEW_WINDOW_MIN = 30.0  # seconds; Consul spreads renewals after a rotation over this time
 RENEW_SHARE = 0.5  # of the signing limit; the rest is for the requests of clients
@@ -30,9 +31,9 @@ def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int
     held, cached, seen = set[tuple[str, str]](), Counter[str](), 0
     for each in receipts:
         seen += not (each.holder and each.cache)  # a cached leaf has a receipt without a holder, too
-        if each.not_after <= now:
+        if each.not_after <= now or isinstance(each, PodReceipt):  # pods renew at their own times
             continue
-        if each.holder and not each.cache:
+        if each.is_held and not each.cache:
             held.add((each.holder, each.service))
         elif each.cache and not each.holder and each.first_at != SPARE:
             cached[each.service] += 1

@@ -13,6 +13,9 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+HOLDER_NAME = re.compile(r"[A-Za-z0-9][-A-Za-z0-9._/]{0,252}")  # that a client gives itself
+HOLDER_NAME_RULE = "up to 253 letters, digits and the characters -._/"
+
 
 class Secret:
     """A secret text; ``repr``, ``str`` and formatting show ``<redacted>``."""

@@ -46,7 +46,8 @@ _GO_ESCAPES = {
     "\u2029".encode(): b"\\u2029",
 }
 _INITIALISMS = {
-    each.lower(): each for each in ("ACL", "ACLs", "CSR", "CSRs", "DNS", "GRPC", "ID", "IDs", "IP", "PEM", "TTL", "URI")
+    each.lower(): each
+    for each in ("ACL", "ACLs", "CSR", "CSRs", "DNS", "GRPC", "ID", "IDs", "IP", "PEM", "TTL", "UID", "UIDs", "URI")
 }
 UNMARSHAL = "Bad request: Request decode failed: "
 REF = "#/components/schemas/{name}"  # of a document in the OpenAPI document
@@ -406,7 +407,7 @@ class RootChange(Document, frozen=True):
     chain_certificates: Annotated[int, Meta(description="In a handshake, with the leaf.")]
     chain_bytes: Annotated[int, Meta(description="Their size, about.")]
     leaves: Annotated[int, Meta(description="Live leaves, which are replaced.")]
-    reissue_seconds: Annotated[int, Meta(description="Time that this takes at the signing limit.")]
+    reissue_seconds: Annotated[int, Meta(description="Time that this takes at the signing limit, or that pods need.")]
     old_root_removed_at: Annotated[datetime | None, Meta(description="At the earliest.")]
 
 

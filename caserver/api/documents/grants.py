@@ -21,10 +21,10 @@ _Names = Annotated[
 ]
 
 
-def read_ttl(text: str) -> int:
+def read_ttl(text: str, key: str = "TTL") -> int:
     """Return the seconds of the lifetime of a leaf, or 0 for the default; InvalidRequest."""
-    seconds = duration_seconds(text, "TTL: write a duration such as 15m: ")
-    check_ttl(seconds)
+    seconds = duration_seconds(text, f"{key}: write a duration such as 15m: ")
+    check_ttl(seconds, key)
     return int(seconds)
 
 

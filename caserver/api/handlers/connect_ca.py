@@ -39,6 +39,7 @@ from caserver.operations.ca import (
     Expiry,
     InstallChain,
     IssuedLeaf,
+    LeavesSigned,
     MakeCSR,
     PlannedRequest,
     ReadCertificates,
@@ -52,7 +53,7 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.operations.request import Failure
+from caserver.operations.request import Failure, Request
 from caserver.pki.certificates import load_certificate
 from caserver.pki.java_paths import csr_warnings
 from caserver.pki.spiffe import check_service_name
@@ -63,6 +64,7 @@ from caserver.state.levels import GRANTS_LEVEL, require_level
 from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
 from caserver.state.model import CAState
+from caserver.state.receipt import RELEASE_LEVEL
 from caserver.state.removals import REMOVALS_LEVEL, ROOTS_LEVEL, named_roots
 from caserver.text.fields import Secret
 from caserver.text.text_files import decode, der_as_pem
@@ -335,12 +337,31 @@ async def _sign_list(
             if isinstance(exc, Unavailable | ConnectDisabled) or exc.detail == UNKNOWN_TOKEN:
                 raise
             return [Failure.of(exc)]
+    return await signed_together(node, caller, SignLeaves(csrs, terms))
+
+
+async def signed_together(
+    node: NodeView, caller: Caller, request: Request[LeavesSigned]
+) -> Sequence[IssuedLeaf | Failure]:
+    """Return the results of a list of leaves, which has a message of its own."""
     counted = node.overload.name_of(caller)
     node.overload.enter(counted)
     try:
-        return (await node.leader.execute(caller, SignLeaves(csrs, terms))).results
+        return (await node.leader.execute(caller, request)).results
     finally:
         node.overload.leave(counted)
+
+
+async def release_leaves(node: NodeView, call: Call) -> Reply:
+    """Note that the caller with the name in ``?holder=`` has ended, so that no plan waits for it. Its leaves stay valid."""
+    check_ca(node, call)
+    call.options.only("holder")
+    if not call.options.flags.get("holder"):
+        raise InvalidQuery("Must specify the name with which the caller got its leaves, with ?holder=")
+    require_level(node.log.state, node.log.leadership, RELEASE_LEVEL, "the release of leaves")
+    holder = call.holder(node)
+    node.receipts.release(each for each in await node.receipts.held() if each.holder == holder)
+    return Reply()
 
 
 def _signed_reply(node: NodeView, call: Call, document: object, leaves: Sequence[IssuedLeaf], holder: str) -> Reply:
@@ -370,10 +391,12 @@ def renew_after(seconds: float) -> dict[str, str]:
 
 
 def _result(result: IssuedLeaf | Failure) -> Leaf | NotSigned:
-    if isinstance(result, Failure):
-        error = result.error
-        return NotSigned(status.text_of(error), status.status_of(error))
-    return Leaf.of(result)
+    return not_signed(result) if isinstance(result, Failure) else Leaf.of(result)
+
+
+def not_signed(failure: Failure) -> NotSigned:
+    """Return the error of one leaf in a list."""
+    return NotSigned(status.text_of(failure.error), status.status_of(failure.error))
 
 
 async def get_forecast(node: NodeView, call: Call) -> Reply:

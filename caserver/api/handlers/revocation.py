@@ -37,6 +37,8 @@ class RevocationStatus(Document, frozen=True):
     holders_behind: Count
     behind: Annotated[tuple[Straggler, ...], Meta(description="The first 100 of them.")]
     unknown: Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]
+    pod_seconds: Annotated[int, Meta(description="Until the pods that need these roots have new leaves by themselves.")]
+    pod_advice: Annotated[tuple[str, ...], Meta(description="Lines with that time, and the workloads to restart.")]
 
     @classmethod
     def of(cls, report: RevocationReport) -> RevocationStatus:
@@ -52,6 +54,8 @@ class RevocationStatus(Document, frozen=True):
             holders_behind=report.holders_behind,
             behind=tuple(Straggler(*each) for each in report.behind),
             unknown=report.unknown,
+            pod_seconds=report.pod_seconds,
+            pod_advice=report.pod_advice,
         )
 
 

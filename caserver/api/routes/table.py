@@ -38,6 +38,7 @@ from caserver.api.documents.ca import (
     Success,
 )
 from caserver.api.documents.grants import GrantChange, GrantedLeaf, GrantResult, GrantsRequest, ServiceGrants
+from caserver.api.documents.pods import HeldPods, PodResults, PodsRelease, PodsRequest
 from caserver.api.documents.servers import (
     AuditEntries,
     Autopilot,
@@ -60,6 +61,7 @@ from caserver.api.handlers import (
     grants,
     nodes,
     operator,
+    pods,
     revocation,
     snapshot,
     spiffe_bundle,
@@ -74,6 +76,7 @@ from caserver.api.routes.acl import ACL_ROUTES
 from caserver.node.archive import ARCHIVE_MAX
 from caserver.operations import ca, cluster
 from caserver.operations.grants import ChangeGrant, RenewLeaves
+from caserver.operations.pods import SignForPods
 from caserver.operations.request import Request
 from caserver.pki.ca_list import CAList
 
@@ -90,6 +93,7 @@ _CHANGE = (
 )
 _ROOT = Parameter("root", "ID of the root.")
 _SERVICE = Parameter("service", "Name of the service.")
+_HOLDER = Parameter("holder", "Names the caller in plans, in place of its address.")
 _CLEANUP = Parameter("id", "ID of the cleanup.")
 _PLAN = Parameter("plan", "Answers what would happen, and changes nothing.", _Flag)
 _ALLOW_WITHDRAWN = Parameter(
@@ -124,6 +128,12 @@ def _configure(method: str, name: str, handler: Handler, body: object, option: P
 def _grant(method: str, handler: Handler, body: object = None) -> Route:
     route = _action("/v1/connect/ca/service/", handler, ChangeGrant, GrantResult, _PLAN)
     return replace(route, method=method, takes=body, variable="service")
+
+
+def _of_signer(name: str, handler: Handler, body: object, answer: object) -> Route:
+    return replace(
+        _action(f"/v1/connect/ca/pods/{name}", handler, SignForPods, answer), takes=body, body_max=LARGE_BODY_MAX
+    )
 
 
 ROUTES: tuple[Route, ...] = (
@@ -202,10 +212,22 @@ ROUTES: tuple[Route, ...] = (
         needs(ca.SignLeaves),
         answer=(Leaf, SignResults),
         takes=SignRequest,
+        parameters=(_HOLDER,),
         media_takes=connect_ca.PEM_TYPE,
         body_max=LARGE_BODY_MAX,
         protected=True,
     ),
+    _action("/v1/connect/ca/release", connect_ca.release_leaves, ca.SignLeaves, None, _HOLDER),
+    Route(
+        "GET",
+        "/v1/connect/ca/pods",
+        pods.list_held,
+        needs(SignForPods),
+        answer=HeldPods,
+        parameters=(Parameter("cluster", "As in the requests for their leaves."),),
+    ),
+    _of_signer("sign", pods.sign, PodsRequest, PodResults),
+    _of_signer("release", pods.release, PodsRelease, None),
     Route(
         "GET",
         "/v1/connect/ca/status",

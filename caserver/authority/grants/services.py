@@ -19,6 +19,7 @@ from caserver.state.grants import NO_GRANT, check_ttl, grants_of, settings_of
 from caserver.state.hosts import host_title
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState, ServiceGrant
+from caserver.state.pods import PodLeaves, PodWait
 from caserver.state.reissue import renew_window
 from caserver.state.settings import short_duration
 from caserver.text.quoting import first_few, last_argument
@@ -34,9 +35,12 @@ _Request = ChangeGrant | RenewLeaves
 class ServiceGrants:
     """Sets names and lifetimes for services, and has their keys replaced."""
 
-    def __init__(self, log: Log, *, reissued: Callable[[CAState], int], clock: Clock, guard: ClockGuard) -> None:
+    def __init__(
+        self, log: Log, *, reissued: Callable[[CAState], int], pod_leaves: PodLeaves, clock: Clock, guard: ClockGuard
+    ) -> None:
         self._log = log
         self._reissued = reissued
+        self._pod_leaves = pod_leaves
         self._clock = clock
         self._guard = guard
 
@@ -58,15 +62,20 @@ class ServiceGrants:
                 command = SetServiceGrant(caller.request_id, now, request.service, former, grant)
                 if grant == former:
                     return GrantChanged(state.index, grant, ("Nothing changes.",), ())
-            texts = tuple(self._effects(state, former, grant)), tuple(_warnings(state, request, former, grant, now))
+            texts = (
+                tuple(self._effects(state, request.service, former, grant)),
+                tuple(_warnings(state, request, former, grant, now)),
+            )
             result = Applied(state.index) if request.dry_run else await submit(self._log, command)
             if isinstance(result, Applied):
                 return GrantChanged(result.index, grant, *texts)
         raise Conflict("other requests changed the same grant several times; try again")
 
-    def _effects(self, state: CAState, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
+    def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
         within, longest = ceil(renew_window(state, self._reissued(state))) + _NOTICE, settings_of(state).leaf_ttl
         yield f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s."
+        pods = [each for each in self._pod_leaves() if each.service == service]
+        yield from PodWait.of(pods, epoch_seconds(self._clock)).lines()
         if grant.ttl != former.ttl:
             yield _outage_text(grant.ttl or longest)
 

@@ -30,16 +30,19 @@ from caserver.errors import (
     CaserverError,
     CommitUnknown,
     CSRRequired,
+    InvalidCSR,
     NotLeader,
     ProviderUnavailable,
     Unavailable,
 )
 from caserver.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey, Terms
+from caserver.operations.pods import PodKey
 from caserver.operations.request import Failure
 from caserver.pki.certificates import format_time
 from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.key_marks import marked_serials
+from caserver.pki.key_proof import key_proven_by
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueLeaves, Reason, Refused
 from caserver.state.denial import denial
@@ -63,7 +66,7 @@ class _Wanted(Struct, frozen=True):
 
     grant: LeafGrant
     public_key: bytes  # SubjectPublicKeyInfo, DER; empty until the CSR has proven it
-    csr: NamedCSR | None  # None for a key that a server created
+    csr: NamedCSR | None  # None for a key that a server created, or that came with another proof
     caller: str  # name in the limiter
     host_id: str = ""  # whose names the grant has
 
@@ -131,9 +134,9 @@ class Issuance:
         self._load = 0  # leaves in progress when the latest batch began
 
     async def sign(
-        self, wanted: Sequence[_CSR | ServiceKey], *, authorize: Sequence[_Authorize], in_turn: bool = False
+        self, wanted: Sequence[_CSR | ServiceKey | PodKey], *, authorize: Sequence[_Authorize], in_turn: bool = False
     ) -> tuple[IssuedLeaf | Failure, ...]:
-        """Return one result for each CSR (PEM) with its terms, or key that a server created, in order.
+        """Return one result for each CSR (PEM) with its terms, key that a server created, or key of a pod, in order.
 
         ``authorize`` has one function for each. It raises PermissionDenied unless the client may have leaves for a service,
         or for any if it gets no name. It returns the name under which the limiter counts the client, and its ID if it is
@@ -148,7 +151,10 @@ class Issuance:
                     if isinstance(each, ServiceKey):
                         checked.append(self._check_key(each, state, effective, allow))
                         continue
-                    checked.append(self._check_csr(*each, state, effective, allow))
+                    if isinstance(each, PodKey):
+                        checked.append(self._check_pod(each, state, effective, allow))
+                    else:
+                        checked.append(self._check_csr(*each, state, effective, allow))
                     if len(checked) % JOB_MAX == 0:
                         await self._clock.sleep(0)
                 await self._prove(checked)
@@ -180,6 +186,29 @@ class Issuance:
         except Exception as exc:  # noqa: BLE001 see ``_refusal``
             return _refusal(exc)
         return _Wanted(grant, b"", named, caller, host_id)
+
+    def _check_pod(
+        self, key: PodKey, state: CAState, effective: Effective, authorize: _Authorize
+    ) -> _Wanted | CaserverError:
+        if key.csr:
+            return self._check_csr(key.csr, key.terms, state, effective, authorize)
+        try:
+            caller, _ = authorize(key.terms.service)
+            if state.active_root is not None and not state.active_root.custody.signs_here:
+                raise InvalidCSR("the provider signs only CSRs, which pods have from Kubernetes 1.36 on; use a sidecar")
+            grant = grant_for(state, key.terms.service, datacenter=self._datacenter, ttl=key.terms.ttl)
+            self._limiter.admit(caller, effective)
+        except CaserverError as exc:
+            return _refusal(exc)
+        try:
+            proven = key_proven_by(key.public_key, key.proof, key.pod_uid)
+            refusal: Exception | None = key_refusal(state, proven)
+        except Exception as exc:  # noqa: BLE001 see ``_refusal``
+            refusal = exc
+        if refusal is None:
+            return _Wanted(grant, proven, None, caller)
+        self._limiter.release(caller)
+        return _refusal(refusal)
 
     async def _prove(self, checked: list[_Wanted | CaserverError]) -> None:
         """Give each wanted leaf the key of its CSR, or replace it by a refusal."""

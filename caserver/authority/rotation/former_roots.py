@@ -5,7 +5,7 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
@@ -32,11 +32,16 @@ from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
+from caserver.state.pods import PodReceipt, PodWait
 from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
 _NAMED_MAX = 5  # services or holders in a warning
+_CHAINED = (
+    "Pods keep chains that end at this root. Only verifiers of whole chains, such as java-spiffe, reject those. Once the root "
+    "is distrusted or withdrawn, pods get other chains"
+)
 
 RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
 TakeCensus = Callable[[CAState], Awaitable[Census]]
@@ -302,14 +307,24 @@ def ending_with(
     state: CAState, held: Mapping[str, Mapping[str, LeafBatch]], gone: Sequence[str]
 ) -> list[tuple[str, str]]:
     """Return service and holder of the leaves in ``held`` that stop working when the roots with these IDs go."""
-    # A root that a restore lost is in neither list. Its leaves work only through a cross-signature of an earlier root.
-    unaffected = {each.id for each in state.roots}.union(withdrawn_ids(state)).difference(gone)
+    unaffected = _unaffected(state, gone)
     return sorted(
         (service, holder)
         for service, leaves in held.items()
         for holder, leaf in leaves.items()
         if leaf.root_id not in unaffected
     )
+
+
+def pods_ending_with(state: CAState, leaves: Sequence[PodReceipt], gone: Sequence[str], now: int) -> PodWait:
+    """Return the pods whose leaves stop working when the roots with these IDs go."""
+    unaffected = _unaffected(state, gone)
+    return PodWait.of([each for each in leaves if each.root_id not in unaffected], now)
+
+
+def _unaffected(state: CAState, gone: Sequence[str]) -> Collection[str]:
+    # A root that a restore lost is in neither list. Its leaves work only through a cross-signature of an earlier root.
+    return {each.id for each in state.roots}.union(withdrawn_ids(state)).difference(gone)
 
 
 def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
@@ -327,6 +342,9 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         ),
     }
     warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
+    warnings += pods_ending_with(state, census.pods, gone, now).lines()
+    chained = [each for each in census.pods if each.anchor in gone and each.root_id not in gone]
+    warnings += PodWait.of(chained, now).lines(_CHAINED)
     if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):
         warnings.append(
             "these holders may still accept the compromised key, until they fetch the roots again; "

@@ -18,7 +18,7 @@ from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.path_limits import limit_warnings
 from caserver.authority.rotation.plan_texts import chain_effect, effects, name_warnings, steps
 from caserver.authority.rotation.returning_root import return_warnings, returning_roots
-from caserver.authority.rotation.root_change import expected_root_change, with_effective
+from caserver.authority.rotation.root_change import expected_root_change, with_effective, with_pods
 from caserver.errors import InvalidConfig
 from caserver.operations.ca import Effect, Plan, RootChange
 from caserver.pki.certificates import describe, format_time, load_certificate
@@ -36,6 +36,7 @@ from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
 from caserver.state.lineage import Lineage, lineage
 from caserver.state.links import NewChains, offered
 from caserver.state.model import CARoot, CAState, Index
+from caserver.state.pods import NO_PODS, PodWait
 from caserver.state.reissue import reissue_time
 from caserver.state.settings import changes
 from caserver.text.fields import Fault, fault_text
@@ -59,11 +60,19 @@ class PlannedChange(Struct, frozen=True):
 
 
 def plan_change(
-    state: CAState, intent: Intent, *, stored: CAConfiguration, inspection: Inspection, now: int, leaves: int = 0
+    state: CAState,
+    intent: Intent,
+    *,
+    stored: CAConfiguration,
+    inspection: Inspection,
+    now: int,
+    leaves: int = 0,
+    pods: PodWait = NO_PODS,
 ) -> PlannedChange:
     """Plan the change from the configuration ``stored`` to ``intent``, for which the provider found ``inspection``.
 
-    ``leaves`` is how many a rotation replaces. InvalidConfig if the root in force does not allow the change.
+    ``leaves`` is how many a rotation replaces, apart from those of ``pods``.
+    InvalidConfig if the root in force does not allow the change.
     """
     active, wanted = state.active_root, intent.configuration
     new = inspection.lineage(wanted)
@@ -84,10 +93,13 @@ def plan_change(
         way = bridge(state, new, wanted, now, distrusts=intent.distrusts, force=intent.force)
     _require_usable(state, intent, inspection, now)
     index = state.configuration_index
-    rotation = expected_root_change(state, wanted, inspection, way, now, leaves) if effect is Effect.ROTATE else None
+    rotation = None
+    if effect is Effect.ROTATE:
+        rotation = with_pods(expected_root_change(state, wanted, inspection, way, now, leaves), pods)
     changed, distrusted = changes(stored, wanted), state.root(intent.distrusts)
     next_rotation = rotation_at(with_effective(state, wanted), now) if effect is Effect.STORE else None
-    window = int(reissue_time(leaves, wanted.effective.csr_max_per_second))
+    window = max(int(reissue_time(leaves, wanted.effective.csr_max_per_second)), pods.seconds)
+    reissues = is_new or stored.effective.naming != wanted.effective.naming
     plan = Plan(
         effect=effect,
         modify_index=index,
@@ -111,6 +123,7 @@ def plan_change(
             *effects(changed, wanted, next_rotation, now, window=window),
             *(_RESTARTS if rotation and active else ()),
             *(chain_effect(new) if is_new else ()),
+            *(pods.lines() if reissues else ()),
         ),
         changes=changed,
         permissions=inspection.needs,

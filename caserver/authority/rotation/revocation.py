@@ -17,7 +17,7 @@ from caserver.acl.permissions import MANAGEMENT, Caller
 from caserver.authority.access.tokens import Tokens
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.rotation import revocation_plan as plans
-from caserver.authority.rotation.former_roots import TakeCensus
+from caserver.authority.rotation.former_roots import TakeCensus, pods_ending_with
 from caserver.authority.rotation.rotation import Rotation
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized, PermissionDenied, Unavailable
@@ -34,10 +34,14 @@ from caserver.operations.ca import (
 from caserver.state.commands import BeginRevocation, Refused
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Stolen
+from caserver.state.pods import PROJECTION, PodLeaves
 from caserver.state.reissue import renew_window
 from caserver.state.revocation import begin_revocation, revoked_roots
 
 NAMED_MAX = 100  # holders in a report
+_POD_ROOTS = (
+    f"pods accept the stolen leaves for up to {PROJECTION} s after the withdrawal, and longer while no signer runs"
+)
 
 Step = RotateRoot | DistrustRoot | ShortenChains | WithdrawRoot
 TakeStep = Callable[[Caller, Step], Awaitable[Plan]]
@@ -56,6 +60,7 @@ class Revocations:
         rotation: Rotation,
         census: TakeCensus,
         reissued: Callable[[CAState], int],
+        pod_leaves: PodLeaves,
         gate: Gate,
         tokens: Tokens,
         guard: ClockGuard,
@@ -67,6 +72,7 @@ class Revocations:
         self._rotation = rotation
         self._census = census
         self._reissued = reissued
+        self._pod_leaves = pod_leaves
         self._gate = gate
         self._tokens = tokens
         self._guard = guard
@@ -187,8 +193,12 @@ class Revocations:
             return report
         behind, unknown = plans.stragglers(state, await self._census(state), gone)
         left = plans.reissue_left(state, renew_window(state, self._reissued(state)), now)
+        pods = pods_ending_with(state, self._pod_leaves(), report.root_ids, now)
         return replace(
             report,
+            warnings=(*report.warnings, *([_POD_ROOTS] if self._pod_leaves() else [])),
+            pod_seconds=pods.seconds,
+            pod_advice=pods.lines(),
             may_withdraw=not (left or _changes(state, gone)) and (force or not (behind or unknown)),
             reissue_left=left,
             holders_behind=len(behind),

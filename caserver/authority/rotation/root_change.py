@@ -29,6 +29,7 @@ from caserver.state.lifecycle import (
 from caserver.state.lineage import Lineage, lineage
 from caserver.state.links import NewChains, anchors_until, carried_during, in_one_path, oldest_first
 from caserver.state.model import CARoot, CAState
+from caserver.state.pods import PodWait
 from caserver.state.reissue import reissue_time, renew_window
 
 
@@ -73,6 +74,11 @@ def _removed_at(state: CAState, new: Lineage, way: Bridge, carried: Sequence[str
     ends = (describe(pem).not_after for pem in (active.pem, new.root) if pem)
     kept = kept_until(replace(active, active=False, rotated_out_at=now)) or 0
     return max(kept, anchors_until(state, active), min(linked, *ends))
+
+
+def with_pods(change: RootChange, pods: PodWait) -> RootChange:
+    """Add the leaves of pods, which are replaced at their own times."""
+    return replace(change, leaves=change.leaves + pods.pods, reissue_seconds=max(change.reissue_seconds, pods.seconds))
 
 
 def completed_root_change(state: CAState, planned: RootChange | None, now: int, leaves: int) -> RootChange | None:

@@ -28,7 +28,7 @@ from caserver.authority.rotation.bridge import Bridge
 from caserver.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change, with_granted_names
 from caserver.authority.rotation.preparation import Preparation, PreparedChange, without_old_key
-from caserver.authority.rotation.root_change import completed_root_change
+from caserver.authority.rotation.root_change import completed_root_change, with_pods
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import (
     CaserverError,
@@ -62,6 +62,7 @@ from caserver.state.levels import require_level, require_level_for
 from caserver.state.lineage import lineage
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord, StoredConfiguration
+from caserver.state.pods import PodLeaves, PodWait
 
 ABORTED_CLEANUP_AFTER = 60  # seconds after an aborted change; a late provider call may still create something
 _ABORTED = "aborted"
@@ -85,6 +86,7 @@ class Rotation:
         guard: ClockGuard,
         reach: KeyReach,
         reissued: Callable[[CAState], int],
+        pod_leaves: PodLeaves,
         clock: Clock,
         entropy: Entropy,
     ) -> None:
@@ -95,6 +97,7 @@ class Rotation:
         self._guard = guard
         self._reach = reach
         self._reissued = reissued
+        self._pod_leaves = pod_leaves
         self._clock = clock
         self._entropy = entropy
 
@@ -205,7 +208,8 @@ class Rotation:
             )
             inspection = replace(inspection, warnings=(*inspection.warnings, shared))
         now, leaves = epoch_seconds(self._clock), self._reissued(state)
-        planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves)
+        pods = PodWait.of(self._pod_leaves(), now)
+        planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves, pods=pods)
         if planned.way.needs_old_key:
             await self._require_signer(state, stored, planned.way)
         if wanted.custody.is_in_device and planned.plan.effect in {Effect.RENEW, Effect.ROTATE}:
@@ -283,15 +287,11 @@ class Rotation:
 
     def _done(self, plan: Plan, index: int) -> Plan:
         """Return the plan of a completed change with its result."""
-        state = self._log.state
-        return replace(
-            plan,
-            index=index,
-            modify_index=state.configuration_index,
-            rotation=completed_root_change(state, plan.rotation, epoch_seconds(self._clock), self._reissued(state))
-            if plan.effect is Effect.ROTATE
-            else None,
-        )
+        state, now, rotation = self._log.state, epoch_seconds(self._clock), None
+        if plan.effect is Effect.ROTATE:
+            rotation = completed_root_change(state, plan.rotation, now, self._reissued(state))
+            rotation = rotation and with_pods(rotation, PodWait.of(self._pod_leaves(), now))
+        return replace(plan, index=index, modify_index=state.configuration_index, rotation=rotation)
 
     def _earlier_result(self, state: CAState, request_id: str) -> Plan | None:
         """Return the first result of a repeated request, or raise its first error."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
-from math import inf
+from math import ceil, inf
 from typing import Any
 
 from caserver.cli.api import API, api_flags
@@ -112,15 +112,18 @@ class Run:
         # With -force after the window, the operator has waited already. Only look whether holders are still moving,
         # unless some are unknown: their moves do not show.
         idle = STALLED_AFTER - _LOOK if self._force and not (report["ReissueSeconds"] or report["Unknown"]) else 0
-        quiet, overdue, loading = _SHOWN_EVERY, 0, self._settle
+        quiet, overdue, loading, shown = _SHOWN_EVERY, 0, self._settle, ""
+        for advice in () if self._force else _pods(escaped(report)):
+            self._tell(f"{advice}\nThis command waits for them. After Ctrl-C, go on with: {_CONTINUE}")
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
-            if quiet >= _SHOWN_EVERY:
+            if quiet >= _SHOWN_EVERY and not (report.get("PodSeconds") and _progress(report) == shown):
                 quiet = 0
-                self._tell(_progress(report))
+                self._tell(shown := _progress(report))
             self._pause(seconds := _until_next_look(report))
             before, report, quiet = report, self._ask({}), quiet + seconds
             has_moved, window = report["HoldersBehind"] < before["HoldersBehind"], report["ReissueSeconds"]
-            idle = 0 if has_moved or window != before["ReissueSeconds"] else idle + seconds
+            pods_are_due = report.get("PodSeconds") and not self._force
+            idle = 0 if has_moved or pods_are_due or window != before["ReissueSeconds"] else idle + seconds
             overdue = 0 if window else overdue + max(0, seconds - before["ReissueSeconds"])
             is_new = (has_moved and overdue > _LATE) or report["RootIDs"] != before["RootIDs"]
             loading = self._settle if is_new else max(0, loading - seconds)
@@ -182,6 +185,7 @@ def _progress(report: Report) -> str:
     parts = [f"holders behind: {report['HoldersBehind']}"]
     parts += ["others are unknown"] if report["Unknown"] else []
     parts += [f"running holders move within {report['ReissueSeconds']} s"] if report["ReissueSeconds"] else []
+    parts += [f"pods within {ceil(report['PodSeconds'] / 60)} min"] if report.get("PodSeconds") else []
     return f"Waiting for new leaves; {'; '.join(parts)}."
 
 
@@ -219,7 +223,12 @@ def _holders(report: Report, title: str) -> list[str]:
     rows = [[each["Service"], each["Holder"]] for each in report["Behind"]]
     more = report["HoldersBehind"] - len(rows)
     found = [table([["Service", title], *rows]).rstrip() + (f"\nand {more} more" if more else "")] if rows else []
-    return found + ([f"It is unknown who else needs the old roots: {report['Unknown']}."] if report["Unknown"] else [])
+    found += [f"It is unknown who else needs the old roots: {report['Unknown']}."] if report["Unknown"] else []
+    return found + _pods(report)
+
+
+def _pods(report: Report) -> list[str]:
+    return ["\n".join(report["PodAdvice"])] if report.get("PodAdvice") else []
 
 
 def _warnings(report: Report) -> list[str]:
@@ -250,7 +259,7 @@ COMMANDS = (
             Flag("continue", "Continue the unfinished revocation.", takes=Takes.NOTHING),
             Flag(
                 "force",
-                "Cut off holders that stay behind or unknown. Running holders still get their time to move.",
+                "Cut off holders that stay behind or unknown. Running agents still get their time to move, pods do not.",
                 takes=Takes.NOTHING,
             ),
             Flag("leave-root", "With -all: also give up your company's root, or one in Vault.", takes=Takes.NOTHING),

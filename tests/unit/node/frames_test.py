@@ -4,18 +4,21 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import astuple, replace
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
 from caserver.operations import acl, ca, cluster, grants, login, receipts
 from caserver.operations.ca import SignLeaves
+from caserver.operations.pods import PodKey, SignForPods
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
-from caserver.state.holders import Receipt
 from caserver.state.login import Claim
 from caserver.state.model import ServiceGrant, Stolen
+from caserver.state.pods import Pod, PodReceipt
+from caserver.state.receipt import Receipt
 from caserver.state.settings import SettingChange
 from caserver.text.fields import Secret
 from tests.testkit.builders import acl_states
@@ -57,6 +60,7 @@ PLAN = ca.Plan(
 )
 
 RECEIPT = Receipt("web", 1 << 150, "aa", 7, 1, 2, "address ::1", "p1", 1.5, 1.75)
+POD = Pod("c1", "prod", "shop", "web-1", "u1", "deployment/web", 1)
 RECEIPTS = receipts.ReceiptPage("p1", 0, 1, False, (RECEIPT,), ("p2", 3), 0, (0, 0))
 REQUESTS: list[Request[Any]] = [
     SignLeaves(("pem",)),
@@ -77,6 +81,8 @@ REQUESTS: list[Request[Any]] = [
     ca.ReadForecast(consistent=True),
     ca.ReadCertificates(),
     receipts.ExchangeReceipts(RECEIPTS),
+    receipts.ExchangeReceipts(replace(RECEIPTS, pod_receipts=(PodReceipt(*astuple(RECEIPT), POD, 9, "bb"),))),
+    SignForPods((PodKey(ca.Terms("web", 3600), "u1", public_key=b"\xff key", proof=b"\0"),)),
     ca.AbandonCleanup("3-aabbccdd"),
     cluster.AdmitRestore(),
     cluster.StageRestore(0, SECRET, ("key",)),

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from caserver.state.holders import Census, Receipt
+from caserver.state.holders import Census
 from caserver.state.ledger import leaves
 from caserver.state.lifecycle import kept_because, kept_until
 from caserver.state.model import HOUR, CAState
 from caserver.state.progress import Progress, progress
+from caserver.state.receipt import Receipt
 from caserver.state.reissue import RENEW_WINDOW_MIN
 from tests.testkit.builders.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
 

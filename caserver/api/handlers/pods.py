@@ -1,0 +1,99 @@
+"""Handlers of ``/v1/connect/ca/pods``, for a signer in Kubernetes: leaves for pods, and which pods still hold one."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from caserver.acl.permissions import SERVICE_WRITE
+from caserver.api.call import Call, NodeView, Reply, json_reply
+from caserver.api.documents.ca import UNMARSHAL, NotSigned, decode, instant
+from caserver.api.documents.grants import read_ttl
+from caserver.api.documents.pods import HeldPods, PodLeaf, PodRequest, PodsRelease, PodsRequest
+from caserver.api.freshness import reached
+from caserver.api.handlers.connect_ca import check_ca, not_signed, signed_together
+from caserver.environment import epoch_seconds
+from caserver.errors import InvalidQuery, InvalidRequest
+from caserver.node.pod_chains import pod_chain
+from caserver.operations.ca import IssuedLeaf, Terms
+from caserver.operations.pods import PodKey, SignForPods
+from caserver.operations.request import Failure
+from caserver.pki.certificates import serial_text
+from caserver.pki.spiffe import check_service_name
+from caserver.state.levels import require_level
+from caserver.state.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at
+
+
+async def sign(node: NodeView, call: Call) -> Reply:
+    """Sign the key of each pod independently. Each pod is a holder from then on."""
+    _check(node, call)
+    body = decode(call.text, PodsRequest, UNMARSHAL)
+    refresh_after, request = read_ttl(body.refresh_after, "RefreshAfter"), SignForPods(tuple(map(_key, body.pods)))
+    results = await signed_together(node, call.caller(node), request)
+    await reached(node, max((each.index for each in results if isinstance(each, IssuedLeaf)), default=0))
+    documents, sent = list[PodLeaf | NotSigned](), list[tuple[IssuedLeaf, Pod, int, str]]()
+    for each, result in zip(body.pods, results, strict=True):
+        if isinstance(result, Failure):
+            documents.append(not_signed(result))
+            continue
+        chain, anchor = pod_chain(node.log.state, result, epoch_seconds(node.clock))
+        refresh = refresh_at(result.not_before, result.not_after, refresh_after)
+        documents.append(PodLeaf(serial_text(result.serial), chain, instant(refresh)))
+        pod = Pod(body.cluster, body.cluster_name, each.namespace, each.name, each.uid, each.workload, each.leaves)
+        sent.append((result, pod, refresh, anchor))
+
+    def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
+        for leaf, pod, refresh, anchor in sent:
+            node.receipts.note_pod(leaf, pod, refresh, anchor) if is_sent else node.receipts.note(leaf)
+
+    return replace(json_reply(node, call, documents), on_end=note)
+
+
+async def list_held(node: NodeView, call: Call) -> Reply:
+    """Return the pods of ``?cluster=`` that count as holders, for the services of the caller."""
+    _check(node, call)
+    call.options.only("cluster")
+    if not (cluster := call.options.flags.get("cluster", "")):
+        raise InvalidQuery("Must specify the cluster of the pods with ?cluster=")
+    leaves = [each for each in node.receipts.pod_leaves() if each.pod.cluster == cluster]
+    own, active = await _own_services(node, call, leaves), node.log.state.active_root
+    pods, is_behind = defaultdict[str, set[str]](set), False
+    for each in (each for each in leaves if each.service in own):
+        pods[each.pod.namespace].add(each.pod.uid)
+        is_behind |= active is not None and each.root_id != active.id
+    return json_reply(node, call, HeldPods({name: sorted(uids) for name, uids in pods.items()}, is_behind))
+
+
+async def release(node: NodeView, call: Call) -> Reply:
+    """Note that pods are gone, or that leaves have reached no pod. Only those of the caller's services count."""
+    _check(node, call)
+    body = decode(call.text, PodsRelease, UNMARSHAL)
+    uids, serials = set(body.uids), {int(each.replace(":", ""), 16) for each in body.serial_numbers}
+    pods = (each for each in await node.receipts.held() if isinstance(each, PodReceipt))
+    named = [
+        each for each in pods if each.pod.cluster == body.cluster and (each.pod.uid in uids or each.serial in serials)
+    ]
+    own = await _own_services(node, call, named)
+    node.receipts.release(each for each in named if each.service in own)
+    return Reply()
+
+
+def _check(node: NodeView, call: Call) -> None:
+    check_ca(node, call)
+    require_level(node.log.state, node.log.leadership, PODS_LEVEL, "a signer for pods")
+
+
+def _key(pod: PodRequest) -> PodKey:
+    check_service_name(pod.service)
+    if bool(pod.csr) == bool(pod.public_key):
+        raise InvalidRequest(f"{UNMARSHAL}the pod {pod.name} needs either CSR, or PublicKey with Proof")
+    return PodKey(Terms(pod.service, read_ttl(pod.ttl)), pod.uid, pod.csr, pod.public_key, pod.proof)
+
+
+async def _own_services(node: NodeView, call: Call, leaves: Iterable[PodReceipt]) -> set[str]:
+    """Return the services of these leaves for which the caller has the permission."""
+    services = sorted({each.service for each in leaves})
+    allowed = await node.gate.covered(call.caller(node), [*map(SERVICE_WRITE.of, services)], operation="ReadPods")
+    return {service for service, is_allowed in zip(services, allowed, strict=True) if is_allowed}
