@@ -55,6 +55,7 @@ _AGENT = (
         takes=Takes.VALUES,
         placeholder="path",
     ),
+    Flag("holder", "Name of this agent in plans, such as that of its node. The default is its address.", key="holder"),
     Flag("log-json", "Write the log as JSON.", takes=Takes.NOTHING, key="log_json"),
     Flag("log-level", "Log level: trace, debug, info, warn or error. The default is info.", key="log_level"),
     Flag("metrics-addr", "Address with port for Prometheus. The default is none.", key="metrics_addr"),

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
+from urllib.parse import urlencode
 
 import msgspec
 from msgspec import Struct, field
@@ -83,13 +84,15 @@ class Feed:
         clock: Clock | None = None,
         entropy: Entropy | None = None,
         step: Step = step,
+        holder: str = "",
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
         With ``renew``, their leaves are due at once. With ``trust_domain``, only servers of that trust domain are used, also
-        if the earlier identities have another one.
+        if the earlier identities have another one. ``holder`` names this client in plans, in place of its address.
         """
         self._servers, self._step = servers, step
+        self._sign_path = "/v1/connect/ca/sign" + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
         self._checked_at = now = self._now()
         self._memory = begin(services, start_with, now, wanted=trust_domain, renew=renew)
@@ -279,7 +282,7 @@ class Feed:
         csrs = [make_csr(key, _spiffe_id(shown, service)) for service, key in private_keys.items()]
         try:
             self._granted_to = self._granted_to or self._servers.log_in()
-            answer = self._servers.call("PUT", "/v1/connect/ca/sign", body=msgspec.json.encode({"CSRs": csrs}))
+            answer = self._servers.call("PUT", self._sign_path, body=msgspec.json.encode({"CSRs": csrs}))
             results = _read_signed(answer, len(csrs))
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING
+from urllib.parse import urlencode
 
 import structlog
 from msgspec.structs import replace
@@ -26,11 +26,10 @@ from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, Servers, is_outage
-from caserver.environment import DetachedWorkers, SystemClock, Workers, first, wait_at_most
+from caserver.environment import DetachedWorkers, Workers, first, wait_at_most, within
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify, release_reloads
 from caserver.net.unix_socket import UnixSocket
-from caserver.telemetry import logs
 from caserver.telemetry.metrics import (
     WORKLOAD_COMMANDS,
     WORKLOAD_EXPIRY,
@@ -44,6 +43,7 @@ from caserver.workload.access import (
     ClocksDiffer,
     JoinedHost,
     check_tls,
+    configure_logs,
     credentials_of,
     leaf_hashes,
     servers_of,
@@ -64,6 +64,7 @@ ONCE_WITHIN = 60.0  # seconds in which ``once`` must get all certificates
 JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
 _REJOIN_PAUSE_MAX = 20.0  # seconds between two attempts of a running agent
 _JOIN_PAUSE = 2.0
+_LEAVE_WITHIN = 3.0  # seconds that an ephemeral agent waits for the servers at its end
 _Key = tuple[UnixSocket, str]  # a socket and its service; no service for the shared socket
 
 _log = structlog.get_logger("caserver.workload")
@@ -156,18 +157,6 @@ def _explained(exc: Exception) -> str:
     return f"{exc}; {exc.remedy}" if isinstance(exc, ClientError) and exc.remedy else str(exc)
 
 
-def configure_logs(settings: Settings) -> None:
-    """Log as the settings say, and never the token."""
-    token = settings.access.client.token
-    logs.configure(
-        level=settings.log_level,
-        as_json=settings.log_json,
-        node=socket.gethostname(),
-        clock=SystemClock(),
-        secrets=() if token is None else (token,),
-    )
-
-
 @dataclass(frozen=True)
 class Machine:
     """What the agent takes from its process and its host. The simulator passes its own."""
@@ -254,6 +243,7 @@ class Agent:
             )
             work = self._delivery.run(), self._commands.run(), self._notify_ready(), self._follow_reloads()
             await first(self._stopping.wait(), self._keep_state(), *work)
+            await self._leave()
         finally:
             notify(self._environ, "STOPPING=1")
             await self._close()
@@ -278,6 +268,23 @@ class Agent:
         finally:
             delivering.cancel()
             await self._close()
+
+    async def _leave(self) -> None:
+        """Tell the servers that the services of an ephemeral agent have ended."""
+        settings = self._settings
+        if not (settings.ephemeral and self._feed and self._access):
+            return
+        self._feed.close()  # it must get no further leaf
+        former, runtime = self._ca, self._machine.runtime
+        self._ca = servers_of(settings.access, self._access[1], self._authorities, None, runtime)
+        self._ca.check = former.check
+        path = f"/v1/connect/ca/release?{urlencode({'holder': settings.holder})}"
+        try:
+            await within(self._clock, _LEAVE_WITHIN, self._workers.run(self._ca.call, "PUT", path))
+        except (ClientError, TimeoutError) as exc:
+            _log.warning("this agent stays a holder until its leaves expire", error=str(exc) or "no answer in time")
+        finally:
+            self._ca.close()
 
     async def _keep_state(self) -> None:
         while True:
@@ -385,9 +392,15 @@ class Agent:
         on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
         self._settings = settings
         self._ca = servers_of(access, self._access[1], self._authorities, on_list, self._machine.runtime)
+        renew = renew or (settings.ephemeral and self._feed is None)  # a former process may have released its leaves
         renew = renew or any(each in access.inherited for each in leaf_hashes(start_with))
         self._feed = self._machine.feed(
-            self._ca, services, start_with=start_with, renew=renew, trust_domain=settings.trust_domain
+            self._ca,
+            services,
+            start_with=start_with,
+            renew=renew,
+            trust_domain=settings.trust_domain,
+            holder=settings.holder,
         )
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)

@@ -6,32 +6,35 @@ import os
 import re
 import shlex
 import shutil
+import socket
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 
 from msgspec import Struct
 
-from caserver.client.client import Client, ClientError, ClientSettings
+from caserver.client.client import ClientSettings
 from caserver.config import sources
 from caserver.config.log_settings import read_log_level
 from caserver.config.ownership import read_group, read_mode, read_user
-from caserver.config.sources import Keys
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.net.unix_socket import PATH_MAX, UnixSocket
 from caserver.pki.spiffe import check_service_name
-from caserver.text.fields import Fault, Fields
+from caserver.text.fields import HOLDER_NAME, HOLDER_NAME_RULE, Fault, Fields
 from caserver.text.text_files import path_setting
-from caserver.workload.access import Access, HostKey, JoinedHost, PlatformLogin
+from caserver.workload.access import Access, HostKey, JoinedHost
+from caserver.workload.access_settings import (
+    CREDENTIALS,
+    KEYS,
+    absolute_path,
+    read_access,
+    read_metrics,
+    read_seconds,
+    read_trust_domain,
+)
 
-_KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables
-_PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
-_TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+")  # SPIFFE-ID 2.1
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 # Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
 _OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")
-_PASSWORD_FILE = "pkcs12_password_file"  # noqa: S105 - a key
-_SECRET_FILES = ("token_file", "join_file", "bearer_token_file", "key_file", _PASSWORD_FILE)
 _KEY_MODE = 0o600
 _SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
@@ -73,6 +76,8 @@ class Settings(Struct, frozen=True):
     trust_domain: str = ""  # the only one to accept; empty: that of the first leaf
     state_file: Path | None = None
     warnings: tuple[str, ...] = ()
+    holder: str = ""  # names the agent in plans; empty: its address does
+    ephemeral: bool = False  # its services end with it
 
     @property
     def state_path(self) -> Path:
@@ -100,29 +105,25 @@ def read_settings(
 
     ``flags`` and ``workloads`` override them. ``client`` and ``token_file`` apply where nothing else is given.
     """
-    merged = sources.gather(paths, flags=flags or {}, environ={}, keys=_KEYS)
+    merged = sources.gather(paths, flags=flags or {}, environ={}, keys=KEYS)
     merged.merge((), {"workload": workloads} if workloads else {}, lambda _: "flag")
     top = Fields(merged.values, exact=True)
     variables = Fields({"CONSUL_HTTP_TOKEN_FILE": token_file})
-    credentials = _credentials(top) or path_setting(variables, "CONSUL_HTTP_TOKEN_FILE")
-    own_state = None
-    if isinstance(credentials, JoinedHost):
-        own_state, client = credentials.state_dir / "state", replace(client, https=True, verify=True)
-        if any(each.lower().startswith("http://") for each in top.texts("servers")):
-            top.fault("servers", "a host with state_dir needs HTTPS", "write https://, or remove servers")
+    access = read_access(
+        top, client, path_setting(variables, "CONSUL_HTTP_TOKEN_FILE") if not any(map(top.has, CREDENTIALS)) else None
+    )
+    own_state = access.credentials.state_dir / "state" if isinstance(access.credentials, JoinedHost) else None
     settings = Settings(
-        access=Access(
-            servers=_servers(top, client, () if own_state else (client.address,)),
-            client=replace(client, ca_file=_path(top, "ca_file") or client.ca_file),
-            credentials=credentials,
-        ),
+        access=access,
+        holder=_holder(top, access),
+        ephemeral=top.flag("ephemeral"),
         socket=_socket(top),
-        metrics=_metrics(top),
+        metrics=read_metrics(top),
         log_level=read_log_level(top),
         log_json=top.flag("log_json"),
         workloads=_workloads(top),
-        trust_domain=_trust_domain(top),
-        state_file=_path(top, "state_file") or own_state,
+        trust_domain=read_trust_domain(top),
+        state_file=absolute_path(top, "state_file") or own_state,
         warnings=tuple(merged.warnings),
     )
     top.finish()
@@ -135,65 +136,15 @@ def read_settings(
     return settings
 
 
-def _servers(top: Fields, client: ClientSettings, default: tuple[str, ...]) -> tuple[str, ...]:
-    found = top.texts("servers") or default
-    for each in found:
-        try:
-            Client(replace(client, address=each))
-        except ClientError as exc:
-            top.fault("servers", str(exc), exc.remedy)
-    return found
-
-
-def _credentials(top: Fields) -> Path | PlatformLogin | HostKey | JoinedHost | None:
-    """Return the only one of ``token_file``, ``login``, ``join`` and ``state_dir``, or None."""
-    given = [key for key in ("token_file", "login", "join", "state_dir") if top.has(key)]
-    if len(given) > 1:
-        top.fault(given[1], f"cannot be used together with {given[0]}", "keep one of them")
-    token_file, state_dir, join_file = (_path(top, key) for key in ("token_file", "state_dir", "join_file"))
-    if state_dir is not None:
-        return JoinedHost(state_dir, join_file)
-    if join_file is not None:
-        top.fault("join_file", "needs state_dir", "add -state-dir=/var/lib/caserver-workload")
-    if top.has("login"):
-        login = _block(top, "login", "auth_method", "bearer_token_file")
-        auth_method, bearer_token_file = login.text("auth_method"), _path(login, "bearer_token_file")
-        login.finish()
-        return PlatformLogin(auth_method or "", bearer_token_file or Path())
-    if top.has("join"):
-        join = _block(top, "join", "token_file", "key_file")
-        join_token_file, key_file = _path(join, "token_file"), _path(join, "key_file")
-        join.finish()
-        return HostKey(join_token_file or Path(), key_file or Path())
-    return token_file
-
-
-def _block(top: Fields, key: str, *required: str) -> Fields:
-    """Return a reader of a block that needs these keys; its faults count for ``top``."""
-    fields = Fields(top.mapping(key), where=key, exact=True)
-    fields.faults = top.faults
-    for each in required:
-        if not fields.has(each):
-            fields.fault(each, "missing", f'add {each} = "..."')
-    return fields
-
-
-def _trust_domain(top: Fields) -> str:
-    text = top.text("trust_domain") or ""
-    if text and not _TRUST_DOMAIN.fullmatch(text):
-        top.fault("trust_domain", f'"{text}" is not a trust domain', "copy TrustDomain from /v1/connect/ca/roots")
-    return text
-
-
-def _metrics(top: Fields) -> tuple[str, int] | None:
-    text = top.text("metrics_addr")
-    if not text:
-        return None
-    found = _PORT.fullmatch(text)
-    if found is None or not 0 < int(found["port"]) < 1 << 16:
-        top.fault("metrics_addr", f'"{text}" is not an address with a port', 'write it as "127.0.0.1:8510"')
-        return None
-    return found["ip"] or found["host"], int(found["port"])
+def _holder(top: Fields, access: Access) -> str:
+    """Return the name of the agent. An ephemeral one needs a name, because others may share its address."""
+    name = top.text("holder") or (socket.gethostname() if top.flag("ephemeral") else "")
+    if name and isinstance(access.credentials, JoinedHost | HostKey):
+        key = "holder" if top.has("holder") else "ephemeral"
+        top.fault(key, "a host that joins has its name, and is a holder until you delete it", "remove the setting")
+    elif name and not HOLDER_NAME.fullmatch(name):
+        top.fault("holder", f'"{name}" is not a name', f"use {HOLDER_NAME_RULE}")
+    return name
 
 
 def _workloads(top: Fields) -> tuple[Workload, ...]:
@@ -216,13 +167,13 @@ def _workload(service: str, fields: Fields) -> Workload:
         user=read_user(fields, "user"),
         group=read_group(fields, "group"),
         socket=_socket(fields),
-        directory=_path(fields, "directory"),
+        directory=absolute_path(fields, "directory"),
         key_mode=read_mode(fields, "key_mode") or _KEY_MODE,
         command=_command(fields, "exec"),
-        pkcs12_password_file=_path(fields, "pkcs12_password_file"),
+        pkcs12_password_file=absolute_path(fields, "pkcs12_password_file"),
         roots_command=_command(fields, "exec_roots"),
-        roots_spread=_seconds(fields, "exec_roots_spread") or 0.0,
-        roots_offset=_seconds(fields, "exec_roots_offset"),
+        roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
+        roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
     )
     _check_spread(workload, fields)
     try:
@@ -260,16 +211,6 @@ def _command(fields: Fields, key: str) -> tuple[str, ...]:
     return given
 
 
-def _seconds(fields: Fields, key: str) -> float | None:
-    """Return a duration of the spread; None if it is missing or has a fault."""
-    given = fields.raw(key)
-    if given and type(given) in (int, float):  # it would count as nanoseconds
-        fields.fault(key, f"{given} has no unit", f'write "{given}s" for seconds')
-        return None
-    seconds = fields.duration(key, -1.0, low=0, high=_SPREAD_MAX)
-    return None if seconds < 0 else seconds
-
-
 def _check_spread(workload: Workload, fields: Fields) -> None:
     if workload.roots_spread and not workload.roots_command:
         fields.fault("exec_roots_spread", "has no meaning without exec_roots", "set exec_roots, too")
@@ -278,21 +219,8 @@ def _check_spread(workload: Workload, fields: Fields) -> None:
         fields.fault("exec_roots_offset", problem, 'for three hosts, use the spread "3m" with "0s", "1m" and "2m"')
 
 
-def _path(fields: Fields, key: str) -> Path | None:
-    text = fields.text(key)
-    if not text:
-        return None
-    may_be_secret = key in _SECRET_FILES
-    if key in (*_SECRET_FILES, "ca_file") and not path_setting(fields, key, any_form=key == _PASSWORD_FILE):
-        return Path("/")  # there is a fault; the setting still counts as given
-    if not Path(text).is_absolute():
-        shown = "the value" if may_be_secret else f'"{text}"'
-        fields.fault(key, f"{shown} is not absolute", "write the whole path" + " of the file" * may_be_secret)
-    return Path(text)
-
-
 def _socket(fields: Fields) -> Path | None:
-    path = _path(fields, "socket")
+    path = absolute_path(fields, "socket")
     if path is not None and len(os.fsencode(path)) > PATH_MAX:
         fields.fault("socket", f"{path} is too long", f"use up to {PATH_MAX} bytes")
     return path
