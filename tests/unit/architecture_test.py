@@ -26,6 +26,7 @@ ROOMS = (
     "__main__",
     "moved",
     "cli",
+    "kubernetes",
     "workload",
     "agent",
     "api",
@@ -64,6 +65,10 @@ FORBIDDEN = {
     ("caserver.workload", "caserver.node"): "it would load aiohttp",
     ("caserver.workload", "caserver.authority"): "it would load the leader's work",
     ("caserver.workload", "caserver.raft"): "it would load the Raft engine",
+    ("caserver.kubernetes", "caserver.agent"): "the signer is a client of the servers",
+    ("caserver.kubernetes", "caserver.api"): "the signer is a client of the servers",
+    ("caserver.kubernetes", "caserver.node"): "the signer is a client of the servers",
+    ("caserver.kubernetes", "caserver.authority"): "the signer is a client of the servers",
 }
 # Allowed although they go upwards: (importer, imported) and the reason.
 EXCEPTIONS: dict[tuple[str, str], str] = {}

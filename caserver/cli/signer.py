@@ -1,0 +1,36 @@
+"""The verb ``signer``: the Deployment in Kubernetes that gives pods their certificates."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from caserver.cli.agent import loading
+from caserver.cli.flags import Command, Flag, Parsed, Takes, UsageError
+
+
+def _signer(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    if not parsed.texts("config-file"):
+        raise UsageError("name the settings with -config-file; see `caserver help pods`")
+    with loading():
+        # Imported here because they load aiohttp and the certificate library.
+        from caserver.kubernetes import settings, signer  # noqa: PLC0415
+    return signer.run(settings.read_settings(parsed.texts("config-file"), environ))
+
+
+_FILE = Flag(
+    "config-file",
+    "Configuration file (*.hcl or *.json), or a directory of such files.",
+    takes=Takes.VALUES,
+    placeholder="path",
+)
+
+COMMANDS = (
+    Command(
+        words="signer",
+        description="Answer the PodCertificateRequests of a Kubernetes cluster, and publish the roots as a ClusterTrustBundle, "
+        "until it is interrupted. `caserver help kubernetes` deploys it, and `caserver help pods` has its settings.",
+        example="caserver signer -config-file=/etc/caserver/conf.d",
+        flags=(("Options", (_FILE,)),),
+        run=_signer,
+    ),
+)

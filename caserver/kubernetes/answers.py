@@ -1,0 +1,229 @@
+"""Answers the open requests, many in one call to the servers.
+
+A denial is final for a pod, also for a running one. So a request stays open after every refusal that an operator can end, and
+an event tells the pod why it waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections import Counter
+from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from heapq import nsmallest
+from http import HTTPStatus
+from math import inf
+from typing import Any, TypeVar
+
+import msgspec
+import structlog
+
+from caserver.client.client import ClientError, UnexpectedResponse
+from caserver.client.feed import BATCH_MAX
+from caserver.environment import wait_at_most
+from caserver.kubernetes.api import KubernetesError
+from caserver.kubernetes.holders import Holders
+from caserver.kubernetes.objects import GROUP, REQUESTS, Pod, pod_event, verdict
+from caserver.kubernetes.orders import Denial, Result, check_pod, check_request, order_for, read_result
+from caserver.kubernetes.part import Means, Part
+from caserver.kubernetes.roots import Roots
+from caserver.kubernetes.rules import NoService
+from caserver.kubernetes.watch import Waiting, Watch
+
+# Seconds.
+_LIMIT_PAUSE = 0.5  # between two calls at the signing limit, which saves up the leaves of one second
+_OUTAGE_RETRY = 5.0  # until the last repetition after a failure that is no refusal
+_IDLE = 3600.0
+# Kubernetes deletes a request after 15 minutes. If it was the first one of a pod, the kubelet 1.34 then crashes.
+_LAST_MINUTES, _CRASHING = 13 * 60, "v1alpha1"
+_T = TypeVar("_T")
+
+_log = structlog.get_logger("caserver.signer")
+
+
+class Answers:
+    """Works through the table of a watch."""
+
+    def __init__(self, means: Means, watch: Watch, roots: Roots, holders: Holders) -> None:
+        self._means, self._watch, self._roots, self._holders = means, watch, roots, holders
+        self.part = Part(means, "leaves", "get leaves")
+        self.results = Counter({"issued": 0, "denied": 0})
+        self._paused_until = -inf  # monotonic
+
+    async def run(self) -> None:
+        """Answer until cancelled."""
+        await self._roots.confirmed.wait()
+        await self.part.repeat(self._round)
+
+    async def _round(self) -> None:
+        batch = await self._next_batch()
+        orders = await _each(map(self._prepare, batch))
+        ready = [(each, order) for each, order in zip(batch, orders, strict=True) if order and not each.is_over]
+        if not ready:
+            return
+        try:
+            results = await self._sign([order for _, order in ready])
+        except ClientError as exc:
+            if isinstance(exc, UnexpectedResponse) and exc.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+                await _each(self._not_signed(each, exc.status, exc.text) for each, _ in ready)
+            raise
+        self.part.works()
+        await _each(
+            self._deliver(each, order["Service"], result) for (each, order), result in zip(ready, results, strict=True)
+        )
+
+    async def _next_batch(self) -> list[Waiting]:
+        clock, watch = self._means.clock, self._watch
+        while True:
+            watch.news.clear()
+            if not watch.waiting:
+                self.part.works()
+            now, waiting = clock.monotonic(), watch.waiting.values() if watch.is_open else ()
+            due = max(self._paused_until, min((each.due for each in waiting), default=now + _IDLE))
+            if due <= now:
+                return nsmallest(BATCH_MAX, (each for each in waiting if each.due <= now), key=lambda each: each.rank)
+            await wait_at_most(clock, due - now, watch.news.wait())
+
+    async def _prepare(self, waiting: Waiting) -> dict[str, Any] | None:
+        """Return the order for a request; None if it needs none now."""
+        request, settings = waiting.request, self._means.settings
+        try:
+            if waiting.pod is None:
+                check_request(request)
+                if (pod := await self._pod(waiting)) is None:
+                    return None
+                waiting.pod = check_pod(request, pod, settings.signer_name)
+            service = settings.rules.service_of(request.metadata.namespace, request.spec.service_account_name)
+            return order_for(request, service, *waiting.pod)
+        except Denial as exc:
+            await self._deny(waiting, exc.reason, str(exc))
+        except NoService as exc:
+            await self._refused(waiting, str(exc))
+        except KubernetesError as exc:
+            self._failed(waiting, str(exc))
+        return None
+
+    async def _pod(self, waiting: Waiting) -> Pod | None:
+        """Return the pod of a request. If it is gone, so is the need for an answer."""
+        request = waiting.request
+        pod = await self._means.kubernetes.find(
+            f"/api/v1/namespaces/{request.metadata.namespace}/pods/{request.spec.pod_name}", Pod
+        )
+        if pod is None or pod.metadata.uid != request.spec.pod_uid:
+            self._watch.end(waiting)
+            return None
+        return pod
+
+    async def _sign(self, orders: Sequence[dict[str, Any]]) -> list[Result]:
+        means, settings = self._means, self._means.settings
+        body = {"Cluster": await means.cluster(), "ClusterName": settings.cluster_name, "Pods": orders}
+        data, began = (
+            msgspec.json.encode(body | {"RefreshAfter": f"{settings.refresh_after}s"}),
+            means.clock.monotonic(),
+        )
+        answer = await means.workers.run(partial(means.servers.call, "PUT", "/v1/connect/ca/pods/sign", body=data))
+        try:
+            results = msgspec.json.decode(answer.body, type=list[Result])
+        except ValueError as exc:
+            raise ClientError("the server answered something else than leaves") from exc
+        if len(results) != len(orders):
+            raise ClientError(f"the server answered {len(results)} leaves for {len(orders)} pods")
+        if any(each.status == HTTPStatus.TOO_MANY_REQUESTS for each in results):
+            self._paused_until = began + _LIMIT_PAUSE
+        return results
+
+    async def _deliver(self, waiting: Waiting, service: str, result: Result) -> None:
+        if result.error:
+            await self._not_signed(waiting, result.status, result.error)
+            return
+        try:
+            leaf, status = read_result(service, result)
+        except ValueError as exc:
+            self._holders.unused(result.serial_number)
+            await self._refused(waiting, str(exc))
+            return
+        wait = self._roots.waits_for(leaf)
+        if wait == 0 and not waiting.is_over:
+            waiting.offered[result.chain_pem] = result.serial_number
+            if await self._answer(waiting, status):
+                self.results["issued"] += 1
+                _log.info("leaf issued", pod=waiting.request.title, service=service, serial=result.serial_number)
+            return
+        self._holders.unused(result.serial_number)
+        if wait is None:
+            self._failed(waiting, "its leaf leads to no published root")
+        elif wait:  # the same holds for every new leaf
+            self._paused_until = self._means.clock.monotonic() + wait
+            await self._tell(waiting, "running pods get the new root first; that takes less than two minutes")
+
+    async def _not_signed(self, waiting: Waiting, status: int, error: str) -> None:
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            self._failed(waiting, error)
+        elif status != HTTPStatus.TOO_MANY_REQUESTS:
+            await self._refused(waiting, f"the servers refuse its leaf: {error}")
+
+    async def _answer(self, waiting: Waiting, status: dict[str, Any]) -> bool:
+        """Write the status of a request; return whether that has worked."""
+        metadata, chain = waiting.request.metadata, status.get("certificateChain", "")
+        path = f"/apis/{GROUP}/{waiting.version}/namespaces/{metadata.namespace}/{REQUESTS}/{metadata.name}/status"
+        try:
+            await self._means.kubernetes.write("PUT", path, msgspec.json.decode(waiting.data) | {"status": status})
+        except KubernetesError as exc:
+            is_refusal = 0 < exc.status < HTTPStatus.INTERNAL_SERVER_ERROR  # otherwise only the watch tells the outcome
+            if is_refusal and (serial := waiting.offered.pop(chain, "")):
+                self._holders.unused(serial)
+            if exc.status in {HTTPStatus.CONFLICT, HTTPStatus.NOT_FOUND}:  # the watch brings the news
+                waiting.due = self._means.clock.monotonic() + waiting.backoff.next()
+            else:
+                self._failed(waiting, str(exc), at_most=inf)
+            if exc.status == HTTPStatus.UNPROCESSABLE_ENTITY:
+                await self._tell(waiting, f"compare the clocks of the servers and of Kubernetes: {exc}")
+            return False
+        self._watch.end(waiting, chain)
+        return True
+
+    async def _deny(self, waiting: Waiting, reason: str, message: str) -> None:
+        if await self._answer(waiting, verdict("Denied", reason, message, self._means.kubernetes.transport.time())):
+            self.results["denied"] += 1
+            _log.warning("request denied", pod=waiting.request.title, reason=reason, error=message)
+
+    async def _refused(self, waiting: Waiting, problem: str) -> None:
+        """Try again later, since an operator may end the problem."""
+        waiting.due = self._means.clock.monotonic() + waiting.backoff.next()
+        await self._tell(waiting, problem)
+        if waiting.version == _CRASHING and self.age(waiting) >= _LAST_MINUTES:
+            with suppress(KubernetesError):  # until the next attempt
+                if (pod := await self._pod(waiting)) is not None and pod.status.phase == "Pending":
+                    await self._deny(waiting, "NotAllowed", f"{problem}; then delete the pod")
+
+    def age(self, waiting: Waiting) -> float:
+        """Return the seconds since the kubelet has asked."""
+        created = waiting.request.metadata.creation_timestamp
+        return 0.0 if created is None else self._means.kubernetes.transport.time() - created.timestamp()
+
+    def _failed(self, waiting: Waiting, problem: str, at_most: float = _OUTAGE_RETRY) -> None:
+        waiting.due = self._means.clock.monotonic() + waiting.backoff.next(at_most)
+        if problem != waiting.failure:
+            waiting.failure = problem
+            _log.warning("cannot answer a request yet", pod=waiting.request.title, error=problem)
+
+    async def _tell(self, waiting: Waiting, problem: str) -> None:
+        """Log why a request waits, and add an event to its pod. Several signers give the event the same name."""
+        if problem == waiting.told:
+            return
+        request, kubernetes, waiting.told = waiting.request, self._means.kubernetes, problem
+        _log.warning("a request waits", pod=request.title, error=problem)
+        name = "caserver-" + hashlib.sha256(f"{request.metadata.uid} {problem}".encode()).hexdigest()[:32]
+        event = pod_event(request, name, f"{self._means.settings.signer_name}: {problem}", kubernetes.transport.time())
+        with suppress(KubernetesError):  # the log has it
+            await kubernetes.write("POST", f"/api/v1/namespaces/{request.metadata.namespace}/events", event)
+
+
+async def _each(work: Iterable[Awaitable[_T]]) -> list[_T]:
+    """Run all at once, and end none of them early."""
+    results = await asyncio.gather(*work, return_exceptions=True)
+    for failure in (each for each in results if isinstance(each, BaseException)):
+        raise failure
+    return [each for each in results if not isinstance(each, BaseException)]

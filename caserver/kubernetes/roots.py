@@ -1,0 +1,120 @@
+"""Publishes the roots as a ClusterTrustBundle.
+
+Each round reads the bundle, then asks a server, and writes only if the bundle is still the same. So the answer is never
+older than the bundle that it changes, and several signers need no election.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from http import HTTPStatus
+from math import inf
+
+import msgspec
+import structlog
+
+from caserver.client.client import Answer
+from caserver.client.leaf import Leaf
+from caserver.client.model.answer import Shown, read_shown
+from caserver.kubernetes.api import KubernetesError
+from caserver.kubernetes.objects import BUNDLES, GROUP, Bundle
+from caserver.kubernetes.part import Means, Part
+from caserver.kubernetes.published import ANNOTATION, Published, after, read_published
+from caserver.state.pods import PROJECTION, REFRESH_DELAY
+
+_PAUSE = 0.25  # seconds between two rounds, in case something answers blocking queries at once
+
+_log = structlog.get_logger("caserver.signer")
+
+
+class Roots:
+    """Keeps the bundle current."""
+
+    def __init__(self, means: Means) -> None:
+        self._means = means
+        self.part = Part(means, "roots", "publish the roots")
+        self.confirmed = asyncio.Event()  # a server has shown the published CA; only then do others call the servers
+        self.changed = asyncio.Event()  # its reader clears it
+        self._name = means.settings.signer_name.replace("/", ":") + ":roots"
+        self._published: Published | None = None  # it outlasts the deletion of the bundle
+        self._version, self._index = "", 0  # of the API, and of the last answer; empty after a failure
+        self._ahead = -inf  # the time of the servers, less the monotonic one
+        means.servers.check = self._check
+
+    async def run(self) -> None:
+        """Publish each change of the roots, until cancelled."""
+        await self.part.repeat(self._round)
+
+    def waits_for(self, leaf: Leaf) -> float | None:
+        """Return the seconds until running pods accept a leaf; None if it leads to no published root."""
+        time = self._means.clock.monotonic() + self._ahead
+        return self._published.waits_for(leaf, time) if self._published else None
+
+    async def _round(self) -> None:
+        means, version, index = self._means, self._version, self._index
+        self._version, self._index = "", 0
+        version = version or await means.kubernetes.version_of(BUNDLES)
+        stored = await means.kubernetes.find(f"/apis/{GROUP}/{version}/{BUNDLES}/{self._name}", Bundle)
+        found = stored and read_published(stored)
+        self._published = before = found or self._published
+        if index and found:
+            shown = read_shown(await means.workers.run(means.servers.newer_roots, index))
+        else:
+            shown = read_shown(await means.workers.run(means.servers.roots))
+        wanted = self._after(shown)
+        if wanted != found and not await self._write(version, stored, wanted):
+            self._version = version
+            return
+        self._published, self._version, self._index = wanted, version, shown.index
+        self._ahead = shown.time - means.clock.monotonic()
+        self._report(before, wanted, is_written=wanted != found)
+        if shown.index != index:
+            self.changed.set()
+        self.confirmed.set()
+        self.part.works()
+        await means.clock.sleep(_PAUSE)
+
+    def _check(self, answer: Answer) -> None:
+        """Raise ClientError if the roots of a server must not be used. Any thread calls it."""
+        self._after(read_shown(answer))
+
+    def _after(self, shown: Shown) -> Published:
+        settings = self._means.settings
+        renewal = settings.refresh_after + REFRESH_DELAY + PROJECTION
+        return after(self._published, shown, wanted=settings.trust_domain, renewal=renewal)
+
+    async def _write(self, version: str, stored: Bundle | None, wanted: Published) -> bool:
+        """Return False if somebody else has written or deleted the bundle meanwhile."""
+        path, annotations = (
+            f"/apis/{GROUP}/{version}/{BUNDLES}",
+            {ANNOTATION: msgspec.json.encode(wanted.memory).decode()},
+        )
+        metadata: dict[str, object] = {"name": self._name, "annotations": annotations}
+        if stored is not None:
+            former = stored.metadata
+            metadata |= {"resourceVersion": former.resource_version, "labels": former.labels}
+            metadata["annotations"] = former.annotations | annotations
+        spec = {"signerName": self._means.settings.signer_name, "trustBundle": wanted.bundle.pem}
+        document = {
+            "apiVersion": f"{GROUP}/{version}",
+            "kind": "ClusterTrustBundle",
+            "metadata": metadata,
+            "spec": spec,
+        }
+        try:
+            await self._means.kubernetes.write(
+                *(("PUT", f"{path}/{self._name}") if stored else ("POST", path)), document
+            )
+        except KubernetesError as exc:
+            if exc.status == HTTPStatus.CONFLICT or (stored and exc.status == HTTPStatus.NOT_FOUND):
+                return False
+            raise
+        return True
+
+    def _report(self, before: Published | None, wanted: Published, *, is_written: bool) -> None:
+        if is_written and (before is None or before.bundle != wanted.bundle):
+            _log.info("roots published", bundle=self._name, roots=len(wanted.bundle.roots))
+        if wanted.memory.trust.handover and not (before and before.memory.trust.handover):
+            _log.warning(
+                "the CA has lost a root in a restore; restart the pods that `connect ca leaves -root=former` names"
+            )

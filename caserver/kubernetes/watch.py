@@ -1,0 +1,138 @@
+"""Follows the open requests for this signer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from http import HTTPStatus
+
+import msgspec
+import structlog
+
+from caserver.backoff import Backoff
+from caserver.kubernetes.api import KubernetesError, decoded
+from caserver.kubernetes.objects import GROUP, REQUESTS, Failure, Object, Request, WatchEvent
+from caserver.kubernetes.part import Means, Part
+
+# Seconds.
+SPREAD = 0.5  # over which signers begin with a new request, so that mostly one of them signs it
+_LASTS = 60  # of one watch; one that lasts _LATE longer is dead
+_LATE = 15
+_PROVEN = 5.0  # after a failure, until a silent watch counts as working; an API server may refuse it after 3 s
+_PAUSE = 1.0  # between the beginnings of two watches
+_RETRY = (1.0, 30.0)  # until the first and the last repetition of a request
+
+_log = structlog.get_logger("caserver.signer")
+
+
+@dataclass(eq=False)
+class Waiting:
+    """An open request."""
+
+    request: Request
+    data: bytes  # the whole object
+    version: str  # of the API
+    rank: float  # random, so that two signers work through a burst in different orders
+    due: float  # monotonic
+    backoff: Backoff
+    pod: tuple[str, int] | None = None  # its workload and number of leaves, once the pod was checked
+    offered: dict[str, str] = field(default_factory=dict)  # chain -> serial number; the pod may have got it
+    told: str = ""  # the last reason why it waits
+    failure: str = ""  # the last one in the log
+    is_over: bool = False
+
+
+class Watch:
+    """Keeps the table of open requests."""
+
+    def __init__(self, means: Means, unused: Callable[[str], None]) -> None:
+        """``unused`` gets the serial number of each offered leaf that has not reached its pod."""
+        self._means, self._unused = means, unused
+        self.part = Part(means, "watch", "watch the requests")
+        self.waiting: dict[str, Waiting] = {}  # by UID
+        self.is_open = False
+        self.news = asyncio.Event()  # its reader clears it
+        self._former: dict[str, Waiting] = {}  # from before the present watch, which has not named them yet
+        self._resume = ("", "")  # version of the API, and resourceVersion
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        await self.part.repeat(self._round)
+
+    def end(self, waiting: Waiting, chain: str = "") -> None:
+        """Forget a request that was answered with ``chain``, or is gone."""
+        waiting.is_over = True
+        self.waiting.pop(waiting.request.metadata.uid, None)
+        offered, waiting.offered = waiting.offered, {}
+        for each in offered.keys() - {chain}:
+            self._unused(offered[each])
+
+    async def _round(self) -> None:
+        means, (version, since), began = self._means, self._resume, self._means.clock.monotonic()
+        self._resume = ("", "")
+        try:
+            if not since:  # "0" begins with all present objects; a watch without it needs more of etcd, and may fail
+                version, since = await means.kubernetes.version_of(REQUESTS), "0"
+            await self._follow(version, since)
+        except BaseException as exc:
+            self.is_open = False
+            if not (isinstance(exc, KubernetesError) and exc.status == HTTPStatus.GONE and since != "0"):
+                raise
+        await means.clock.sleep(max(0.0, began + _PAUSE - means.clock.monotonic()))
+
+    async def _follow(self, version: str, since: str) -> None:
+        clock, query = self._means.clock, {"watch": "true", "resourceVersion": since, "allowWatchBookmarks": "true"}
+        query |= {"fieldSelector": f"spec.signerName={self._means.settings.signer_name}", "timeoutSeconds": str(_LASTS)}
+        async with self._means.kubernetes.transport.stream(
+            f"/apis/{GROUP}/{version}/{REQUESTS}", query, _LASTS + _LATE
+        ) as lines:
+            if since == "0":
+                self._former, self.waiting = self.waiting or self._former, {}
+            began, has_events = clock.monotonic(), False
+            proving = asyncio.create_task(self._open_after(_PROVEN if self.part.problem else 0.0))
+            try:
+                async for line in lines:
+                    self._take(version, decoded(line, WatchEvent))
+                    self._open()
+                    has_events = True
+            finally:
+                proving.cancel()
+        if not has_events and clock.monotonic() < began + _PROVEN:
+            raise KubernetesError("the watch has ended at once; a proxy before the API server may cut it")
+
+    async def _open_after(self, seconds: float) -> None:
+        await self._means.clock.sleep(seconds)
+        self._open()
+
+    def _open(self) -> None:
+        self.is_open = True
+        self.part.works()
+        self.news.set()
+
+    def _take(self, version: str, event: WatchEvent) -> None:
+        if event.type == "ERROR":
+            failure = decoded(event.object, Failure)
+            raise KubernetesError(
+                f"Kubernetes has ended the watch with {failure.code}: {failure.message}", failure.code
+            )
+        if event.type == "BOOKMARK":  # the first events of a watch are in no order, so only these mark a place
+            self._resume = version, decoded(event.object, Object).metadata.resource_version
+            return
+        try:
+            request = msgspec.json.decode(event.object, type=Request)
+        except ValueError as exc:  # it must not block the others
+            _log.warning("ignored a request that cannot be read", error=str(exc))
+            return
+        uid, entropy = request.metadata.uid, self._means.entropy
+        known = self.waiting.get(uid) or self._former.pop(uid, None)
+        if event.type == "DELETED" or not request.is_open:
+            if known is not None:
+                self.end(known, request.status.certificate_chain)
+        elif known is None or known.is_over:
+            rank = entropy.uniform(0.0, 1.0)
+            due = self._means.clock.monotonic() + rank * SPREAD
+            self.waiting[uid] = Waiting(request, bytes(event.object), version, rank, due, Backoff(*_RETRY, entropy))
+        else:
+            known.request, known.data, known.version = request, bytes(event.object), version
+            self.waiting[uid] = known
