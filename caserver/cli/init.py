@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES, listed, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.init_kubernetes import MANIFEST, manifest
 from caserver.cli.output import complain, say, warn_of_even_servers
 from caserver.client.files import replacing
 from caserver.config.acl_settings import token_sha256
@@ -422,11 +423,53 @@ def _require_usage(parsed: Parsed) -> None:
         raise UsageError("-restore needs either -config-dir with the folder of a lost server, or -secret-file")
 
 
+def _require_empty(out: Path, remedy: str = "") -> None:
+    if out.exists() and {each.name for each in out.iterdir()} - {"lost+found"}:
+        raise CommandFailed(
+            f"-out: {out} is not empty, and init never overwrites; give a new or empty directory{remedy}"
+        )
+
+
+def _unwritable(out: Path, exc: OSError) -> CommandFailed:
+    return CommandFailed(f"-out: cannot write {out} ({exc.strerror}); correct that, or give another path")
+
+
+def _for_kubernetes(parsed: Parsed) -> None:
+    """Write only the secrets: servers in Kubernetes take their settings from a ConfigMap."""
+    from caserver.environment import SystemEntropy  # noqa: PLC0415
+    from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415
+    from caserver.internode.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
+    from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
+
+    if others := [*(f"-{name}" for name in parsed.given if name not in ("out", "kubernetes")), *parsed.arguments]:
+        raise UsageError(
+            f"-kubernetes writes only secrets; remove {printable(others[0])}. Servers and settings are in "
+            "deploy/kubernetes/servers.hcl"
+        )
+    if not parsed.text("out"):
+        raise UsageError("give -out=DIR")
+    entropy, out = SystemEntropy(), Path(parsed.text("out"))
+    secret, token = generate_secret(entropy), f"{cluster_id_from(entropy.bytes(16))}\n"
+    https_ca = "".join(HttpsCA(Keyring([decode_secret(secret)])).pems)
+    files = {"cluster_secret": f"{secret}\n", _TOKEN: token, _CA: https_ca}
+    files[MANIFEST] = manifest(cluster_secret=files["cluster_secret"], token=token, https_ca=https_ca)
+    try:
+        _require_empty(out)
+        _write(Path(os.path.realpath(out)), files)
+    except OSError as exc:
+        raise _unwritable(out, exc) from exc
+    say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.")
+    say(f"Give its {MANIFEST} to `kubectl create -f`. `caserver help kubernetes` has the further steps.")
+
+
 def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
     from caserver.environment import SystemEntropy  # noqa: PLC0415
     from caserver.internode.keyring import generate_secret  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
 
+    if parsed.switch("kubernetes"):
+        _for_kubernetes(parsed)
+        return
     _require_usage(parsed)
     entropy, out, restores = SystemEntropy(), Path(parsed.text("out")), "restore" in parsed.given
     config = _checked(parsed, _lost(parsed) if restores else {"cluster_secret": generate_secret(entropy)})
@@ -435,14 +478,11 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
         if parsed.switch("add"):
             _add(parsed, environ, config, out)
             return
-        if out.exists() and {each.name for each in out.iterdir()} - {"lost+found"}:
-            raise CommandFailed(
-                f"-out: {out} is not empty, and init never overwrites; give a new or empty directory, or -add"
-            )
+        _require_empty(out, ", or -add")
         whole = Path(os.path.realpath(out))
         _write(whole, {**copies, **_files(config, whole, cluster_id_from(entropy.bytes(16)))})
     except OSError as exc:
-        raise CommandFailed(f"-out: cannot write {out} ({exc.strerror}); correct that, or give another path") from exc
+        raise _unwritable(out, exc) from exc
     warn_of_even_servers(len(config.peers))
     say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n{beginning}")
     joining = [] if restores else ["caserver acl join-token create -service=web -out=web.join"]
@@ -477,14 +517,18 @@ COMMANDS = (
         "The file of a single first server gets the new blocks, too, so that it never starts alone again.\n\n"
         "With -restore, write a cluster that continues a lost one from its backup. Names, number and addresses of the "
         "servers may be new. Secret, datacenter, ports and names come from the folder of a lost server in -config-dir. If "
-        "you have only the secret, give -secret-file and the options of the first init.",
+        "you have only the secret, give -secret-file and the options of the first init.\n\n"
+        f"With -kubernetes, name no servers. DIR then gets only the secrets, and {MANIFEST} with their Namespace and "
+        "Secrets for `kubectl create -f`.",
         example="caserver init -out=cluster -domain=mesh.internal ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.5\n"
-        "      $ caserver init -restore=backup.snap -config-dir=cluster/ca1 -out=new ca1=10.0.1.1",
+        "      $ caserver init -restore=backup.snap -config-dir=cluster/ca1 -out=new ca1=10.0.1.1\n"
+        "      $ caserver init -kubernetes -out=secrets",
         flags=(
             *options(
                 Flag("out", "Directory for the files; new or empty, except with -add.", placeholder="path"),
                 *_NEW_CA,
                 *_SETTINGS,
+                Flag("kubernetes", "Write only the secrets, for the files in deploy/kubernetes.", takes=Takes.NOTHING),
             ),
             (
                 "For further servers, or a lost cluster",
