@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import re
@@ -21,6 +22,7 @@ from caserver.api.routes.table import ROUTES
 from caserver.cli import main
 from caserver.client import ClientSettings
 from caserver.environment import release
+from caserver.kubernetes.settings import read_settings as read_signer_settings
 from caserver.pki.certificates import load_certificate
 from caserver.workload.settings import read_settings
 from tests.testkit.manual import page, section
@@ -29,17 +31,20 @@ ROOT = Path(__file__).resolve().parents[3]
 DEPLOY = ROOT / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
 HADOLINT = Path(sys.executable).with_name("hadolint")
-MANUAL = page("guides/containers.md") + page("reference/container-changes.md")
+MANUAL = page("guides/containers.md") + page("guides/kubernetes.md") + page("reference/container-changes.md")
 UPGRADE = section("reference/releases.md#containers-of-41916ca")
+MOVE = section("reference/releases.md#kubernetes-files-of-020")
 OLDEST = re.findall(r"Kubernetes (1\.\d+) or later", MANUAL)[0]
+WITH_POD_CERTIFICATES = re.findall(r"was run on Kubernetes (1\.\d+)", MANUAL)[0]
+LATEST = kubernetes_validate.latest_version()
 COMPOSE: Any = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
-KUSTOMIZATION: Any = yaml.safe_load((KUBERNETES / "kustomization.yaml").read_text())
 MANIFESTS: dict[str, Any] = {
-    f"{path.stem}-{document['kind']}-{document['metadata']['name']}": document
-    for path in sorted(KUBERNETES.glob("*.yaml"))
+    f"{path.relative_to(KUBERNETES).with_suffix('')}-{document['kind']}-{document['metadata']['name']}": document
+    for path in sorted(KUBERNETES.rglob("*.yaml"))
     if path.name != "kustomization.yaml"
     for document in yaml.safe_load_all(path.read_text())
 }
+IN_A_POD = {"KUBERNETES_SERVICE_HOST": "10.96.0.1"}
 SERVERS = MANIFESTS["servers-StatefulSet-caserver"]["spec"]
 
 
@@ -76,7 +81,7 @@ def create_secrets_of_compose(directory):
 def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create the secrets for Kubernetes with the command of the manual, and those of Compose beside them."""
     directory = tmp_path_factory.mktemp("deploy")
-    (words,) = re.findall(r"^\$ docker run .+ (init .+) >", MANUAL, re.MULTILINE)
+    (words,) = re.findall(r"^\$ docker run .+ (init .+)", MANUAL, re.MULTILINE)
     assert main(words.replace("/here", str(directory)).split(), {}) == 0
     (directory / "compose").mkdir()
     create_secrets_of_compose(directory / "compose" / "secrets")
@@ -89,13 +94,21 @@ def volumes(secrets: Path) -> dict[str, dict[str, Path]]:
     created = r"create (?:secret generic|configmap) (\S+) --from-file=(?:(\S+)=)?secrets/(\S+)"
     for name, key, path in re.findall(created, MANUAL):
         found[name] = {key or Path(path).name: secrets / path}
-    for each in KUSTOMIZATION["configMapGenerator"]:
-        found[each["name"]] = {name: KUBERNETES / name for name in each["files"]}
+    for name, key in re.findall(r"create secret generic (\S+) --from-file=(\S+)=/dev/stdin", MANUAL):
+        found[name] = {key: secrets / "management.token"}  # any token will do
+    for each in yaml.safe_load_all((secrets / "kubernetes.yaml").read_text()):
+        for key, value in each.get("data", {}).items():
+            found[each["metadata"]["name"]] = {key: secrets.parent / key}
+            (secrets.parent / key).write_bytes(base64.b64decode(value))
+    for path in KUBERNETES.rglob("kustomization.yaml"):
+        for each in yaml.safe_load(path.read_text()).get("configMapGenerator", ()):
+            found[each["name"]] = {name: path.with_name(name) for name in each["files"]}
     for each in MANIFESTS.values():
         if each["kind"] == "ConfigMap":
-            found[each["metadata"]["name"]] = {name: secrets.parent / name for name in each["data"]}
+            title = each["metadata"]["name"]
+            found[title] = {name: secrets.parent / f"{title}-{name}" for name in each["data"]}
             for name, text in each["data"].items():
-                (secrets.parent / name).write_text(text)
+                found[title][name].write_text(text)
     return found
 
 
@@ -145,8 +158,14 @@ def test_the_image_has_no_known_mistake() -> None:
     assert (done.returncode, done.stdout) == (0, "")
 
 
-@pytest.mark.parametrize("version", [OLDEST, kubernetes_validate.latest_version()])
-@pytest.mark.parametrize("name", MANIFESTS)
+@pytest.mark.parametrize(
+    ("name", "version"),
+    [
+        (name, version)
+        for name in MANIFESTS
+        for version in (WITH_POD_CERTIFICATES if name.startswith("example/") else OLDEST, LATEST)
+    ],
+)
 def test_kubernetes_knows_every_field(name: str, version: str) -> None:
     assert kubernetes_validate.validate(MANIFESTS[name], version, strict=True)
 
@@ -162,6 +181,8 @@ def test_every_container_starts_with_its_configuration(
             assert list(container.environ) == ["CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT"]
         elif verb == "workload":
             read_settings([words[0].partition("=")[2]], client=ClientSettings())
+        elif verb == "signer":
+            read_signer_settings([words[0].partition("=")[2]], IN_A_POD)
         else:
             continue
         checked.append(container.name)
@@ -169,8 +190,32 @@ def test_every_container_starts_with_its_configuration(
         for path in re.findall(r'= "(/[^"]+)"', text):
             assert path in container.files or path.startswith(container.directories), path
 
-    assert checked == ["server", "workload", "workload", "caserver-0", "caserver-1", "caserver-2", "workload"]
+    assert checked[:5] == ["server", "workload", "workload", "signer", "workload"]
+    assert checked[5:] == ["caserver-0", "caserver-1", "caserver-2", "workload"]
     assert capsys.readouterr().err == ""  # no warning
+
+
+def test_rules_token_permissions_and_example_of_the_signer_fit_each_other() -> None:
+    settings = read_signer_settings([str(KUBERNETES / "signer" / "signer.hcl")], IN_A_POD)
+    pods = {
+        name: MANIFESTS[f"example/{name}-Deployment-{name}"]["spec"]["template"]["spec"] for name in ("web", "shop")
+    }
+    rules = MANIFESTS["signer/rbac-ClusterRole-caserver-signer"]["rules"]
+    sources = [one for pod in pods.values() for each in pod["volumes"] for one in each["projected"]["sources"]]
+
+    assert settings.rules.accounts == {f"shop/{pod['serviceAccountName']}": name for name, pod in pods.items()}
+    assert re.findall(r" -service-identity=(\w+)", MANUAL) == [*pods]
+    assert [each["resourceNames"] for each in rules if each["resources"] == ["signers"]] == [[settings.signer_name]]
+    assert {source["signerName"] for each in sources for source in each.values()} == {settings.signer_name}
+
+
+def test_no_replaced_pod_of_an_agent_stays_behind_as_a_holder() -> None:
+    (agent,) = MANIFESTS["workload/workload-DaemonSet-caserver-workload"]["spec"]["template"]["spec"]["containers"]
+    sidecars = [each["data"]["workload.hcl"] for each in MANIFESTS.values() if each["kind"] == "ConfigMap"]
+
+    assert "-holder=$(NODE_NAME)" in agent["args"]
+    assert {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}} in agent["env"]
+    assert ["\nephemeral = true\n" in each for each in sidecars] == [True, True]
 
 
 def test_the_servers_know_each_other_by_names_that_stay() -> None:
@@ -186,7 +231,7 @@ def test_the_servers_know_each_other_by_names_that_stay() -> None:
 
 
 def test_the_certificate_has_every_name_that_clients_use() -> None:
-    files = [*DEPLOY.glob("compose.*"), *KUBERNETES.iterdir()]
+    files = [*DEPLOY.glob("compose.*"), *KUBERNETES.rglob("*.*")]
     used = {host for file in files for host in re.findall(r"(?:https://|=)([a-z.-]+):8501", file.read_text())}
 
     assert used == set(json.loads(re.findall(r"names = (.+)", (KUBERNETES / "servers.hcl").read_text())[0]))
@@ -220,8 +265,8 @@ def test_services_and_probes_reach_a_port() -> None:
 
 
 def test_every_command_exists(secrets: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    text = (MANUAL + UPGRADE + (DEPLOY / "compose.yaml").read_text()).replace("\\\n", "")
-    found = re.findall(r"(?:\$ |-- |\|\| |`|  )caserver ([^|`\n]+)|--rm admin ([^:\n]+)", text)
+    text = (MANUAL + UPGRADE + MOVE + (DEPLOY / "compose.yaml").read_text()).replace("\\\n", "")
+    found = re.findall(r"(?:\$ |-- |\|\| |`|  )caserver ([^|`<\n]+)|--rm admin ([^:\n]+)", text)
     commands = [shlex.split(each or other) for each, other in found]
     commands += [each.words for each in [*in_pods(secrets), *in_compose(secrets)] if each.words]
 
@@ -230,7 +275,7 @@ def test_every_command_exists(secrets: Path, capsys: pytest.CaptureFixture[str])
 
 
 def test_images_have_the_version_of_the_package() -> None:
-    text = MANUAL + UPGRADE + "".join(file.read_text() for file in KUBERNETES.glob("*.yaml"))
+    text = MANUAL + UPGRADE + "".join(file.read_text() for file in KUBERNETES.rglob("*.yaml"))
 
     assert set(re.findall(r"(?:caserver:|newTag: )(\d+\.\S+)", text)) == {release()}
 
@@ -245,7 +290,7 @@ def test_a_rollout_begins_only_while_every_server_is_ready(down: str) -> None:
 
     ran = subprocess.run(["bash", "-c", kubectl + typed], capture_output=True, text=True, check=False).stdout
 
-    rollouts = re.compile(r"apply -k|set image")
+    rollouts = re.compile(r"apply -k deploy/kubernetes(?!/)|set image")
     assert rollouts.findall(ran) == (rollouts.findall(text) if down == "none" else [])
 
 

@@ -1,5 +1,5 @@
 # Configuration of the workload agent on every node.
-servers = ["https://caserver:8501"]
+servers = ["https://caserver.caserver.svc:8501"]
 ca_file = "/etc/caserver/https/ca.crt"
 
 # The service account of the agent takes the place of a stored token.

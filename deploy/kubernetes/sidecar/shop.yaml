@@ -12,6 +12,8 @@ data:
   workload.hcl: |
     servers = ["https://caserver.caserver.svc:8501"]
     ca_file = "/etc/caserver/https/ca.crt"
+    # The leaves end with the pod, so the servers need not wait for them after a rotation.
+    ephemeral = true
     login {
       auth_method       = "kubernetes"
       bearer_token_file = "/var/run/secrets/caserver/token"
@@ -42,7 +44,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: workload
-          image: caserver:0.3.0
+          image: caserver
           restartPolicy: Always
           args: [workload, -config-file=/etc/caserver/conf.d]
           securityContext: &restricted
@@ -61,20 +63,24 @@ spec:
               mountPath: /var/run/secrets/caserver
       containers:
         - name: shop
-          image: caserver:0.3.0
+          image: caserver
           env:
             - name: SPIFFE_ENDPOINT_SOCKET
               value: unix:///run/caserver/workload.sock
           command: [python, -c]
           args:
             - |
-              import http.client, time
+              import http.client, signal, sys, time
               from caserver.client import Identity
+              signal.signal(signal.SIGTERM, lambda *_: sys.exit())
               tls = Identity("shop").context(peers=["web"])
               while True:
-                  connection = http.client.HTTPSConnection("web", 8443, context=tls)
-                  connection.request("GET", "/")
-                  print("web answers", connection.getresponse().status, flush=True)
+                  connection = http.client.HTTPSConnection("web", 8443, context=tls, timeout=5)
+                  try:
+                      connection.request("GET", "/")
+                      print("web answers", connection.getresponse().status, flush=True)
+                  except OSError as error:
+                      print("web does not answer:", error, flush=True)
                   connection.close()
                   time.sleep(5)
           securityContext: *restricted

@@ -48,7 +48,12 @@ spec:
       containers:
         - name: workload
           image: caserver
-          args: [workload, -config-file=/etc/caserver/conf.d]
+          # With the name of the node, a new pod takes the place of the former one in the list of holders.
+          args: [workload, -config-file=/etc/caserver/conf.d, -holder=$(NODE_NAME)]
+          env:
+            - name: NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: spec.nodeName}
           ports:
             - name: metrics
               containerPort: 8510

@@ -23,7 +23,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: web
-          image: caserver:0.3.0
+          image: caserver
           env:
             - name: SPIFFE_ENDPOINT_SOCKET
               value: unix:///run/caserver/web/workload.sock
@@ -31,8 +31,10 @@ spec:
           command: [python, -c]
           args:
             - |
+              import signal, sys
               from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
               from caserver.client import Identity
+              signal.signal(signal.SIGTERM, lambda *_: sys.exit())
               server = ThreadingHTTPServer(("", 8443), SimpleHTTPRequestHandler)
               tls = Identity("web").context(peers=["shop"])
               server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
@@ -86,20 +88,24 @@ spec:
           type: RuntimeDefault
       containers:
         - name: shop
-          image: caserver:0.3.0
+          image: caserver
           env:
             - name: SPIFFE_ENDPOINT_SOCKET
               value: unix:///run/caserver/shop/workload.sock
           command: [python, -c]
           args:
             - |
-              import http.client, time
+              import http.client, signal, sys, time
               from caserver.client import Identity
+              signal.signal(signal.SIGTERM, lambda *_: sys.exit())
               tls = Identity("shop").context(peers=["web"])
               while True:
-                  connection = http.client.HTTPSConnection("web", 8443, context=tls)
-                  connection.request("GET", "/")
-                  print("web answers", connection.getresponse().status, flush=True)
+                  connection = http.client.HTTPSConnection("web", 8443, context=tls, timeout=5)
+                  try:
+                      connection.request("GET", "/")
+                      print("web answers", connection.getresponse().status, flush=True)
+                  except OSError as error:
+                      print("web does not answer:", error, flush=True)
                   connection.close()
                   time.sleep(5)
           securityContext:
