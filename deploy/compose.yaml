@@ -98,14 +98,15 @@ services:
   join-token:
     <<: *admin
     depends_on:
-      caserver-0:
+      caserver-0: &healthy
         condition: service_healthy
-    network_mode: service:caserver-0
+      caserver-1: *healthy
+      caserver-2: *healthy
     working_dir: /var/lib/caserver
     entrypoint: [sh, -ec]
     command:
       - |
-        caserver operator keyring https-ca -http-addr=127.0.0.1:8500 -out=/secrets/https-ca.pem
+        caserver operator keyring https-ca -out=/secrets/https-ca.pem
         [ -e agent/joined.json ] || caserver acl join-token create -service=web -service=shop -server=caserver:8501 -out=join
     volumes:
       - ./secrets:/secrets
@@ -126,7 +127,8 @@ services:
       - web:/run/caserver/web
       - shop:/run/caserver/shop
     healthcheck:
-      test: [CMD, python, -c, "from urllib.request import urlopen; urlopen('http://127.0.0.1:8510/ready')"]
+      # One string, because Podman splits the items of a list at spaces.
+      test: python -c "from urllib.request import urlopen; urlopen('http://127.0.0.1:8510/ready')"
       interval: 5s
       start_period: 60s
 
