@@ -168,8 +168,14 @@ class Answers:
         """Write the status of a request; return whether that has worked."""
         metadata, chain = waiting.request.metadata, status.get("certificateChain", "")
         path = f"/apis/{GROUP}/{waiting.version}/namespaces/{metadata.namespace}/{REQUESTS}/{metadata.name}/status"
+        kind = {
+            "apiVersion": f"{GROUP}/{waiting.version}",
+            "kind": "PodCertificateRequest",
+        }  # the items of a list lack it
         try:
-            await self._means.kubernetes.write("PUT", path, msgspec.json.decode(waiting.data) | {"status": status})
+            await self._means.kubernetes.write(
+                "PUT", path, msgspec.json.decode(waiting.data) | kind | {"status": status}
+            )
         except KubernetesError as exc:
             is_refusal = 0 < exc.status < HTTPStatus.INTERNAL_SERVER_ERROR  # otherwise only the watch tells the outcome
             if is_refusal and (serial := waiting.offered.pop(chain, "")):

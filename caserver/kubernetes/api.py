@@ -9,11 +9,12 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from caserver.kubernetes.objects import GROUP, VERSIONS, Object, ObjectList, Resources
+from caserver.kubernetes.objects import GROUP, VERSIONS, Object, Page, Resources
 
 JSON = "application/json"
 _METADATA = f"{JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-_PAGE = 500  # pods in an answer
+_RUNNING = "status.phase!=Succeeded,status.phase!=Failed"
+_PAGE = 250  # objects in an answer
 _T = TypeVar("_T")
 
 
@@ -82,18 +83,19 @@ class Kubernetes:
         self._uid = self._uid or (await self.read("/api/v1/namespaces/kube-system", Object)).metadata.uid
         return self._uid
 
-    async def running_pods(self, namespace: str) -> set[str]:
-        """Return the UIDs of the pods that have not ended. No cache answers, so none is missing."""
-        found, query = (
-            set[str](),
-            {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed", "limit": str(_PAGE)},
-        )
+    async def pages(self, path: str, selector: str, accept: str = JSON) -> AsyncIterator[Page]:
+        """Yield the list of the objects with some fields. It has every change from before the call."""
+        query = {"fieldSelector": selector, "limit": str(_PAGE)}
         while True:
-            page = await self.read(f"/api/v1/namespaces/{namespace}/pods", ObjectList, query, _METADATA)
-            found.update(each.metadata.uid for each in page.items or ())
+            yield (page := await self.read(path, Page, query, accept))
             if not page.metadata.continue_:
-                return found
+                return
             query["continue"] = page.metadata.continue_
+
+    async def running_pods(self, namespace: str) -> set[str]:
+        """Return the UIDs of the pods that have not ended."""
+        pages = self.pages(f"/api/v1/namespaces/{namespace}/pods", _RUNNING, _METADATA)
+        return {decoded(each, Object).metadata.uid async for page in pages for each in page.items or ()}
 
 
 def decoded(data: bytes | msgspec.Raw, kind: type[_T]) -> _T:

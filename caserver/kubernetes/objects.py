@@ -47,10 +47,10 @@ class Object(_Shape, frozen=True):
     metadata: Metadata
 
 
-class ObjectList(Object, frozen=True):
-    """One page of a list."""
+class Page(Object, frozen=True):
+    """One part of a list."""
 
-    items: tuple[Object, ...] | None = None
+    items: tuple[Raw, ...] | None = None
 
 
 class Resources(_Shape, frozen=True):

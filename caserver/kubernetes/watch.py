@@ -53,7 +53,7 @@ class Watch:
         self.waiting: dict[str, Waiting] = {}  # by UID
         self.is_open = False
         self.news = asyncio.Event()  # its reader clears it
-        self._former: dict[str, Waiting] = {}  # from before the present watch, which has not named them yet
+        self._selector = f"spec.signerName={means.settings.signer_name}"
         self._resume = ("", "")  # version of the API, and resourceVersion
 
     async def run(self) -> None:
@@ -70,25 +70,35 @@ class Watch:
 
     async def _round(self) -> None:
         means, (version, since), began = self._means, self._resume, self._means.clock.monotonic()
-        self._resume = ("", "")
+        is_resumed = bool(since)
         try:
-            if not since:  # "0" begins with all present objects; a watch without it needs more of etcd, and may fail
-                version, since = await means.kubernetes.version_of(REQUESTS), "0"
+            if not since:
+                version = await means.kubernetes.version_of(REQUESTS)
+                since = await self._list(version)
             await self._follow(version, since)
         except BaseException as exc:
-            self.is_open = False
-            if not (isinstance(exc, KubernetesError) and exc.status == HTTPStatus.GONE and since != "0"):
+            self.is_open, self._resume = False, ("", "")
+            if not (isinstance(exc, KubernetesError) and exc.status == HTTPStatus.GONE and is_resumed):
                 raise
         await means.clock.sleep(max(0.0, began + _PAUSE - means.clock.monotonic()))
 
+    async def _list(self, version: str) -> str:
+        """Bring the table up to date, and return the resourceVersion from which a watch continues."""
+        gone, since = dict(self.waiting), ""
+        async for page in self._means.kubernetes.pages(f"/apis/{GROUP}/{version}/{REQUESTS}", self._selector):
+            since = page.metadata.resource_version
+            for each in page.items or ():
+                gone.pop(self._note(version, each), None)
+        for waiting in gone.values():
+            waiting.offered.clear()  # the pod may have got one of them
+            self.end(waiting)
+        return since
+
     async def _follow(self, version: str, since: str) -> None:
         clock, query = self._means.clock, {"watch": "true", "resourceVersion": since, "allowWatchBookmarks": "true"}
-        query |= {"fieldSelector": f"spec.signerName={self._means.settings.signer_name}", "timeoutSeconds": str(_LASTS)}
-        async with self._means.kubernetes.transport.stream(
-            f"/apis/{GROUP}/{version}/{REQUESTS}", query, _LASTS + _LATE
-        ) as lines:
-            if since == "0":
-                self._former, self.waiting = self.waiting or self._former, {}
+        query |= {"fieldSelector": self._selector, "timeoutSeconds": str(_LASTS)}
+        path, self._resume = f"/apis/{GROUP}/{version}/{REQUESTS}", (version, since)
+        async with self._means.kubernetes.transport.stream(path, query, _LASTS + _LATE) as lines:
             began, has_events = clock.monotonic(), False
             proving = asyncio.create_task(self._open_after(_PROVEN if self.part.problem else 0.0))
             try:
@@ -116,23 +126,26 @@ class Watch:
             raise KubernetesError(
                 f"Kubernetes has ended the watch with {failure.code}: {failure.message}", failure.code
             )
-        if event.type == "BOOKMARK":  # the first events of a watch are in no order, so only these mark a place
-            self._resume = version, decoded(event.object, Object).metadata.resource_version
-            return
+        if event.type != "BOOKMARK":
+            self._note(version, event.object, is_deleted=event.type == "DELETED")
+        self._resume = version, decoded(event.object, Object).metadata.resource_version
+
+    def _note(self, version: str, data: msgspec.Raw, *, is_deleted: bool = False) -> str:
+        """Enter the latest form of a request, and return its UID."""
         try:
-            request = msgspec.json.decode(event.object, type=Request)
+            request = msgspec.json.decode(data, type=Request)
         except ValueError as exc:  # it must not block the others
             _log.warning("ignored a request that cannot be read", error=str(exc))
-            return
+            return ""
         uid, entropy = request.metadata.uid, self._means.entropy
-        known = self.waiting.get(uid) or self._former.pop(uid, None)
-        if event.type == "DELETED" or not request.is_open:
+        known = self.waiting.get(uid)
+        if is_deleted or not request.is_open:
             if known is not None:
                 self.end(known, request.status.certificate_chain)
-        elif known is None or known.is_over:
+        elif known is None:
             rank = entropy.uniform(0.0, 1.0)
             due = self._means.clock.monotonic() + rank * SPREAD
-            self.waiting[uid] = Waiting(request, bytes(event.object), version, rank, due, Backoff(*_RETRY, entropy))
+            self.waiting[uid] = Waiting(request, bytes(data), version, rank, due, Backoff(*_RETRY, entropy))
         else:
-            known.request, known.data, known.version = request, bytes(event.object), version
-            self.waiting[uid] = known
+            known.request, known.data, known.version = request, bytes(data), version
+        return uid

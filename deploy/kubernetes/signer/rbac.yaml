@@ -13,7 +13,7 @@ rules:
   # Answer the requests of kubelets, but only those for this signer.
   - apiGroups: [certificates.k8s.io]
     resources: [podcertificaterequests]
-    verbs: [watch]
+    verbs: [list, watch]
   - apiGroups: [certificates.k8s.io]
     resources: [podcertificaterequests/status]
     verbs: [update]
