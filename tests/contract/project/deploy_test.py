@@ -88,27 +88,21 @@ def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory / "secrets"
 
 
-def volumes(secrets: Path) -> dict[str, dict[str, Path]]:
-    """Return the files of each Secret and ConfigMap that the manual, kustomize or a manifest creates."""
+def volumes(secrets: Path) -> dict[tuple[str, str], dict[str, Path]]:
+    """Return the files of each Secret and ConfigMap that init, the manual, kustomize or a manifest creates."""
     found = {}
-    created = r"create (?:secret generic|configmap) (\S+) --from-file=(?:(\S+)=)?secrets/(\S+)"
-    for name, key, path in re.findall(created, MANUAL):
-        found[name] = {key or Path(path).name: secrets / path}
-    for name, key in re.findall(r"create secret generic (\S+) --from-file=(\S+)=/dev/stdin", MANUAL):
-        found[name] = {key: secrets / "management.token"}  # any token will do
-    for each in yaml.safe_load_all((secrets / "kubernetes.yaml").read_text()):
-        for key, value in each.get("data", {}).items():
-            found[each["metadata"]["name"]] = {key: secrets.parent / key}
-            (secrets.parent / key).write_bytes(base64.b64decode(value))
+    for kind, name, key, path in re.findall(r"create (secret generic|configmap) (\S+) --from-file=(\S+)=(\S+)", MANUAL):
+        # The signer's token comes through a pipe; any token will do here.
+        source = secrets / "management.token" if path == "/dev/stdin" else secrets.parent / path
+        found["ConfigMap" if kind == "configmap" else "Secret", name] = {key: source}
     for path in KUBERNETES.rglob("kustomization.yaml"):
         for each in yaml.safe_load(path.read_text()).get("configMapGenerator", ()):
-            found[each["name"]] = {name: path.with_name(name) for name in each["files"]}
-    for each in MANIFESTS.values():
-        if each["kind"] == "ConfigMap":
-            title = each["metadata"]["name"]
-            found[title] = {name: secrets.parent / f"{title}-{name}" for name in each["data"]}
-            for name, text in each["data"].items():
-                found[title][name].write_text(text)
+            found["ConfigMap", each["name"]] = {name: path.with_name(name) for name in each["files"]}
+    for each in [*MANIFESTS.values(), *yaml.safe_load_all((secrets / "kubernetes.yaml").read_text())]:
+        kind, name = each["kind"], each["metadata"]["name"]
+        for key, text in each.get("data", {}).items():
+            found[kind, name] = {key: secrets.parent / f"{name}-{key}"}
+            found[kind, name][key].write_bytes(base64.b64decode(text) if kind == "Secret" else text.encode())
     return found
 
 
@@ -126,14 +120,16 @@ def in_pods(secrets: Path) -> Iterator[Container]:
                 if given is None:
                     directories.append(path)
                     continue
-                content = known[given.get("secretName") or given["name"]]
+                content = (
+                    known["Secret", given["secretName"]] if "secret" in source else known["ConfigMap", given["name"]]
+                )
                 names = [item["key"] for item in given.get("items", ())] or content
                 files |= {f"{path}/{name}": content[name] for name in names}
             words = [] if "command" in each else each["args"]
             keys = {
                 variable["name"]: variable.get("valueFrom", {}).get("secretKeyRef") for variable in each.get("env", ())
             }
-            environ = {name: known[key["name"]][key["key"]].read_text() for name, key in keys.items() if key}
+            environ = {name: known["Secret", key["name"]][key["key"]].read_text() for name, key in keys.items() if key}
             yield Container(each["name"], words, files, tuple(directories), environ)
 
 
