@@ -63,3 +63,31 @@ def test_the_host_that_is_behind_stays_known(tmp_path):
         for words in ("status", "leaves -root=former", f"withdraw -dry-run {root}", f"withdraw {root}"):
             text = cli(other, words)
             assert ("host west" in text, "host east" in text, "unknown" in text) == (True, False, False), text
+
+
+def test_a_replaced_pod_of_an_agent_does_not_stay_behind(tmp_path):
+    with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
+        node = cluster.leader()
+        token = node.put("/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "shop"}]}, token=MANAGEMENT).json()
+
+        def agent(name, settings):
+            (home := tmp_path / name).mkdir(exist_ok=True)
+            (home / "notify").unlink(missing_ok=True)
+            (home / "w.hcl").write_text(f'{settings}\nworkload "shop" {{ directory = "{home}/shop" }}')
+            environ = {"CONSUL_HTTP_ADDR": node.url, "CONSUL_HTTP_TOKEN": token["SecretID"]}
+            return WorkloadAgent(home, f"-config-file={home}/w.hcl", environ=environ)
+
+        def names():
+            found = read(node, "/v1/connect/ca/leaves?root=former")["Leaves"]
+            return [each["Holder"].rpartition(" on ")[2] for service in found for each in service["Behind"]]
+
+        for name, ephemeral in (("node", "false"), ("ended", "true"), ("restarted", "true")):
+            with agent(name, f'holder = "{name}"\nephemeral = {ephemeral}') as running:
+                assert running.stop() == 0
+        with agent("restarted", 'holder = "restarted"\nephemeral = true'):  # its files have a released leaf
+            wait_for("a new leaf", lambda: read(node, "/v1/connect/ca/status")["Leaves"] == 4 or None)
+        cli(node, "rotate")
+        assert names() == ["node", "restarted"]
+
+        with agent("successor", 'holder = "node"'):
+            assert names() == ["restarted"]

@@ -180,6 +180,7 @@ def offered():
         *(line for name in MODULES for line in module(name)),
         *_settings(),
         *(f"setting workload {each}" for each in names("workload", "Configuration")),
+        *(f"setting signer {each}" for each in names("pods", "Configuration")),
         *(f"degraded {each}" for each in names("health", "Codes")),
         *(f"variable {each}" for each in CLIENT_VARIABLES),
         *(f"script devcluster {each}" for each in devcluster),

@@ -15,7 +15,7 @@ from caserver.api.documents.pods import HeldPods, PodLeaf, PodRequest, PodsRelea
 from caserver.api.freshness import reached
 from caserver.api.handlers.connect_ca import check_ca, not_signed, signed_together
 from caserver.environment import epoch_seconds
-from caserver.errors import InvalidQuery, InvalidRequest
+from caserver.errors import InvalidRequest
 from caserver.node.pod_chains import pod_chain
 from caserver.operations.ca import IssuedLeaf, Terms
 from caserver.operations.pods import PodKey, SignForPods
@@ -53,10 +53,9 @@ async def sign(node: NodeView, call: Call) -> Reply:
 
 async def list_held(node: NodeView, call: Call) -> Reply:
     """Return the pods of ``?cluster=`` that count as holders, for the services of the caller."""
+    await node.gate.require(call.caller(node), SERVICE_WRITE.of(""), operation="ReadPods")  # a read checks that itself
     _check(node, call)
-    call.options.only("cluster")
-    if not (cluster := call.options.flags.get("cluster", "")):
-        raise InvalidQuery("Must specify the cluster of the pods with ?cluster=")
+    cluster = call.options.flags.get("cluster")
     leaves = [each for each in node.receipts.pod_leaves() if each.pod.cluster == cluster]
     own, active = await _own_services(node, call, leaves), node.log.state.active_root
     pods, is_behind = defaultdict[str, set[str]](set), False

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -224,3 +225,25 @@ def test_an_operator_in_quotes_or_inside_a_word_is_an_argument(command: object, 
 def test_faults_of_the_command_for_roots(given: dict[str, object], fault: str) -> None:
     with pytest.raises(InvalidConfig, match=fault):
         read_settings([], client=CLIENT, workloads={"web": {"directory": "/web", "exec_roots": "true", **given}})
+
+
+@pytest.mark.parametrize(
+    ("text", "fault"),
+    [
+        ('holder = "a b"', 'holder: "a b" is not a name'),
+        ('holder = "a"\nstate_dir = "/s"', "holder: a host that joins has its name"),
+        ('ephemeral = true\nstate_dir = "/s"', "ephemeral: a host that joins has its name"),
+    ],
+)
+def test_faults_of_the_holder(tmp_path: Path, text: str, fault: str) -> None:
+    (found,) = faults(tmp_path, f'{text}\nworkload "web" {{ directory = "/web" }}')
+
+    assert fault in found
+
+
+def test_only_an_ephemeral_agent_has_the_host_name_as_holder(tmp_path: Path) -> None:
+    found = [
+        settings(tmp_path, f'{each}\nworkload "web" {{ directory = "/web" }}') for each in ("", "ephemeral = true")
+    ]
+
+    assert [each.holder for each in found] == ["", socket.gethostname()]

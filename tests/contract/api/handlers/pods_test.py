@@ -1,0 +1,322 @@
+"""Each pod is a holder until it is gone, and plans say when pods renew and what to restart."""
+
+import json
+import uuid
+from datetime import datetime
+
+import pytest
+import pytest_asyncio
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+
+from caserver.internode.releases import Release
+from caserver.pki.certificates import load_certificate, public_key_der, uri_sans
+from caserver.pki.keys import public_key_der as der_of
+from caserver.state.model import HOUR
+from caserver.state.pods import PROJECTION, REFRESH_DELAY
+from tests.contract.acl_world import MASTER, get, put, secret_of
+from tests.contract.revoking import fleet_of, new_key, read
+from tests.testkit.builders.pods import proven, stub_csr
+from tests.testkit.judges.paths import verify_whole_chain
+from tests.testkit.rigs.nodes import split_chain
+
+PODS = "/v1/connect/ca/pods"
+RESTART = "  kubectl -n shop rollout restart deployment/web"
+RENEWAL = HOUR - 60 + REFRESH_DELAY + PROJECTION  # seconds after the signature; a leaf begins a minute before it
+
+
+@pytest_asyncio.fixture
+async def fleet():
+    async with fleet_of() as found:
+        yield found
+
+
+def pod(name="web-1", **members):
+    uid = str(uuid.uuid5(uuid.NAMESPACE_DNS, name))
+    return {"Namespace": "shop", "Name": name, "UID": uid, "Workload": "deployment/web", "Service": "web", **members}
+
+
+def with_proof(wanted, key, uid=""):
+    return wanted | dict(zip(("PublicKey", "Proof"), proven(key, uid or wanted["UID"]), strict=True))
+
+
+async def ask(fleet, *pods, token=MASTER, **members):
+    pods = [each if {"CSR", "PublicKey"} & each.keys() else {**each, "CSR": stub_csr(new_key())} for each in pods]
+    return await put(fleet.world, f"{PODS}/sign", {"Cluster": "one", "Pods": pods, **members}, token)
+
+
+async def sign(fleet, wanted, **options):
+    (result,) = read(await ask(fleet, wanted, **options))
+    assert "Error" not in result, result
+    return result
+
+
+async def release(fleet, token=MASTER, **members):
+    assert (await put(fleet.world, f"{PODS}/release", {"Cluster": "one", **members}, token)).status == 200
+
+
+async def change(fleet, verb):
+    return read(await put(fleet.world, f"/v1/connect/ca/{verb}"))
+
+
+async def behind(fleet):
+    found = read(await get(fleet.world, "/v1/connect/ca/leaves?root=former"))
+    assert found["Unknown"] == ""
+    return [each["Holder"] for service in found["Leaves"] for each in service["Behind"]]
+
+
+async def later(fleet, seconds):
+    fleet.world.clock.jump(seconds)
+    await fleet.world.clock.advance(0)
+
+
+@pytest.mark.parametrize("leader", ["n1", "n2"])
+@pytest.mark.parametrize("kind", ["csr", "ec", "rsa"])
+async def test_a_leaf_has_the_key_of_the_pod_and_its_lifetime(kind, leader):
+    key = rsa.generate_private_key(65537, 2048) if kind == "rsa" else new_key()
+    wanted = pod(TTL="24h", CSR=stub_csr(key)) if kind == "csr" else with_proof(pod(TTL="24h"), key)
+    async with fleet_of(dev=False, leader=leader) as fleet:
+        result = await sign(fleet, wanted, RefreshAfter="20m")
+
+    leaf = load_certificate(result["CertPEM"])
+    assert (public_key_der(leaf), uri_sans(leaf)[0].rpartition("/")[2]) == (der_of(key.public_key()), "web")
+    assert (leaf.not_valid_after_utc - leaf.not_valid_before_utc).total_seconds() == 24 * HOUR
+    assert (datetime.fromisoformat(result["RefreshAt"]) - leaf.not_valid_before_utc).total_seconds() == 1200
+
+
+async def test_each_pod_is_refused_on_its_own(fleet):
+    token = await secret_of(fleet.world, 'service "web" { policy = "write" } service "old" { policy = "write" }')
+    await change(fleet, "deny?service=old")
+    cases = [
+        (with_proof(pod(), new_key(), uid="ff"), 400, "no signature of the pod's UID"),
+        (with_proof(pod(), new_key()) | {"PublicKey": proven(new_key(), "")[0]}, 400, "no signature"),
+        (with_proof(pod(), ed25519.Ed25519PrivateKey.generate()), 400, "unsupported key type"),
+        (with_proof(pod(), ec.generate_private_key(ec.SECP224R1())), 400, "its curve is secp224r1"),
+        (pod(PublicKey="AAAA"), 400, "PublicKey is no SubjectPublicKeyInfo"),
+        *((each(pod(Service="db")), 403, "service:write") for each in (dict, lambda one: with_proof(one, new_key()))),
+        (with_proof(pod(Service="old"), new_key()), 403, "denied"),
+    ]
+
+    *refused, signed = read(await ask(fleet, *(each for each, _, _ in cases), pod(), token=token))
+
+    assert [(each["Status"], text in each["Error"]) for each, (_, _, text) in zip(refused, cases, strict=True)] == [
+        (status, True) for _, status, _ in cases
+    ]
+    assert ("CertPEM" in signed, fleet.state.active_root.live_leaves) == (True, 1)
+
+
+async def test_keys_with_a_proof_count_for_the_signing_limit(fleet):
+    read(
+        await put(fleet.world, "/v1/connect/ca/configuration", {"Provider": "consul", "Config": {"CSRMaxPerSecond": 2}})
+    )
+
+    results = read(await ask(fleet, *(with_proof(pod(f"web-{number}"), new_key()) for number in range(3))))
+
+    assert [each.get("Status") for each in results] == [None, None, 429]
+
+
+async def test_a_revoked_key_gets_no_leaf(fleet):
+    await sign(fleet, wanted := with_proof(pod(), new_key()))
+    read(await fleet.ask({"service": "web"}))
+
+    assert "may be stolen" in read(await ask(fleet, wanted))[0]["Error"]
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        {"Name": "web; rm -r /"},
+        {"Name": "web\n"},
+        {"Namespace": "-n"},
+        {"Workload": "deployment/$(id)"},
+        {"UID": "GET / HTTP/1.1"},
+        {"Service": "a/b"},
+        {"Leaves": 0},
+        {"TTL": "1s"},
+        {"CSR": "x", "PublicKey": "AAAA"},
+    ],
+)
+async def test_names_that_would_end_up_in_a_command_are_checked(fleet, members):
+    assert (await ask(fleet, pod(**members))).status == 400
+    assert fleet.state.active_root.live_leaves == 0
+
+
+async def test_a_mixed_cluster_names_the_upgrade():
+    releases = dict.fromkeys(("n1", "n2", "n3"), Release("0.2.0", 2))
+    async with fleet_of(dev=False, releases=releases) as fleet:
+        answers = [await ask(fleet, pod()), await get(fleet.world, f"{PODS}?cluster=one")]
+        answers.append(await put(fleet.world, "/v1/connect/ca/release?holder=a"))
+
+    assert [(each.status, "needs cluster level 3" in each.text) for each in answers] == [(409, True)] * 3
+
+
+async def test_plans_give_the_time_of_the_last_pod_and_the_workloads(fleet):
+    await sign(fleet, pod("job-1", Workload="job/backup"), ClusterName="prod")
+    await later(fleet, 600)
+    await sign(fleet, pod())
+    await sign(fleet, pod("db-0", Workload="statefulset/db", Service="db"))
+    advice = [
+        "Pods get new leaves only when their kubelet asks: 3 within 68 min. To be faster, restart them:",
+        f"{RESTART} statefulset/db",
+        "  kubectl -n shop delete pod/job-1  # in prod",
+    ]
+    old = fleet.state.active_root.id
+
+    for plan in (await change(fleet, "rotate?plan"), await change(fleet, "rotate")):
+        assert (plan["Rotation"]["Leaves"], plan["Rotation"]["ReissueSeconds"]) == (3, RENEWAL)
+        assert plan["Effects"][-3:] == advice
+        assert f"Reissue all leaves within {RENEWAL} s." in plan["Steps"]
+    assert "\n".join(advice) in "\n".join((await change(fleet, f"withdraw?plan&root={old}"))["Warnings"])
+    assert (await change(fleet, "renew?plan&service=db"))["Effects"][
+        -1
+    ] == "  kubectl -n shop rollout restart statefulset/db"
+    status = read(await get(fleet.world, "/v1/connect/ca/status"))["Rotation"]
+    assert (datetime.fromisoformat(status["MovedAt"]) - fleet.world.clock.now()).total_seconds() == RENEWAL
+    assert (await get(fleet.world, "/v1/connect/ca/roots")).headers["X-Caserver-Reissue-Window"] == "30"
+    await later(fleet, RENEWAL - 300)
+    assert "2 within 5 min; 1 overdue" in " ".join((await change(fleet, f"withdraw?plan&root={old}"))["Warnings"])
+
+
+async def test_other_names_need_the_time_of_the_pods_and_other_settings_do_not(fleet):
+    await sign(fleet, pod())
+
+    async def effects(**config):
+        return read(await put(fleet.world, "/v1/connect/ca/plan?patch", {"Config": config}))["Effects"]
+
+    assert RESTART in await effects(LeafDNSNames="{service}.mesh")
+    assert RESTART not in await effects(CSRMaxPerSecond=9)
+
+
+async def test_a_pod_is_behind_until_its_kubelet_has_written_its_own_new_leaf(fleet):
+    await sign(fleet, pod("web-1"))
+    await change(fleet, "rotate")
+    await sign(fleet, pod("web-2"))
+    await later(fleet, HOUR)
+    assert await behind(fleet) == ["pod shop/web-1 of deployment/web"]
+
+    await sign(fleet, pod("web-1"))
+    await later(fleet, PROJECTION - 1)
+    assert len(await behind(fleet)) == 1
+    await later(fleet, 1)
+    assert await behind(fleet) == []
+
+
+async def test_a_pod_with_two_leaves_is_behind_until_it_has_two_new_ones(fleet):
+    for _ in range(2):
+        await sign(fleet, pod(Leaves=2))
+    await change(fleet, "rotate")
+
+    for expected in (1, 0):
+        await sign(fleet, pod(Leaves=2))
+        await later(fleet, PROJECTION)
+        assert len(await behind(fleet)) == expected
+
+
+async def test_a_leaf_that_has_not_reached_its_pod_does_not_count(fleet):
+    await sign(fleet, pod())
+    await change(fleet, "rotate")
+
+    await release(fleet, SerialNumbers=[(await sign(fleet, pod()))["SerialNumber"]])
+
+    await later(fleet, PROJECTION)
+    assert len(await behind(fleet)) == 1
+
+
+async def test_only_a_signer_of_its_cluster_and_service_sees_and_releases_a_pod(fleet):
+    web, db = [await secret_of(fleet.world, f'service "{each}" {{ policy = "write" }}') for each in ("web", "db")]
+    await sign(fleet, pod())
+
+    async def held(cluster, token):
+        return read(await get(fleet.world, f"{PODS}?cluster={cluster}", token))
+
+    assert await held("one", web) == {"Pods": {"shop": [pod()["UID"]]}, "Behind": False}
+    await change(fleet, "rotate")
+    assert (await held("one", web))["Behind"]
+    assert await held("one", db) == await held("two", web) == {"Pods": {}, "Behind": False}
+    await release(fleet, db, UIDs=[pod()["UID"]])
+    await release(fleet, web, UIDs=[pod()["UID"]], Cluster="two")
+    assert len(await behind(fleet)) == 1
+
+    await release(fleet, web, UIDs=[pod()["UID"]])
+
+    assert (await behind(fleet), (await held("one", web))["Pods"]) == ([], {})
+
+
+async def test_the_leader_knows_the_pods_of_a_follower_and_their_end():
+    async with fleet_of(dev=False, node="n1", leader="n2") as fleet:
+        old = fleet.state.active_root.id
+        await sign(fleet, pod())
+        await change(fleet, "rotate")
+        assert RESTART in (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"]
+
+        await release(fleet, UIDs=[pod()["UID"]])
+
+        assert (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"] == []
+
+
+async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
+    old = fleet.state.active_root.id
+    await change(fleet, "rotate")
+    before = await sign(fleet, pod("web-1", Workload="deployment/early"))
+    await change(fleet, f"distrust?root={old}")
+    after = await sign(fleet, pod("web-2"))
+
+    warnings = (await change(fleet, f"withdraw?root={old}"))["Warnings"]
+
+    roots, now = [each.pem for each in fleet.state.roots], fleet.world.clock.now()
+    assert [verify_whole_chain(split_chain(each["CertPEM"]), roots, now) is None for each in (before, after)] == [
+        False,
+        True,
+    ]
+    assert "java-spiffe" in warnings[0]
+    assert warnings[1] == "  kubectl -n shop rollout restart deployment/early"
+
+
+async def test_a_revocation_waits_until_the_operator_has_restarted_the_pods(fleet):
+    await fleet.host("thief")
+    await sign(fleet, pod())
+    plan = read(await fleet.ask({"host": "thief", "plan": "true"}))
+    assert (plan["PodSeconds"], plan["PodAdvice"][-1]) == (RENEWAL, RESTART)
+    began, chains = fleet.world.clock.monotonic(), []
+
+    async def restart_late():
+        if not chains and fleet.world.clock.monotonic() > began + 200:
+            chains.append((await sign(fleet, pod("web-2")))["CertPEM"])
+            await release(fleet, UIDs=[pod()["UID"]])
+
+    fleet.each_second.append(restart_late)
+    report = await fleet.revoke({"host": "thief"})
+
+    assert (report["RootIDs"], report["Behind"]) == ([], [])
+    assert verify_whole_chain(split_chain(chains[0]), [fleet.state.active_root.pem], fleet.world.clock.now()) is None
+    assert sum(RESTART in each for each in fleet.told) == 1
+    assert sum(each.startswith("Waiting for new leaves") for each in fleet.told) < 12
+    assert any("pods accept the stolen leaves for up to 100 s" in each for each in report["Warnings"])
+
+
+async def test_force_does_not_wait_for_pods_and_names_them(fleet):
+    await fleet.host("thief")
+    await sign(fleet, pod())
+    began = fleet.world.clock.monotonic()
+
+    report = await fleet.revoke({"host": "thief"}, force=True)
+
+    assert (report["RootIDs"], report["PodAdvice"][-1]) == ([], RESTART)
+    assert fleet.world.clock.monotonic() - began < 120
+
+
+async def test_a_caller_can_name_itself_and_leave(fleet):
+    token = await secret_of(fleet.world, 'service "web" { policy = "write" }')
+    other = await secret_of(fleet.world, 'service_prefix "w" { policy = "write" }')
+    for name in ("node-1", "node-1", "node-2"):
+        body = {"CSR": stub_csr(new_key()), "Service": "web"}
+        read(await put(fleet.world, f"/v1/connect/ca/sign?holder={name}", body, token))
+    await change(fleet, "rotate")
+    assert [each.split(" ", 2)[2] for each in await behind(fleet)] == ["on node-1", "on node-2"]
+
+    for caller, name in ((token, "node-1"), (other, "node-2")):
+        assert (await put(fleet.world, f"/v1/connect/ca/release?holder={name}", token=caller)).status == 200
+
+    assert [each.split(" ", 2)[2] for each in await behind(fleet)] == ["on node-2"]
+    for query in ("", "?holder=a%20b"):
+        assert (await put(fleet.world, f"/v1/connect/ca/release{query}", token=token)).status == 400
+    assert json.loads((await get(fleet.world, "/v1/connect/ca/status")).text)["Leaves"] == 3
