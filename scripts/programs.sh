@@ -33,11 +33,16 @@ test_packages=(
     zsh:zsh
 )
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/caserver
-# The tests of the provider "vault" run against OpenBao, and again against HashiCorp Vault.
-vault_version=2.0.1
-vault=$cache/vault-$vault_version
-get_vault=(micromamba create -q -y -p "$vault" -c conda-forge "vault=$vault_version")
-export PATH=$PATH:/usr/sbin:/sbin:$vault/bin
+# Each program from conda-forge: its command, its folder in the cache, and its packages.
+conda_programs=(
+    'vault vault-2.0.1 vault=2.0.1' # the tests of the provider "vault" run against OpenBao, and again against this
+    'kube-apiserver kubernetes-1.34.3 kubernetes-server=1.34.3 kubernetes-client=1.34.3'
+)
+export PATH=$PATH:/usr/sbin:/sbin
+for entry in "${conda_programs[@]}"; do
+    read -r _ folder _ <<<"$entry"
+    PATH=$PATH:$cache/$folder/bin
+done
 
 is_present() { # COMMAND or /PATTERN
     case $1 in
@@ -47,14 +52,17 @@ is_present() { # COMMAND or /PATTERN
 }
 
 find_missing() { # sets missing_packages, and advice with a line for each way to get programs
-    local entry lines=()
+    local entry program folder packages lines=()
     missing_packages=()
     for entry in "${test_packages[@]}"; do
         is_present "${entry#*:}" || missing_packages+=("${entry%%:*}")
     done
     [ ${#missing_packages[@]} -eq 0 ] || lines+=("$(how_to_install "${missing_packages[@]}")")
     [ -x "$cache/consul/usr/bin/consul" ] || lines+=("$PWD/scripts/consul")
-    is_present vault || lines+=("${get_vault[*]}")
+    for entry in "${conda_programs[@]}"; do
+        read -r program folder packages <<<"$entry"
+        is_present "$program" || lines+=("micromamba create -q -y -p $cache/$folder -c conda-forge $packages")
+    done
     advice=
     if [ ${#lines[@]} -ne 0 ]; then
         advice=$(echo "Some tests need programs that are missing. To get them:" && printf '    %s\n' "${lines[@]}")
@@ -62,7 +70,7 @@ find_missing() { # sets missing_packages, and advice with a line for each way to
 }
 
 get_missing() { # RETRY: with "no", an attempt that has failed is not repeated for a day
-    local failed=$cache/missing-programs
+    local failed=$cache/missing-programs entry words
     if [ -z "$advice" ] || [ "$(id -u)" -ne 0 ]; then
         return
     elif [ "$1" = no ] && [ -n "$(find "$failed" -mtime 0 2>/dev/null)" ] && [ "$(cat "$failed")" = "$advice" ]; then
@@ -74,10 +82,13 @@ get_missing() { # RETRY: with "no", an attempt that has failed is not repeated f
     if is_present apt-get; then
         scripts/consul >&2 || true
     fi
-    if ! is_present vault && is_present micromamba; then
-        say "installing HashiCorp Vault in $vault"
-        "${get_vault[@]}" >&2 || true
-    fi
+    for entry in "${conda_programs[@]}"; do
+        read -ra words <<<"$entry"
+        if ! is_present "${words[0]}" && is_present micromamba; then
+            say "installing ${words[*]:2} in $cache/${words[1]}"
+            micromamba create -q -y -p "$cache/${words[1]}" -c conda-forge "${words[@]:2}" >&2 || true
+        fi
+    done
     find_missing
     { mkdir -p "$cache" && printf '%s\n' "$advice" >"$failed"; } || true
 }

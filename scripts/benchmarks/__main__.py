@@ -9,7 +9,20 @@ import argparse
 from pathlib import Path
 from types import ModuleType
 
-from scripts.benchmarks import commit, compare, fleet, flood, growth, hosts, overload, peers, start, vault, waiters
+from scripts.benchmarks import (
+    commit,
+    compare,
+    fleet,
+    flood,
+    growth,
+    hosts,
+    overload,
+    peers,
+    pods,
+    start,
+    vault,
+    waiters,
+)
 
 
 def parse() -> argparse.Namespace:
@@ -36,6 +49,7 @@ def parse() -> argparse.Namespace:
     add("overload", overload, seconds=30)
     add("commit", commit, seconds=5)
     add("peers", peers, seconds=2)
+    pods.add_options(add("pods", pods))
     add("vault", vault, seconds=5)
     flood_options = add("flood", flood, seconds=5)
     flood_options.add_argument("--kind", choices=flood.FLOODS, action="append", help="repeatable; default all")

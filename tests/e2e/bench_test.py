@@ -13,6 +13,7 @@ import pytest
 
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.programs import softhsm
+from tests.testkit.programs.kubernetes import missing_programs
 
 
 def bench(*arguments: str) -> str:
@@ -33,6 +34,13 @@ def test_new_leaves_and_signed_csrs_are_measured(tmp_path: Path) -> None:
 
     measured = {(row["work"], row["target"]) for row in json.loads(report.read_text())["rows"] if row["rate"] > 0}
     assert measured == {*product(("new-leaf", "sign"), ("caserver", "names", "SoftHSM")), ("sign", "OpenBao")}
+
+
+@pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}")
+def test_one_signer_and_two_answer_all_waiting_requests() -> None:
+    _, _, *rows = bench("pods", "--requests=10", "--rounds=1").splitlines()
+
+    assert [(row.split()[0], int(row.split()[-1]) >= 10) for row in rows] == [("1", True), ("2", True)]
 
 
 def test_a_rotation_reaches_every_waiting_client() -> None:

@@ -29,7 +29,8 @@ for word; do
 done""",
     "bin/micromamba": f"""
 echo micromamba >>"$HOME/calls"
-[ -z "$OFFLINE" ] && new=$5/bin/vault && {NEW_PROGRAM}""",
+case $8 in kubernetes-*) name=kube-apiserver ;; *) name=${{8%=*}} ;; esac
+[ -z "$OFFLINE" ] && new=$5/bin/$name && {NEW_PROGRAM}""",
     "scripts/consul": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/consul/usr/bin/consul && {NEW_PROGRAM}',
     "scripts/environment.sh": 'set -euo pipefail; cd "$HOME"; source scripts/packages.sh',
 }
@@ -73,7 +74,7 @@ def machine(tmp_path: Path) -> Machine:
 
 @pytest.mark.parametrize("arguments", [(), ("e2e",), ("unit", "tests/fault/")])
 def test_root_gets_all_programs_once(machine: Machine, arguments: tuple[str, ...]) -> None:
-    assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", "micromamba"])
+    assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", "micromamba", "micromamba"])
     assert (machine.home / "helper").read_text() == f"{machine.home}/scripts/no-services/invoke-rc.d\n"
     assert machine.test(*arguments) == ("", [])
 
@@ -98,7 +99,7 @@ def test_a_machine_without_apt_gets_the_names(machine: Machine) -> None:
 
     advice, calls = machine.test()
 
-    assert calls == ["micromamba"]
+    assert calls == ["micromamba", "micromamba"]
     assert "packages for: chromium nginx" in advice
 
 
@@ -111,7 +112,7 @@ def test_an_unknown_package_does_not_keep_the_others_away(machine: Machine) -> N
 def test_a_failed_attempt_is_repeated_only_in_ci_or_after_a_day(machine: Machine) -> None:
     advice, calls = machine.test(OFFLINE="yes")
 
-    assert len(advice.splitlines()) == 4
+    assert len(advice.splitlines()) == 5
     assert machine.test(OFFLINE="yes") == (advice, [])
     assert machine.test("--fail-on-skip", OFFLINE="yes") == (advice, calls)
     os.utime(machine.home / ".cache/caserver/missing-programs", (0, 0))
