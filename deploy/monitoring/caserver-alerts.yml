@@ -1,4 +1,4 @@
-# Alerts for one cluster and its workload agents; see `caserver help metrics`.
+# Alerts for one cluster, its workload agents and its signers; see `caserver help metrics`.
 # Each runbook_url is a path in the repository. Put the address of your copy in front of it.
 groups:
   - name: caserver
@@ -136,3 +136,31 @@ groups:
         annotations:
           summary: "The leaf of {{ $labels.service }} at {{ $labels.instance }} is missing or expires soon."
           runbook_url: caserver/docs/runbooks/host-problem.md
+
+  - name: caserver-signer
+    interval: 15s
+    rules:
+      # A deleted pod leaves the targets, so the past day shows whether there should be a signer.
+      - alert: CaserverSignerDown
+        expr: count(last_over_time(up{job="caserver-signer"}[1d])) unless count(up{job="caserver-signer"} == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No signer answers. New pods wait, and running ones get neither leaves nor roots.
+          runbook_url: caserver/docs/reference/pods.md#rotation-withdrawal-and-revocation
+
+      - alert: CaserverSignerProblem
+        expr: caserver_signer_problem{job="caserver-signer"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The part {{ $labels.part }} of the signer at {{ $labels.instance }} fails. See its log."
+          runbook_url: caserver/docs/reference/metrics.md#signers
+
+      - alert: CaserverPodWaits
+        expr: max(caserver_signer_waited_seconds{job="caserver-signer"}) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A pod waits for its certificate. The log of the signer names it.
+          runbook_url: caserver/docs/reference/pods.md#a-pod-waits

@@ -23,3 +23,11 @@ scrape_configs:
     static_configs:
       # metrics_addr of every workload agent
       - targets: ["host1:8510", "host2:8510"]
+
+  # With a signer for pods, and a Prometheus in its cluster:
+  # - job_name: caserver-signer
+  #   scrape_interval: 15s
+  #   kubernetes_sd_configs:
+  #     - role: pod
+  #       namespaces: {names: [caserver]}
+  #       selectors: [{role: pod, label: app=caserver-signer}]

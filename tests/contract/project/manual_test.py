@@ -15,6 +15,7 @@ from caserver.client import ClientSettings
 from caserver.client.ca_health import REMEDIES
 from caserver.config.agent_config import KEYS, AgentConfig
 from caserver.errors import InvalidConfig
+from caserver.kubernetes import settings as signer_settings
 from caserver.providers.vault.settings import AUTH_KINDS, VaultLocal
 from caserver.state import configuration
 from caserver.telemetry.metrics import METRICS
@@ -71,6 +72,15 @@ def test_every_setting_of_the_workload_agent_is_described() -> None:
     assert names("workload", "Configuration") == sorted(", ".join(known).split(", "))
 
 
+def test_every_setting_of_the_signer_is_described(tmp_path: Path) -> None:
+    (tmp_path / "signer.json").write_text('{"1": 1}')
+    with pytest.raises(InvalidConfig) as caught:
+        signer_settings.read_settings([str(tmp_path)], {})
+    (known,) = re.findall("known keys are (.*)", caught.value.detail)
+
+    assert names("pods", "Configuration") == sorted({*known.split(", ")} - {"join", "join_file", "state_dir"})
+
+
 @pytest.mark.parametrize(
     ("provider", "page", "heading"),
     [
@@ -90,7 +100,7 @@ def test_every_login_to_vault_is_described() -> None:
 
 
 def test_every_metric_is_described() -> None:
-    described = [*names("metrics", "Servers"), *names("metrics", "Workload agents")]
+    described = [*names("metrics", "Servers"), *names("metrics", "Workload agents"), *names("metrics", "Signers")]
 
     assert sorted(described) == sorted(metric.name for metric in METRICS)
 
@@ -223,6 +233,10 @@ def test_every_page_that_a_message_or_a_file_names_exists():
 
 @pytest.mark.parametrize("block", HCL)
 def test_every_example_loads(block: str, tmp_path: Path) -> None:
+    if "accounts = " in block:
+        (tmp_path / "signer.hcl").write_text(f'servers = ["ca1:8501"]\n{block}')
+        assert signer_settings.read_settings([str(tmp_path)], {"KUBERNETES_SERVICE_HOST": "api"}).rules.accounts
+        return
     if block.startswith("service "):
         assert parse_rules(block)
         return

@@ -37,6 +37,8 @@ EXPIRING = server("caserver_expiring_seconds", subject="Root")
 AGENT, COMMANDS = host("up", ""), host("caserver_workload_commands", "")
 EXPIRY, PROBLEM = host("caserver_workload_expiry_seconds"), host("caserver_workload_problem")
 LIFETIME, SHORT = host("caserver_workload_lifetime_seconds"), "540-60x4 540-60x4 540"
+SIGNER, OTHER_SIGNER = (f'up{{job="caserver-signer", instance="pod{number}"}}' for number in (1, 2))
+WAITED = 'caserver_signer_waited_seconds{job="caserver-signer"}'
 HEALTHY = {UP1: 1, UP2: 1, UP3: 1, LEADS: 1, AUTOPILOT: 1, AGENT: 1, COMMANDS: 0, EXPIRY: 2 * DAY, PROBLEM: 0}
 LEADERLESS = {LEADS: 0, AUTOPILOT: GONE, code("NoLeader"): 1}
 # What differs from HEALTHY, as a constant or a value for each minute; and all alerts that fire within ten minutes.
@@ -80,6 +82,11 @@ SITUATIONS = {
     "no leaf": ({EXPIRY: 0}, "WorkloadLeafExpires"),
     "reload": ({COMMANDS: "0 1 0x8"}, ""),
     "failing reload": ({COMMANDS: 1}, "WorkloadCommandFails"),
+    "one signer gone": ({SIGNER: 1, OTHER_SIGNER: 0, WAITED: 30}, ""),
+    "a signer is replaced": ({SIGNER: "1 stale", OTHER_SIGNER: "_ _ 1x8"}, ""),
+    "all signers gone": ({SIGNER: "1 stale", OTHER_SIGNER: "1 stale"}, "SignerDown"),
+    "broken watch": ({SIGNER: 1, 'caserver_signer_problem{job="caserver-signer", part="watch"}': 1}, "SignerProblem"),
+    "pod without a rule": ({SIGNER: 1, WAITED: "0+60x10"}, "PodWaits"),
 }
 FIRED = 'group by (alertname) (count_over_time(ALERTS{alertstate="firing"}[10m]))'
 
