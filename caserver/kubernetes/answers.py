@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections import Counter
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from heapq import nsmallest
@@ -22,11 +22,12 @@ import structlog
 
 from caserver.client.client import ClientError, UnexpectedResponse
 from caserver.client.feed import BATCH_MAX
+from caserver.client.leaf import Leaf
 from caserver.environment import wait_at_most
 from caserver.kubernetes.api import KubernetesError
 from caserver.kubernetes.holders import Holders
 from caserver.kubernetes.objects import GROUP, REQUESTS, Pod, pod_event, verdict
-from caserver.kubernetes.orders import Denial, Result, check_pod, check_request, order_for, read_result
+from caserver.kubernetes.orders import Denial, Result, Signed, check_pod, check_request, order_for, read_result
 from caserver.kubernetes.part import Means, Part
 from caserver.kubernetes.roots import Roots
 from caserver.kubernetes.rules import NoService
@@ -36,9 +37,14 @@ from caserver.kubernetes.watch import Waiting, Watch
 _LIMIT_PAUSE = 0.5  # between two calls at the signing limit, which saves up the leaves of one second
 _OUTAGE_RETRY = 5.0  # until the last repetition after a failure that is no refusal
 _IDLE = 3600.0
+_SHORT_WAIT = 60.0
+_AHEAD_MAX = 300  # of the start of a leaf; Kubernetes refuses a later one
 # Kubernetes deletes a request after 15 minutes. If it was the first one of a pod, the kubelet 1.34 then crashes.
 _LAST_MINUTES, _CRASHING = 13 * 60, "v1alpha1"
+_OUTAGE = "the servers or Kubernetes fail; see the log of the signer"
+_CLOCKS = "the start of its leaf does not fit the time; compare the clocks of the servers and of Kubernetes"
 _T = TypeVar("_T")
+_WaitsFor = Callable[[Leaf], float | None]
 
 _log = structlog.get_logger("caserver.signer")
 
@@ -51,6 +57,7 @@ class Answers:
         self.part = Part(means, "leaves", "get leaves")
         self.results = Counter({"issued": 0, "denied": 0})
         self._paused_until = -inf  # monotonic
+        self._batch: list[Waiting] = []  # the latest requests for the servers; a problem ends with them
 
     async def run(self) -> None:
         """Answer until cancelled."""
@@ -58,29 +65,39 @@ class Answers:
         await self.part.repeat(self._round)
 
     async def _round(self) -> None:
-        batch = await self._next_batch()
-        orders = await _each(map(self._prepare, batch))
-        ready = [(each, order) for each, order in zip(batch, orders, strict=True) if order and not each.is_over]
+        former, self._batch = self._batch, await self._next_batch()
+        orders = await _each(map(self._prepare, self._batch))
+        ready = {each: order for each, order in zip(self._batch, orders, strict=True) if order and not each.is_over}
+        self._batch = [*ready] or former
         if not ready:
             return
         try:
-            results = await self._sign([order for _, order in ready])
-        except ClientError as exc:
+            waits_for = await self._roots.waits()
+            await _each(self._deliver(each, each.early, waits_for) for each in ready if each.early)
+            ready = {each: order for each, order in ready.items() if not each.is_over and self._is_due(each)}
+            results = await self._sign([*ready.values()]) if ready else []
+        except (ClientError, KubernetesError) as exc:
             if isinstance(exc, UnexpectedResponse) and exc.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-                await _each(self._not_signed(each, exc.status, exc.text) for each, _ in ready)
+                await _each(self._not_signed(each, exc.status, exc.text) for each in ready)
+            else:
+                await _each(self._delayed(each, _OUTAGE) for each in ready)
             raise
         self.part.works()
         await _each(
-            self._deliver(each, order["Service"], result) for (each, order), result in zip(ready, results, strict=True)
+            self._take(each, order["Service"], result, waits_for)
+            for (each, order), result in zip(ready.items(), results, strict=True)
         )
+
+    def _is_due(self, waiting: Waiting) -> bool:
+        return waiting.due <= self._means.clock.monotonic()
 
     async def _next_batch(self) -> list[Waiting]:
         clock, watch = self._means.clock, self._watch
         while True:
             watch.news.clear()
-            if not watch.waiting:
+            if all(each.is_over for each in self._batch):
                 self.part.works()
-            now, waiting = clock.monotonic(), watch.waiting.values() if watch.is_open else ()
+            now, waiting = clock.monotonic(), watch.waiting.values() if watch.is_current else ()
             due = max(self._paused_until, min((each.due for each in waiting), default=now + _IDLE))
             if due <= now:
                 return nsmallest(BATCH_MAX, (each for each in waiting if each.due <= now), key=lambda each: each.rank)
@@ -102,7 +119,7 @@ class Answers:
         except NoService as exc:
             await self._refused(waiting, str(exc))
         except KubernetesError as exc:
-            self._failed(waiting, str(exc))
+            await self._failed(waiting, str(exc))
         return None
 
     async def _pod(self, waiting: Waiting) -> Pod | None:
@@ -134,48 +151,58 @@ class Answers:
             self._paused_until = began + _LIMIT_PAUSE
         return results
 
-    async def _deliver(self, waiting: Waiting, service: str, result: Result) -> None:
+    async def _take(self, waiting: Waiting, service: str, result: Result, waits_for: _WaitsFor) -> None:
         if result.error:
             await self._not_signed(waiting, result.status, result.error)
             return
         try:
-            leaf, status = read_result(service, result)
+            signed = read_result(service, result)
         except ValueError as exc:
             self._holders.unused(result.serial_number)
             await self._refused(waiting, str(exc))
             return
-        wait = self._roots.waits_for(leaf)
+        await self._deliver(waiting, signed, waits_for)
+
+    async def _deliver(self, waiting: Waiting, signed: Signed, waits_for: _WaitsFor) -> None:
+        """Give a pod its leaf, as soon as all running pods accept that."""
+        now, wait, waiting.early = self._means.clock.monotonic(), waits_for(signed.leaf), None
         if wait == 0 and not waiting.is_over:
-            waiting.offered[result.chain_pem] = result.serial_number
-            if await self._answer(waiting, status):
+            waiting.offered[signed.chain_pem] = signed.serial_number
+            ahead = signed.leaf.not_before - self._means.kubernetes.transport.time()
+            if 0 < ahead <= _AHEAD_MAX:  # a new leaf would begin even later
+                waiting.early, waiting.due = signed, now + ahead + 1
+                await self._tell(waiting, _CLOCKS)
+            elif await self._answer(waiting, signed.status):
                 self.results["issued"] += 1
-                _log.info("leaf issued", pod=waiting.request.title, service=service, serial=result.serial_number)
+                _log.info(
+                    "leaf issued", pod=waiting.request.title, service=signed.leaf.service, serial=signed.serial_number
+                )
             return
-        self._holders.unused(result.serial_number)
+        waiting.offered.pop(signed.chain_pem, None)
+        self._holders.unused(signed.serial_number)
         if wait is None:
-            self._failed(waiting, "its leaf leads to no published root")
+            await self._failed(waiting, "its leaf leads to no published root")
         elif wait:  # the same holds for every new leaf
-            self._paused_until = self._means.clock.monotonic() + wait
+            waiting.due = self._paused_until = now + wait
             await self._tell(waiting, "running pods get the new root first; that takes less than two minutes")
 
     async def _not_signed(self, waiting: Waiting, status: int, error: str) -> None:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-            self._failed(waiting, error)
-        elif status != HTTPStatus.TOO_MANY_REQUESTS:
+            await self._failed(waiting, error)
+        elif status == HTTPStatus.TOO_MANY_REQUESTS:
+            await self._delayed(waiting, "the servers sign at their limit; wait, or raise CSRMaxPerSecond")
+        else:
+            self._means.servers.note_refusal(error)
             await self._refused(waiting, f"the servers refuse its leaf: {error}")
 
     async def _answer(self, waiting: Waiting, status: dict[str, Any]) -> bool:
         """Write the status of a request; return whether that has worked."""
         metadata, chain = waiting.request.metadata, status.get("certificateChain", "")
         path = f"/apis/{GROUP}/{waiting.version}/namespaces/{metadata.namespace}/{REQUESTS}/{metadata.name}/status"
-        kind = {
-            "apiVersion": f"{GROUP}/{waiting.version}",
-            "kind": "PodCertificateRequest",
-        }  # the items of a list lack it
+        # The items of a list lack their kind.
+        document = {"apiVersion": f"{GROUP}/{waiting.version}", "kind": "PodCertificateRequest", "status": status}
         try:
-            await self._means.kubernetes.write(
-                "PUT", path, msgspec.json.decode(waiting.data) | kind | {"status": status}
-            )
+            await self._means.kubernetes.write("PUT", path, msgspec.json.decode(waiting.data) | document)
         except KubernetesError as exc:
             is_refusal = 0 < exc.status < HTTPStatus.INTERNAL_SERVER_ERROR  # otherwise only the watch tells the outcome
             if is_refusal and (serial := waiting.offered.pop(chain, "")):
@@ -183,9 +210,10 @@ class Answers:
             if exc.status in {HTTPStatus.CONFLICT, HTTPStatus.NOT_FOUND}:  # the watch brings the news
                 waiting.due = self._means.clock.monotonic() + waiting.backoff.next()
             else:
-                self._failed(waiting, str(exc), at_most=inf)
-            if exc.status == HTTPStatus.UNPROCESSABLE_ENTITY:
-                await self._tell(waiting, f"compare the clocks of the servers and of Kubernetes: {exc}")
+                cause = (
+                    _CLOCKS if exc.status == HTTPStatus.UNPROCESSABLE_ENTITY and "notBefore" in str(exc) else _OUTAGE
+                )
+                await self._failed(waiting, str(exc), cause, at_most=inf)
             return False
         self._watch.end(waiting, chain)
         return True
@@ -209,11 +237,18 @@ class Answers:
         created = waiting.request.metadata.creation_timestamp
         return 0.0 if created is None else self._means.kubernetes.transport.time() - created.timestamp()
 
-    def _failed(self, waiting: Waiting, problem: str, at_most: float = _OUTAGE_RETRY) -> None:
+    async def _failed(self, waiting: Waiting, error: str, cause: str = _OUTAGE, at_most: float = _OUTAGE_RETRY) -> None:
+        """Try again soon. The text of an error may differ each time, so the pod gets only its ``cause``."""
         waiting.due = self._means.clock.monotonic() + waiting.backoff.next(at_most)
-        if problem != waiting.failure:
-            waiting.failure = problem
-            _log.warning("cannot answer a request yet", pod=waiting.request.title, error=problem)
+        if error != waiting.failure:
+            waiting.failure = error
+            _log.warning("cannot answer a request yet", pod=waiting.request.title, error=error)
+        await self._delayed(waiting, cause)
+
+    async def _delayed(self, waiting: Waiting, cause: str) -> None:
+        """Tell a pod why it waits, unless the wait is still as short as after a burst or an election."""
+        if self.age(waiting) >= _SHORT_WAIT:
+            await self._tell(waiting, cause)
 
     async def _tell(self, waiting: Waiting, problem: str) -> None:
         """Log why a request waits, and add an event to its pod. Several signers give the event the same name."""

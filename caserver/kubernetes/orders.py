@@ -43,6 +43,19 @@ class Result(Struct, frozen=True, rename="pascal"):
     status: int = 0
 
 
+class Signed(Struct, frozen=True):
+    """A checked leaf for a pod."""
+
+    leaf: Leaf  # without its key
+    serial_number: str
+    status: dict[str, Any]  # of the request
+
+    @property
+    def chain_pem(self) -> str:
+        """The chain, as the request will show it."""
+        return str(self.status["certificateChain"])
+
+
 def check_request(request: Request) -> None:
     """Raise Denial for a key or annotations that the signer does not support."""
     spec = request.spec
@@ -83,8 +96,8 @@ def order_for(request: Request, service: str, workload: str, leaves: int) -> dic
     return {**pod, "Leaves": leaves, "Service": service, "TTL": f"{ttl}s", **key}
 
 
-def read_result(service: str, result: Result) -> tuple[Leaf, dict[str, Any]]:
-    """Return the leaf without its key, and the status of the request; ValueError if the pod cannot have it."""
+def read_result(service: str, result: Result) -> Signed:
+    """Return the leaf in a result; ValueError if the pod cannot have it."""
     try:
         chain = read_all(result.chain_pem)
         (uri,) = uri_sans(chain[0])
@@ -104,4 +117,5 @@ def read_result(service: str, result: Result) -> tuple[Leaf, dict[str, Any]]:
         "notAfter": stamp(ends),
         "beginRefreshAt": stamp(result.refresh_at.timestamp()),
     }
-    return leaf, {"certificateChain": result.chain_pem, **times, **verdict("Issued", "Issued", uri, begins)}
+    status = {"certificateChain": result.chain_pem, **times, **verdict("Issued", "Issued", uri, begins)}
+    return Signed(leaf, result.serial_number, status)

@@ -38,6 +38,13 @@ class Published(Struct, frozen=True):
     memory: Memory
     bundle: TrustBundle
 
+    def is_older(self, other: Published) -> bool:
+        """Return whether it only lacks withdrawals that the other one has, as after a restore of etcd."""
+        own, its = self.memory.trust, other.memory.trust
+        return (
+            own.trust_domain == its.trust_domain and own.returns == its.returns and {*own.withdrawn} < {*its.withdrawn}
+        )
+
     def waits_for(self, leaf: Leaf, time: float) -> float | None:
         """Return the seconds until running pods accept a leaf; None if it leads to no published root."""
         arriving = {

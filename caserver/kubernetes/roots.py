@@ -1,12 +1,14 @@
 """Publishes the roots as a ClusterTrustBundle.
 
 Each round reads the bundle, then asks a server, and writes only if the bundle is still the same. So the answer is never
-older than the bundle that it changes, and several signers need no election.
+older than the bundle that it changes, and several signers need no election. A running signer prefers its own memory only to
+a bundle that has none, or lacks a withdrawal.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from http import HTTPStatus
 from math import inf
 
@@ -45,27 +47,45 @@ class Roots:
         """Publish each change of the roots, until cancelled."""
         await self.part.repeat(self._round)
 
-    def waits_for(self, leaf: Leaf) -> float | None:
-        """Return the seconds until running pods accept a leaf; None if it leads to no published root."""
-        time = self._means.clock.monotonic() + self._ahead
-        return self._published.waits_for(leaf, time) if self._published else None
+    async def waits(self) -> Callable[[Leaf], float | None]:
+        """Return ``Published.waits_for`` of the present bundle, which another signer may have changed; KubernetesError."""
+        _, found = await self._read(self._version or await self._means.kubernetes.version_of(BUNDLES))
+        clock, published = self._means.clock, self._newest(found)
+        return lambda leaf: published.waits_for(leaf, clock.monotonic() + self._ahead) if published else None
+
+    async def _read(self, version: str) -> tuple[Bundle | None, Published | None]:
+        stored = await self._means.kubernetes.find(f"/apis/{GROUP}/{version}/{BUNDLES}/{self._name}", Bundle)
+        return stored, read_published(stored) if stored else None
+
+    def _newest(self, found: Published | None) -> Published | None:
+        own = self._published
+        return own if found is None or (own is not None and found.is_older(own)) else found
 
     async def _round(self) -> None:
-        means, version, index = self._means, self._version, self._index
-        self._version, self._index = "", 0
-        version = version or await means.kubernetes.version_of(BUNDLES)
-        stored = await means.kubernetes.find(f"/apis/{GROUP}/{version}/{BUNDLES}/{self._name}", Bundle)
-        found = stored and read_published(stored)
-        self._published = before = found or self._published
-        if index and found:
+        try:
+            await self._publish()
+        except BaseException:
+            self._version, self._index = "", 0
+            raise
+
+    async def _publish(self) -> None:
+        means, index = self._means, self._index
+        self._version = version = self._version or await means.kubernetes.version_of(BUNDLES)
+        stored, found = await self._read(version)
+        is_known, before = found is not None and found == self._published, self._newest(found)
+        self._published, self._index = before, 0
+        if found and before and before is not found:  # the servers may be down, or lack the withdrawal, too
+            await self._write(version, stored, before)
+            await means.clock.sleep(_PAUSE)
+            return
+        if index and is_known:
             shown = read_shown(await means.workers.run(means.servers.newer_roots, index))
         else:
             shown = read_shown(await means.workers.run(means.servers.roots))
         wanted = self._after(shown)
         if wanted != found and not await self._write(version, stored, wanted):
-            self._version = version
             return
-        self._published, self._version, self._index = wanted, version, shown.index
+        self._published, self._index = wanted, shown.index
         self._ahead = shown.time - means.clock.monotonic()
         self._report(before, wanted, is_written=wanted != found)
         if shown.index != index:
@@ -116,5 +136,6 @@ class Roots:
             _log.info("roots published", bundle=self._name, roots=len(wanted.bundle.roots))
         if wanted.memory.trust.handover and not (before and before.memory.trust.handover):
             _log.warning(
-                "the CA has lost a root in a restore; restart the pods that `connect ca leaves -root=former` names"
+                "the CA has lost a root in a restore; restart the pods that `connect ca leaves -root=former` names, "
+                "or all pods if the cluster is new"
             )

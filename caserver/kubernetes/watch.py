@@ -13,13 +13,14 @@ import structlog
 from caserver.backoff import Backoff
 from caserver.kubernetes.api import KubernetesError, decoded
 from caserver.kubernetes.objects import GROUP, REQUESTS, Failure, Object, Request, WatchEvent
+from caserver.kubernetes.orders import Signed
 from caserver.kubernetes.part import Means, Part
 
 # Seconds.
 SPREAD = 0.5  # over which signers begin with a new request, so that mostly one of them signs it
 _LASTS = 60  # of one watch; one that lasts _LATE longer is dead
 _LATE = 15
-_PROVEN = 5.0  # after a failure, until a silent watch counts as working; an API server may refuse it after 3 s
+_TRIAL = 4  # of the first watch, and of each after a failure; an API server may refuse it after 3 s
 _PAUSE = 1.0  # between the beginnings of two watches
 _RETRY = (1.0, 30.0)  # until the first and the last repetition of a request
 
@@ -38,6 +39,7 @@ class Waiting:
     backoff: Backoff
     pod: tuple[str, int] | None = None  # its workload and number of leaves, once the pod was checked
     offered: dict[str, str] = field(default_factory=dict)  # chain -> serial number; the pod may have got it
+    early: Signed | None = None  # a leaf that is not valid yet; it counts as offered
     told: str = ""  # the last reason why it waits
     failure: str = ""  # the last one in the log
     is_over: bool = False
@@ -51,7 +53,8 @@ class Watch:
         self._means, self._unused = means, unused
         self.part = Part(means, "watch", "watch the requests")
         self.waiting: dict[str, Waiting] = {}  # by UID
-        self.is_open = False
+        self.is_current = False  # the table, as far as the signer can tell
+        self.is_open = False  # the watch has shown that it works: by an event, or by ending in time
         self.news = asyncio.Event()  # its reader clears it
         self._selector = f"spec.signerName={means.settings.signer_name}"
         self._resume = ("", "")  # version of the API, and resourceVersion
@@ -75,10 +78,13 @@ class Watch:
             if not since:
                 version = await means.kubernetes.version_of(REQUESTS)
                 since = await self._list(version)
+                self.is_current = True
+                self.news.set()
             await self._follow(version, since)
         except BaseException as exc:
-            self.is_open, self._resume = False, ("", "")
+            self.is_current, self._resume = False, ("", "")
             if not (isinstance(exc, KubernetesError) and exc.status == HTTPStatus.GONE and is_resumed):
+                self.is_open = False
                 raise
         await means.clock.sleep(max(0.0, began + _PAUSE - means.clock.monotonic()))
 
@@ -96,23 +102,17 @@ class Watch:
 
     async def _follow(self, version: str, since: str) -> None:
         clock, query = self._means.clock, {"watch": "true", "resourceVersion": since, "allowWatchBookmarks": "true"}
-        query |= {"fieldSelector": self._selector, "timeoutSeconds": str(_LASTS)}
+        lasts = _LASTS if self.is_open else _TRIAL
+        query |= {"fieldSelector": self._selector, "timeoutSeconds": str(lasts)}
         path, self._resume = f"/apis/{GROUP}/{version}/{REQUESTS}", (version, since)
-        async with self._means.kubernetes.transport.stream(path, query, _LASTS + _LATE) as lines:
-            began, has_events = clock.monotonic(), False
-            proving = asyncio.create_task(self._open_after(_PROVEN if self.part.problem else 0.0))
-            try:
-                async for line in lines:
-                    self._take(version, decoded(line, WatchEvent))
-                    self._open()
-                    has_events = True
-            finally:
-                proving.cancel()
-        if not has_events and clock.monotonic() < began + _PROVEN:
+        began, has_events = clock.monotonic(), False
+        async with self._means.kubernetes.transport.stream(path, query, lasts + _LATE) as lines:
+            async for line in lines:
+                self._take(version, decoded(line, WatchEvent))
+                self._open()
+                has_events = True
+        if not has_events and clock.monotonic() < began + _TRIAL - 1:
             raise KubernetesError("the watch has ended at once; a proxy before the API server may cut it")
-
-    async def _open_after(self, seconds: float) -> None:
-        await self._means.clock.sleep(seconds)
         self._open()
 
     def _open(self) -> None:
