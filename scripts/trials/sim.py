@@ -9,6 +9,7 @@
     scripts/sim --seeds 1-20 --twice           run each seed twice and compare the traces
     scripts/sim --seeds 1-9 --years 50         rotate the root of one CA automatically for years, and check every day
     scripts/sim --seeds 1-500 --mesh           run servers and workload agents through months; lists all failing seeds
+    scripts/sim --seeds 1-500 --mesh --pods    add a Kubernetes with two signers and pods
 
 A violation prints the command that repeats the run exactly, and the exit code is 1.
 """
@@ -22,6 +23,7 @@ import shlex
 import sys
 import time
 from collections import Counter
+from importlib import import_module
 from pathlib import Path
 
 import structlog
@@ -51,6 +53,7 @@ def parse(bugs: list[str]) -> argparse.Namespace:
         "--steps", type=int, help="steps of clients and faults (default 200); with --mesh, episodes (8)"
     )
     parser.add_argument("--mesh", action="store_true", help="simulate a mesh with workload agents instead of Raft")
+    parser.add_argument("--pods", action="store_true", help="with --mesh, simulate pods and their signers, too")
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 4, 5), help="default 3; with --members it depends on the seed"
     )
@@ -80,12 +83,13 @@ def rotate_for_years(seeds: range, years: int) -> int:
 
 def run_meshes(options: argparse.Namespace) -> int:
     """Run ``tests/sim/mesh`` with all seeds."""
-    from tests.sim.mesh import plan, planted, world  # noqa: PLC0415 - after fix_hashes
-
-    if options.nodes or options.years or options.members or options.plant not in (None, *planted.PLANTED):
+    package = "tests.sim.mesh.pods" if options.pods else "tests.sim.mesh"
+    plan, world = import_module(f"{package}.plan"), import_module(f"{package}.world")
+    bugs = import_module("tests.sim.mesh.planted").PLANTED | import_module(f"{package}.planted").PLANTED
+    if options.nodes or options.years or options.members or options.plant not in (None, *bugs):
         sys.exit("--mesh cannot be used with --nodes, --years, --members, or a bug of a cluster")
     began, counts, days, failed = time.process_time(), Counter[str](), 0.0, list[int]()
-    steps, parts = options.steps or plan.EPISODES, planted.PLANTED.get(options.plant)
+    steps, parts = options.steps or plan.EPISODES, bugs.get(options.plant)
     for seed in options.seed:
         report = world.simulate(plan.drawn(seed, steps, hsm=options.hsm), parts)
         violation = report.violation
@@ -103,21 +107,22 @@ def run_meshes(options: argparse.Namespace) -> int:
     )
     if failed:
         bug = f" --plant {shlex.quote(options.plant)}" if options.plant else ""
-        print(
-            f"repeat with: scripts/sim --mesh --seed {failed[0]} --steps {steps}{' --hsm' * options.hsm}{bug} --trace trace.txt"
-        )
+        flags = " --pods" * options.pods + " --hsm" * options.hsm + bug
+        print(f"repeat with: scripts/sim --mesh --seed {failed[0]} --steps {steps}{flags} --trace trace.txt")
     return 1 if failed else 0
 
 
 def main() -> int:
     """Run all seeds."""
     from tests.sim.mesh.planted import PLANTED as IN_MESH  # noqa: PLC0415 - after fix_hashes
+    from tests.sim.mesh.pods.planted import PLANTED as IN_PODS  # noqa: PLC0415 - after fix_hashes
     from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES, PLANTED_IN_HSM  # noqa: PLC0415 - after fix_hashes
     from tests.sim.world import simulate  # noqa: PLC0415 - after fix_hashes
 
     bugs = PLANTED | PLANTED_IN_CHANGES | PLANTED_IN_HSM
-    options = parse([*bugs, *IN_MESH])
-    if options.mesh or options.plant in IN_MESH:
+    options = parse([*bugs, *IN_MESH, *IN_PODS])
+    options.pods |= options.plant in IN_PODS
+    if options.mesh or options.pods or options.plant in IN_MESH:
         return run_meshes(options)
     members = options.members or options.plant in PLANTED_IN_CHANGES
     if options.years:

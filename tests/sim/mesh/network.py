@@ -18,6 +18,7 @@ from tests.sim.mesh.clocks import DAY, MachineClock
 from tests.sim.mesh.threads import Condition, block
 
 if TYPE_CHECKING:
+    from tests.sim.mesh.cluster import Cluster
     from tests.sim.mesh.world import World
 
 LATENCY = (0.001, 0.03)  # seconds in each direction
@@ -34,6 +35,7 @@ class Uplink:
     received: Callable[[str, bytes], None] = lambda _path, _body: None  # each successful answer
     is_cut: bool = False
     loss: float = 0.0  # share of answers that a reset replaces
+    other: Cluster | None = None  # answers in place of the servers of the mesh
 
     def client(self, settings: ClientSettings) -> Client:
         return _Client(settings, self)
@@ -60,7 +62,7 @@ class _Wire:
 
     def __init__(self, uplink: Uplink, server: str, *, verifies: bool) -> None:
         self._uplink, self._world, self._verifies = uplink, uplink.world, verifies
-        self._server = uplink.world.cluster.servers[server]
+        self._server = (uplink.other or uplink.world.cluster).servers[server]
         self._changed, self._timeout = Condition(), CONNECT_TIMEOUT
         self._answer: bytes | None = None  # empty after a reset
         self._far: Transport | None = None

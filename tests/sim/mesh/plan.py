@@ -36,6 +36,11 @@ class Plan:
     hsm: bool = False  # the CA key is in a token
 
     @property
+    def shortest_hours(self) -> int:
+        """The shortest lifetime of a leaf."""
+        return self.leaf_hours
+
+    @property
     def ca_config(self) -> dict[str, object]:
         automatic = {"auto_rotate": True, "rotation_period": f"{24 * self.rotation_days}h"}
         chosen = {"trust_domain": "example.org"} if self.level >= 3 and self.seed % 2 == 0 else {}

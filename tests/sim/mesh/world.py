@@ -49,6 +49,7 @@ class Parts:
     feed: Callable[..., Feed] = Feed
     entropy: Callable[[Host, Any], Any] = lambda _host, entropy: entropy
     server_tasks: tuple[Callable[..., Coroutine[Any, Any, None]], ...] = ()  # each gets log and clock
+    link: Callable[[Any], Any] = lambda link: link  # of a signer to Kubernetes
 
 
 @dataclass(frozen=True)
@@ -64,6 +65,8 @@ class Report:
 
 
 class World:
+    witness_kind: Callable[[Any], Witness] = Witness
+
     def __init__(self, plan: Plan, parts: Parts, loop: MeshLoop, directory: Path) -> None:
         self.plan, self.parts, self.loop, self.directory = plan, parts, loop, directory
         # Separate, so that another number of requests does not change the faults of a seed.
@@ -72,7 +75,7 @@ class World:
         self.counts, self.trace = Counter[str](), list[str]()
         self.verdict: asyncio.Future[str] = loop.create_future()
         self._names: dict[Process | None, str] = {}
-        self.witness = Witness(self)
+        self.witness = self.witness_kind(self)
         self.cluster = Cluster(self)
         self.hosts = [Host(self, *each) for each in _HOSTS]
         self.copies: list[Host] = []  # they run until the end of their episode
@@ -161,6 +164,7 @@ class World:
             self.operator.admit(host)
             host.start()
         self._wait(3)
+        self._start_pods()
         self.witness.is_calm = True
         for episode in self.plan.episodes:
             self.programs.fetch()
@@ -172,6 +176,12 @@ class World:
             self.pass_time(episode.quiet)
             self.witness.check_grants()
         self.verdict.set_result("")
+
+    def _start_pods(self) -> None:
+        """Only ``pods.world`` has pods."""
+
+    def _repair_pods(self) -> None:
+        """Only ``pods.world`` has pods."""
 
     def _disturb(self, episode: Episode) -> None:
         self.witness.is_calm = False
@@ -220,6 +230,7 @@ class World:
             except ClientError as exc:
                 self.note(failure := f"== the operator cannot repair the mesh: {exc}")
         self.check("recovered", failure or self.witness.damage())
+        self._repair_pods()
         self.witness.check_grants()
         self.witness.is_calm, self.witness.is_abrupt, self.has_faults = True, False, False
         self.programs.fetch()
@@ -230,12 +241,15 @@ class World:
         if not self.witness.is_calm:
             self._wait(min(seconds, 80))
         while (left := end - self.loop.time()) > _AWAKE:
-            while self.loop.time() < self.busy_until:
-                self._wait(0.05)
-            self.loop.skip(min(left, self.noise.uniform(0.2, 0.35) * self.plan.leaf_hours * HOUR))
-            self._wait(_AWAKE)
+            self._skip(left)
             if self.witness.is_calm:
                 self.programs.fetch()
+
+    def _skip(self, at_most: float) -> None:
+        while self.loop.time() < self.busy_until:
+            self._wait(0.05)
+        self.loop.skip(min(at_most, self.noise.uniform(0.2, 0.35) * self.plan.shortest_hours * HOUR))
+        self._wait(_AWAKE)
 
     def _wait(self, seconds: float) -> None:
         block(asyncio.sleep(seconds))
@@ -273,12 +287,12 @@ def _logging_into(world: World) -> Iterator[None]:
         structlog.configure(**former)
 
 
-def simulate(plan: Plan, parts: Parts | None = None) -> Report:
+def simulate(plan: Plan, parts: Parts | None = None, kind: Callable[..., World] = World) -> Report:
     """Run one plan."""
     memory = "/dev/shm"  # noqa: S108 - agents flush each file, which is slow on a disk
     loop = MeshLoop()
     with tempfile.TemporaryDirectory(dir=memory if os.access(memory, os.W_OK) else None) as directory:
-        world = World(plan, parts or Parts(), loop, Path(directory))
+        world = kind(plan, parts or Parts(), loop, Path(directory))
         try:
             with _logging_into(world):
                 return Report(world.run(), loop.time() / DAY, world.counts, world.trace)

@@ -1,0 +1,136 @@
+"""An operator who reads what plans say about pods, and restarts the named workloads or waits for the stated time."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from caserver.cli.ca.revoke import SETTLE, Run
+from caserver.state.pods import PROJECTION
+from tests.sim.mesh.operator import Operator
+from tests.testkit.doubles.kubelets import Pod
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.pods.world import PodWorld
+
+FORGOTTEN = 75  # seconds until no server counts a pod that is gone
+_RESTART = re.compile(r"  kubectl -n (\S+) (?:rollout restart|delete) (.*)")
+
+
+class Advice(NamedTuple):
+    """What a plan says about pods."""
+
+    leaves: list[Pod]  # every verifier will reject these
+    chains: list[Pod]  # only verifiers of whole chains will
+    seconds: int
+    has_doubt: bool  # further holders are unknown
+
+    @property
+    def pods(self) -> list[Pod]:
+        return [*dict.fromkeys((*self.leaves, *self.chains))]
+
+
+class PodOperator(Operator):
+    _world: PodWorld
+
+    def __init__(self, world: PodWorld) -> None:
+        super().__init__(world)
+        self.follows = ""  # "restarts", "waits" or "goes on"; empty: by chance
+
+    def change(self, verb: str, root: str = "", *, force: bool = False, now: bool = False) -> None:
+        if verb == "withdraw":
+            advice, _ = self._plan(root)
+            if advice.pods and not now and self._follow(root, advice):
+                advice, _ = self._plan(root)
+            self._world.witness.warn(advice)
+        super().change(verb, root, force=force, now=now)
+
+    def _plan(self, root: str) -> tuple[Advice, list[str]]:
+        """Return the advice of a dry run, and its lines about pods."""
+        warnings = self.call("PUT", "/v1/connect/ca/withdraw", root=root, plan="true").json()["Warnings"]
+        self._world.note(f"== the plan warns: {[each for each in warnings if each.startswith(('Pods', ' ', 'it is'))]}")
+        advice = self._read(warnings, has_doubt=any(each.startswith("it is unknown") for each in warnings))
+        return advice, [each for each in warnings if each.startswith(("Pods", "  kubectl"))]
+
+    def _read(self, lines: Iterable[str], *, has_doubt: bool) -> Advice:
+        advice, named, minutes = Advice([], [], 0, has_doubt), [], [0]
+        for line in lines:
+            if line.startswith("Pods"):
+                named = advice.chains if "whole chains" in line else advice.leaves
+                minutes += map(int, re.findall(r"within (\d+) min", line))
+            elif found := _RESTART.fullmatch(line):
+                pods = (each for each in self._world.kubernetes.kubelets.pods.values() if each.namespace == found[1])
+                named += [
+                    each for each in pods if {f"deployment/{each.deployment}", f"pod/{each.name}"} & {*found[2].split()}
+                ]
+        return advice._replace(seconds=60 * max(minutes))
+
+    def _follow(self, root: str, advice: Advice) -> bool:
+        """Return whether the operator has done anything. Without faults, the next plan must name no pod."""
+        world = self._world
+        way = self.follows or world.chance.choice(("restarts", "restarts", "waits", "waits", "goes on"))
+        world.event(f"a plan names pods, and the operator {way}")
+        if way == "waits":
+            if "overdue" in str(self._plan(root)[1]):  # after skipped hours, pods have only just got their leaves
+                world.follow_kubelets(PROJECTION + 3)
+                advice, _ = self._plan(root)
+            world.follow_kubelets(advice.seconds + 3)
+        elif way == "restarts":
+            world.kubernetes.roll_out(advice.pods)
+            world.wait_for_answers()
+            end = world.loop.lived + FORGOTTEN
+            while self._plan(root)[1] and world.loop.lived < end:
+                world.pass_time(5)
+        if way != "goes on" and not world.has_faults:
+            lines = self._plan(root)[1]
+            world.check(
+                "timely" if way == "waits" else "gone", lines and f"the operator {way}, and the plan still says {lines}"
+            )
+        return way != "goes on"
+
+    def revoke(self, **stolen: str) -> None:
+        """Without faults, mostly wait for the pods. Then ``-force`` concerns only the programs without an agent."""
+        world = self._world
+        waits = not world.has_faults and (self.follows or world.chance.choice(("waits", "waits", "goes on"))) == "waits"
+        reports: list[Any] = []
+
+        def send(query: Mapping[str, str]) -> Any:
+            reports.append(report := self.call("PUT", "/v1/connect/ca/revoke", **query).json())
+            world.witness.is_abrupt |= world.has_faults
+            advice = self._read(report.get("PodAdvice") or (), has_doubt=bool(report["Unknown"]))
+            world.witness.warn(advice._replace(leaves=[]) if waits else advice)
+            return report
+
+        def pause(seconds: float) -> None:
+            """While only pods can move, look again after the next one has."""
+            if reports[-1].get("PodSeconds") and not reports[-1]["ReissueSeconds"]:
+                due = world.kubernetes.kubelets.next_due - world.loop.wall
+                seconds = max(seconds, min(due + 2, reports[-1]["PodSeconds"]))
+            world.follow_kubelets(seconds)
+
+        if waits:
+            report = Run(send, pause, world.note, force=False, settle=SETTLE).finish(stolen)
+            left = report["RootIDs"] and report.get("PodAdvice")
+            world.check("timely", left and f"revoke has stopped waiting, and says {left}")
+            world.event("revoke waits for pods")
+            if not report["RootIDs"]:
+                return
+        Run(send, world.pass_time, world.note, force=True, settle=SETTLE).finish({} if waits else stolen)
+
+    def repair_pods(self) -> None:
+        """Replace the pods that were denied, or that lack a working leaf according to a plan or to the servers."""
+        world, kubernetes = self._world, self._world.kubernetes
+        pods = [each for each in kubernetes.served if each.denial or each in world.witness.warned]
+        if world.witness.has_doubt:
+            pods = kubernetes.served
+        elif world.witness.unplanned:
+            answer = self.call("GET", "/v1/connect/ca/leaves", root="former").json()
+            named = {each["Holder"].split()[1] for service in answer["Leaves"] for each in service["Behind"]}
+            pods += [each for each in kubernetes.served if repr(each) in named or answer["Unknown"]]
+        kubernetes.roll_out(dict.fromkeys(pods))
+
+    def held_pods(self) -> set[str]:
+        """Return the UIDs of the pods that count as holders."""
+        pods = self.call("GET", "/v1/connect/ca/pods", cluster=f"{self._world.kubernetes.api.uid}.").json()["Pods"]
+        return {uid for uids in pods.values() for uid in uids}
