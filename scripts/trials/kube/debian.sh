@@ -1,0 +1,19 @@
+# debian.sh DIRECTORY MIRROR: writes the file system of the node, and a substitute for the base image of the Dockerfile.
+set -euo pipefail
+umask 022
+root=$1/root
+mkdir -p "$root"
+debootstrap --variant=minbase trixie "$root" "$2"
+printf '#!/bin/sh\nexit 101\n' >"$root/usr/sbin/policy-rc.d" # packages start no services
+chmod +x "$root/usr/sbin/policy-rc.d"
+echo force-unsafe-io >"$root/etc/dpkg/dpkg.cfg.d/fast"
+cp /etc/hosts "$root/etc/hosts"
+apt-config dump | grep -E '^Acquire::https?::Proxy' >"$root/etc/apt/apt.conf.d/proxy" || true
+add() { DEBIAN_FRONTEND=noninteractive chroot "$root" apt-get install -qy --no-install-recommends "$@"; }
+
+add python3-venv python-is-python3
+tar -cf "$1/base.tar" --exclude=./var/{cache,lib}/apt --exclude=./usr/share/{doc,locale,man} -C "$root" .
+
+add podman netavark aardvark-dns catatonit containerd runc containernetworking-plugins docker-registry \
+    iptables nftables iproute2 procps jq curl openssl nginx
+chroot "$root" apt-get clean
