@@ -6,22 +6,20 @@ next leaf. So it gets no certificate that is known to become invalid before that
 
 from __future__ import annotations
 
-from caserver.authority.rotation.revocation_plan import leaving
+from caserver.authority.rotation.former_roots import compromised_roots
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import load_certificate, read_all, to_pem
 from caserver.pki.chain import leads_to
 from caserver.pki.one_path import one_path
 from caserver.state.links import after_leaf
 from caserver.state.model import CAState
-from caserver.state.revocation import revoked_roots
 
 
 def pod_chain(state: CAState, leaf: IssuedLeaf, now: int) -> tuple[str, str]:
     """Return the chain in PEM, and the ID of the root at which it ends."""
     if not after_leaf(leaf.chain_pem):
         return leaf.chain_pem, leaf.root_id
-    revoked = revoked_roots(state)
-    gone = leaving(state, [each for each in state.roots if each.distrusted_at is not None or each in revoked], now)
+    gone = compromised_roots(state, now)
     roots = {each.id: load_certificate(each.pem) for each in state.roots if each.id == leaf.root_id or each not in gone}
     chain = read_all(leaf.chain_pem)
     lasting = [each for each in chain if each.not_valid_after_utc >= chain[0].not_valid_after_utc]

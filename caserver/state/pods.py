@@ -105,10 +105,11 @@ class PodWait(Struct, frozen=True):
         groups = defaultdict[tuple[str, str, str], list[str]](list)
         for cluster_name, namespace, verb, name in targets[:_NAMED_MAX]:
             groups[cluster_name, namespace, verb].append(name)
+        pods = {each.holder for each in leaves}
         return cls(
-            pods=len({each.holder for each in leaves}),
+            pods=len(pods),
             seconds=max([0, *(each.renewed_by - now for each in leaves)]),
-            overdue=len({each.holder for each in leaves if each.renewed_by <= now}),
+            overdue=len(pods - {each.holder for each in leaves if each.renewed_by > now}),
             restarts=tuple(
                 f"kubectl -n {namespace} {verb} {' '.join(names)}" + (f"  # in {cluster}" if cluster else "")
                 for (cluster, namespace, verb), names in groups.items()

@@ -34,14 +34,12 @@ from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
 from caserver.state.pods import PodReceipt, PodWait
 from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
+from caserver.state.revocation import revoked_roots
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
 _NAMED_MAX = 5  # services or holders in a warning
-_CHAINED = (
-    "Pods keep chains that end at this root. Only verifiers of whole chains, such as java-spiffe, reject those. Once the root "
-    "is distrusted or withdrawn, pods get other chains"
-)
+_CHAINED = "Pods have chains that end at this root, so verifiers of whole chains, such as java-spiffe, will reject them"
 
 RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
 TakeCensus = Callable[[CAState], Awaitable[Census]]
@@ -127,6 +125,20 @@ def vouching(state: CAState, root: CARoot, now: int) -> tuple[CARoot, ...]:
     """Return the other roots whose cross-signed certificates make proxies accept leaves of ``root``."""
     pool, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
     return tuple(each for each in state.roots if each.id != root.id and will_accept(each.pem, root.pem, pool, at))
+
+
+def leaving(state: CAState, roots: list[CARoot], now: int) -> list[CARoot]:
+    """Return these roots, and all others under which proxies accept their leaves."""
+    found = list(roots)
+    for root in found:  # grows
+        found += [each for each in vouching(state, root, now) if each not in found]
+    return found
+
+
+def compromised_roots(state: CAState, now: int) -> list[CARoot]:
+    """Return the roots whose withdrawal must follow: distrusted and revoked ones, with their cross-signers."""
+    revoked = revoked_roots(state)
+    return leaving(state, [each for each in state.roots if each.distrusted_at is not None or each in revoked], now)
 
 
 def complete_id(state: CAState, root_id: str) -> str:
@@ -343,8 +355,7 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
     }
     warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
     warnings += pods_ending_with(state, census.pods, gone, now).lines()
-    chained = [each for each in census.pods if each.anchor in gone and each.root_id not in gone]
-    warnings += PodWait.of(chained, now).lines(_CHAINED)
+    warnings += _chains_of_pods(state, census.pods, gone, now)
     if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):
         warnings.append(
             "these holders may still accept the compromised key, until they fetch the roots again; "
@@ -353,6 +364,15 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
     if doubt := census.doubt(gone):
         warnings.append(f"it is unknown who else needs these roots: {doubt}")
     return warnings
+
+
+def _chains_of_pods(state: CAState, leaves: Sequence[PodReceipt], gone: Sequence[str], now: int) -> tuple[str, ...]:
+    """Warn of pods that keep a chain to these roots. Their next leaves have one, too, until a root is known to go."""
+    chained = [each for each in leaves if each.anchor in gone and each.root_id not in gone]
+    going = {each.id for each in compromised_roots(state, now)}
+    if any(each.anchor not in going for each in chained):
+        return (f"{_CHAINED}; so that they get other chains, run first: caserver connect ca distrust {gone[0]}",)
+    return PodWait.of(chained, now).lines(f"{_CHAINED}. They get other chains")
 
 
 def _some(names: Sequence[str]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import ceil
 
-from caserver.authority.rotation.former_roots import ending_with, vouching
+from caserver.authority.rotation.former_roots import ending_with, leaving
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
 from caserver.pki.granted_names import is_address
@@ -118,14 +118,6 @@ def _must_stay(state: CAState, root: CARoot) -> bool:
     if root.distrusted_at is not None or (state.revocation and root.id in state.revocation.compromised):
         return False
     return bool(root.below) or not root.custody.is_generated or (root.active and not is_replaceable(state))
-
-
-def leaving(state: CAState, roots: list[CARoot], now: int) -> list[CARoot]:
-    """Return these roots, and all others under which proxies accept their leaves."""
-    found = list(roots)
-    for root in found:  # grows
-        found += [each for each in vouching(state, root, now) if each not in found]
-    return found
 
 
 def roots_to_go(state: CAState, now: int) -> list[CARoot]:

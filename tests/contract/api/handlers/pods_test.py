@@ -200,6 +200,16 @@ async def test_a_pod_is_behind_until_its_kubelet_has_written_its_own_new_leaf(fl
     assert await behind(fleet) == []
 
 
+async def test_a_late_pod_is_not_overdue_once_it_has_its_next_leaf(fleet):
+    await sign(fleet, pod())
+    await later(fleet, 2 * HOUR)
+    assert ": 1 overdue" in (await change(fleet, "rotate?plan"))["Effects"][-2]
+
+    await sign(fleet, pod())
+
+    assert ": 1 within 68 min. " in (await change(fleet, "rotate?plan"))["Effects"][-2]
+
+
 async def test_a_pod_with_two_leaves_is_behind_until_it_has_two_new_ones(fleet):
     for _ in range(2):
         await sign(fleet, pod(Leaves=2))
@@ -257,6 +267,8 @@ async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
     old = fleet.state.active_root.id
     await change(fleet, "rotate")
     before = await sign(fleet, pod("web-1", Workload="deployment/early"))
+    (warning,) = (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"]
+    assert warning.endswith(f"run first: caserver connect ca distrust {old}")  # a restart would not help yet
     await change(fleet, f"distrust?root={old}")
     after = await sign(fleet, pod("web-2"))
 
