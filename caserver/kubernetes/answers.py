@@ -247,6 +247,7 @@ class Answers:
 
     async def _delayed(self, waiting: Waiting, cause: str) -> None:
         """Tell a pod why it waits, unless the wait is still as short as after a burst or an election."""
+        self._roots.hindered()
         if self.age(waiting) >= _SHORT_WAIT:
             await self._tell(waiting, cause)
 

@@ -31,6 +31,10 @@ class Memory(Struct, frozen=True):
     trust: Trust
     added: Mapping[str, float] = {}  # fingerprint -> when the root was published; only while pods may lack it
 
+    def arriving(self, time: float) -> dict[str, float]:
+        """Return ``added`` at a time, which may be a little behind that of the signer that has added a root."""
+        return {name: at for name, at in self.added.items() if abs(time - at) < PROJECTION}
+
 
 class Published(Struct, frozen=True):
     """Roots with their memory."""
@@ -47,9 +51,7 @@ class Published(Struct, frozen=True):
 
     def waits_for(self, leaf: Leaf, time: float) -> float | None:
         """Return the seconds until running pods accept a leaf; None if it leads to no published root."""
-        arriving = {
-            name: left for name, at in self.memory.added.items() if 0 < (left := at + PROJECTION - time) <= PROJECTION
-        }
+        arriving = {name: at + PROJECTION - time for name, at in self.memory.arriving(time).items()}
         known = tuple(each for each in self.bundle.roots if fingerprint(each) not in arriving)
         if known and TrustBundle(self.bundle.trust_domain, known).accepts(leaf):
             return 0.0
@@ -83,6 +85,6 @@ def after(before: Published | None, shown: Shown, *, wanted: str, renewal: float
         ca = handed_over(ca, now, is_needed=False)
     added = dict[str, float]()
     if before is not None:
-        added = {name: at for name, at in before.memory.added.items() if abs(shown.time - at) < PROJECTION}
+        added = before.memory.arriving(shown.time)
         added |= dict.fromkeys(sorted(ca.certificates.keys() - set(map(fingerprint, before.bundle.roots))), shown.time)
     return Published(Memory(to_trust(ca, 0.0), added), ca.bundle)

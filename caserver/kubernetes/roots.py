@@ -22,9 +22,10 @@ from caserver.kubernetes.api import KubernetesError
 from caserver.kubernetes.objects import BUNDLES, GROUP, Bundle
 from caserver.kubernetes.part import Means, Part
 from caserver.kubernetes.published import ANNOTATION, Published, after, read_published
-from caserver.state.pods import PROJECTION, REFRESH_DELAY
+from caserver.state.pods import PROJECTION, renewal_time
 
 _PAUSE = 0.25  # seconds between two rounds, in case something answers blocking queries at once
+_CATCHING_UP = 30 + PROJECTION  # seconds from the last failure until pods have their leaves: a retry, and the kubelet
 
 _log = structlog.get_logger("caserver.signer")
 
@@ -41,11 +42,16 @@ class Roots:
         self._published: Published | None = None  # it outlasts the deletion of the bundle
         self._version, self._index = "", 0  # of the API, and of the last answer; empty after a failure
         self._ahead = -inf  # the time of the servers, less the monotonic one
+        self._hindered_at = means.clock.monotonic()  # before the start, no signer may have run
         means.servers.check = self._check
 
     async def run(self) -> None:
         """Publish each change of the roots, until cancelled."""
         await self.part.repeat(self._round)
+
+    def hindered(self) -> None:
+        """Note that a pod may not have got its leaf in time, so that it may still need a lost root."""
+        self._hindered_at = self._means.clock.monotonic()
 
     async def waits(self) -> Callable[[Leaf], float | None]:
         """Return ``Published.waits_for`` of the present bundle, which another signer may have changed; KubernetesError."""
@@ -66,6 +72,7 @@ class Roots:
             await self._publish()
         except BaseException:
             self._version, self._index = "", 0
+            self.hindered()
             raise
 
     async def _publish(self) -> None:
@@ -100,7 +107,8 @@ class Roots:
 
     def _after(self, shown: Shown) -> Published:
         settings = self._means.settings
-        renewal = settings.refresh_after + REFRESH_DELAY + PROJECTION
+        is_steady = self._means.clock.monotonic() > self._hindered_at + _CATCHING_UP
+        renewal = renewal_time(settings.refresh_after) if is_steady else inf
         return after(self._published, shown, wanted=settings.trust_domain, renewal=renewal)
 
     async def _write(self, version: str, stored: Bundle | None, wanted: Published) -> bool:

@@ -173,7 +173,7 @@ def test_a_request_stays_open_with_one_event_until_the_cause_ends(fault):
         next(steps, None)
         scene.until(lambda: pod.runs, 35)
         scene.wait(5)
-        assert sum(scene.receipts()) == len(scene.kubelets.running)
+        assert scene.held() == len(scene.kubelets.running)
 
     play(story)
 
@@ -260,7 +260,7 @@ def test_two_signers_share_a_burst_and_release_the_leaves_that_no_pod_got():
         scene.wait(5)
 
         assert seconds <= 1.5 * 300 / 50
-        assert sum(scene.receipts()) == 300
+        assert scene.held() == 300
         assert len(scene.receipts()) < 1.25 * 300
 
     play(story)
@@ -274,7 +274,7 @@ def test_a_leaf_whose_answer_was_lost_counts_once():
         scene.wait(20)
 
         assert all(each.runs for each in pods)
-        assert sum(scene.receipts()) == 10
+        assert scene.held() == 10
 
     play(story)
 

@@ -1,9 +1,14 @@
 """The signers keep the bundle current, and stay with their CA."""
 
+import msgspec
 import pytest
 
+from caserver.client.leaf import Leaf
 from caserver.internode.https_ca import HttpsCA
+from caserver.kubernetes.objects import Bundle
+from caserver.kubernetes.published import read_published
 from caserver.state.pods import PROJECTION, REFRESH_DELAY
+from caserver.text.fields import Secret
 from tests.sim.mesh import changes
 from tests.sim.mesh.clocks import HOUR
 from tests.sim.mesh.cluster import KEYRING
@@ -74,6 +79,48 @@ def test_a_root_that_a_restore_has_lost_stays_until_pods_have_renewed(restore):
 
         assert scene.bundle == scene.witness.roots
         assert all(not by_both(from_pem(each.chain), scene.witness.roots, scene.loop.wall) for each in pods)
+
+    play(story)
+
+
+def test_a_leaf_is_held_back_also_by_a_signer_whose_time_is_a_second_behind():
+    def story(scene):
+        changes.rotate_without_cross_signing(scene)
+        scene.wait(1)
+        (stored,), pod = scene.api.bundles.values(), scene.create()
+        published = read_published(msgspec.convert(stored, Bundle))
+        scene.until(lambda: pod.runs, PROJECTION + 3)
+        (first,), (added_at,) = from_pem(pod.chain), published.memory.added.values()
+        uri = f"spiffe://{published.bundle.trust_domain}/ns/default/dc/dc1/svc/web"
+        leaf = Leaf("web", uri, (bytes(first),), Secret(""), int(first.begins), int(first.ends))
+
+        assert published.waits_for(leaf, added_at - 1) == PROJECTION + 1
+
+    play(story)
+
+
+@pytest.mark.parametrize("outage", ["no signer", "Kubernetes refuses leaves"])
+def test_a_lost_root_stays_longer_while_pods_cannot_renew(outage):
+    def story(scene):
+        scene.operator.back_up()
+        changes.rotate_without_cross_signing(scene)
+        scene.wait(PROJECTION)
+        for _ in range(5):
+            scene.running()
+        changes.restore_into_new_cluster(scene)
+        scene.wait(15)
+        for each in scene.signers:
+            each.link.refusals = {"PUT .*/status": 503}
+            if outage == "no signer":
+                each.kill()
+        scene.loop.skip(HOUR + REFRESH_DELAY)
+        scene.wait(200)
+        for each in scene.signers:
+            each.link.refusals = {}
+            each.start()
+        scene.until(lambda: rejections(scene) or len(scene.bundle) == 1, 200)
+
+        assert all(not by_both(from_pem(each.chain), scene.bundle, scene.loop.wall) for each in scene.kubelets.running)
 
     play(story)
 

@@ -53,9 +53,9 @@ class Scene(PodWorld):
     def events_of(self, pod: Pod) -> list[str]:
         return [each["message"] for each in self.api.events.values() if each["involvedObject"]["uid"] == pod.uid]
 
-    def receipts(self) -> list[bool]:
-        """Return for each leaf that the servers have sent whether it counts as held."""
-        return [each.is_held for _, each in self.cluster.leader._server.node.receipts._known.values()]
+    def held(self) -> int:
+        """Return the number of leaves that count as held."""
+        return sum(each.is_held for each in self.receipts())
 
     @property
     def bundle(self) -> Certificates:

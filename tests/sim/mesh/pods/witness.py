@@ -42,6 +42,7 @@ class PodWitness(Witness):
         self.warned: dict[Pod, bool] = {}  # whether a plan said that all verifiers reject it
         self.has_doubt = False  # a plan said that holders are unknown, or the cluster is new
         self.unplanned = ""  # the cause of a change of the roots that had no plan
+        self._forgotten: set[Pod] = set()  # a withdrawal has broken them, and no server had their receipts
         self._abrupt_before = 0
         self._is_replaced = False  # the bundle, by somebody else than a signer
 
@@ -74,14 +75,14 @@ class PodWitness(Witness):
             self.unplanned = self.unplanned or "a wrong clock"
 
     def _check_plan(self, before: Certificates) -> None:
-        now = self._loop.wall
+        now, known = self._loop.wall, {each.serial for each in self._world.receipts()}
         for pod in self._world.kubernetes.kubelets.running:
             for chain in map(from_pem, filter(None, dict.fromkeys((pod.chain, pod.issued)))):
                 fault = not by_both(chain, before, now) and by_both(chain, self.roots, now)
-                if fault and not self._is_named(pod, chain) and self.has_doubt:
-                    self._world.counts["exempt: a plan misses a pod, and says that holders are unknown"] += 1
+                is_missed = fault and not self._is_named(pod, chain)
+                if is_missed and self.has_doubt and chain[0].parsed.serial_number not in known:
+                    self._forgotten.add(pod)
                 else:
-                    is_missed = fault and not self._is_named(pod, chain)
                     self._world.check("planned", is_missed and f"no plan has named {pod}: {fault}")
 
     def _is_named(self, pod: Pod, chain: Certificates) -> bool:
@@ -131,7 +132,7 @@ class PodWitness(Witness):
             gone = [uid for uid in world.operator.held_pods() if kubernetes.gone_at.get(uid, late) < late]
             world.check("gone", gone and f"the servers still count {len(gone)} pods that are gone")
         self.warned, self.has_doubt, self.unplanned, self._is_replaced = {}, False, "", False
-        self._abrupt_before = len(self.abrupt)
+        self._abrupt_before, self._forgotten = len(self.abrupt), set()
 
     # -- checks
 
@@ -177,7 +178,7 @@ class PodWitness(Witness):
             return f"a plan has warned about the {'leaf' if self.warned[owner] else 'whole chain'} of a pod"
         if self.unplanned:
             return f"{self.unplanned} has taken the root of a pod"
-        return "a plan misses a pod, and says that holders are unknown" if self.has_doubt else ""
+        return "the servers have lost the receipt of a pod, and the plan says so" if owner in self._forgotten else ""
 
     def _of_roots(self, chain: Certificates, owner: Pod | str, roots: Certificates, pods: list[Pod]) -> str:
         """Return why pods may lack a root."""
@@ -186,7 +187,8 @@ class PodWitness(Witness):
         if self._is_replaced and roots != self._bundle:
             return "somebody has replaced the bundle"
         is_abrupt = self.is_abrupt or len(self.abrupt) > self._abrupt_before or all(map(self.warned.get, pods))
-        if is_abrupt and not isinstance(owner, Pod) and not {*self.roots} <= {*roots}:
+        is_held_back = isinstance(owner, Pod) and not {*roots}.isdisjoint(self._bundle)
+        if is_abrupt and not is_held_back and not {*self.roots} <= {*roots}:
             return "a pod has not got the roots after an abrupt change"
         return ""
 
@@ -202,5 +204,5 @@ class PodWitness(Witness):
         link, now = signer.link, self._loop.lived
         if not (link.is_cut or link.is_silent or "WATCH" in link.refusals):
             self._failing_since.pop(signer, None)
-        elif now > self._failing_since.setdefault(signer, now) + (2 if link.refusals else _WATCH):
+        elif now > self._failing_since.setdefault(signer, now) + (_WATCH if link.is_cut or link.is_silent else 2):
             self._world.check("ready", signer.is_ready and f"{signer.name} is ready, but its watch fails")

@@ -7,6 +7,7 @@ from dataclasses import replace
 from math import inf
 
 from caserver.state.pods import PROJECTION
+from caserver.state.receipt import Receipt
 from tests.sim.mesh import world
 from tests.sim.mesh.clocks import HOUR
 from tests.sim.mesh.plan import Episode
@@ -56,6 +57,10 @@ class PodWorld(world.World):
             PROJECTION, lambda: all(min(each.chain_at, each.roots_at) == inf for each in kubelets.running)
         )
         self.witness.recovered()
+
+    def receipts(self) -> list[Receipt]:
+        """Return the receipts that the leader has, also the released ones."""
+        return [each for _, each in self.cluster.leader._server.node.receipts._known.values()]
 
     def wait_for_answers(self) -> None:
         """Live until the signers have no work, or should have none."""
