@@ -75,9 +75,8 @@ class Holders:
     async def _release_gone(self) -> bool:
         """Return whether a pod was behind."""
         means = self._means
-        answer = await means.workers.run(
-            means.servers.call, "GET", f"{_PATH}?{urlencode({'cluster': await means.cluster()})}"
-        )
+        query = urlencode({"cluster": await means.cluster(), "refresh-after": f"{means.settings.refresh_after}s"})
+        answer = await means.workers.run(means.servers.call, "GET", f"{_PATH}?{query}")
         try:
             held = msgspec.json.decode(answer.body, type=_Held)
         except ValueError as exc:

@@ -32,7 +32,7 @@ from caserver.state.holders import Census
 from caserver.state.lifecycle import links
 from caserver.state.log import Log
 from caserver.state.model import HOUR, CAState, LeafBatch
-from caserver.state.pods import Pod, PodReceipt, in_use
+from caserver.state.pods import Pod, PodReceipt, Signer, in_use
 from caserver.state.receipt import RELEASED, Receipt
 from caserver.state.reissue import SPARE, reissued_leaves, renew_window
 
@@ -83,6 +83,7 @@ class Receipts:
         self._tallies = Tallies(self._process)
         self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
         self._restore = (0, 0)
+        self._signer: Signer | None = None
         self._peers = defaultdict[str, _Peer](_Peer)
         self._grown = asyncio.Event()
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
@@ -104,6 +105,10 @@ class Receipts:
         facts = asdict(self._receipt(leaf, pod.holder, "", None))
         self._write(PodReceipt(**facts, pod=pod, refresh_at=refresh_at, anchor=intern(anchor)))
         self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
+    def note_signer(self, renewal: int) -> None:
+        """Note that a signer has called, whose pods get new leaves within so many seconds."""
+        self._signer = Signer(renewal, epoch_seconds(self._clock)).merged(self._signer)
 
     def note_cached(self, leaf: IssuedLeaf, *, is_new: bool, spare: bool) -> None:
         """Note that holders can get a leaf from the cache of this server. ``spare``: a rotation does not replace it."""
@@ -164,6 +169,7 @@ class Receipts:
             complete = self._tallies.complete_roots(state, floor, now) - unheard
             for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete):
                 await self._clock.sleep(0)
+            found.pod_renewal = self._signer.renewal if self._signer and self._signer.is_current(now) else 0
         return found
 
     def facts(self, state: CAState, leadership: Leadership) -> object:
@@ -304,6 +310,7 @@ class Receipts:
             restore=self._latest_restore(),
             tallies=tuple(self._tallies.after(peer.tallied)) if has_tallies else UNSET,
             pod_receipts=tuple([each for each in current if isinstance(each, PodReceipt)]) or UNSET,
+            signer=self._signer or UNSET,
         )
 
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
@@ -312,6 +319,7 @@ class Receipts:
         peer.sent = page.received[1] if page.received[0] == self._process else 0
         peer.tallied = peer.sent if peer.sent == peer.offered else min(peer.tallied, peer.sent)
         self._floor = max(self._floor, page.floor)
+        self._signer = page.signer.merged(self._signer) if page.signer else self._signer
         self._restore = max(self._restore, page.restore, key=lambda each: (each[0], -each[1]))
         if page.after > peer.received:  # meant for the process before a restart
             return

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from math import ceil
 
 from msgspec import Struct, field
 
@@ -41,7 +42,7 @@ def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name:
 
 
 class Census(Struct):
-    """The holders that depend on former roots. All but ``unlisted`` and ``pods`` are by service."""
+    """The holders that depend on former roots. All but ``unlisted`` and the facts of pods are by service."""
 
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> the leaf that it got last
     deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
@@ -52,6 +53,7 @@ class Census(Struct):
         default_factory=dict
     )  # service, root ID -> the host that makes it unknown
     pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
+    pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
@@ -67,6 +69,11 @@ class Census(Struct):
         if "" in causes:
             reasons.append(
                 "some leaves have no record of their holders, as after a server failure or at cluster level 1"
+            )
+        if reasons and self.pod_renewal:
+            minutes = ceil(self.pod_renewal / 60)
+            reasons.append(
+                f"pods may be among them, so restart all pods, or wait until {minutes} min after the rotation"
             )
         return "; ".join(reasons)
 

@@ -25,6 +25,7 @@ REFRESH_DELAY = 420  # from that time until the kubelet asks, at most
 PROJECTION = 100  # until the kubelet has written a new leaf or new roots into a running pod, at most
 
 RESTARTED = ("deployment", "statefulset", "daemonset")  # kinds that ``kubectl rollout restart`` knows
+_SIGNER_LASTS = 86400  # seconds; the usual life of a leaf
 _NAMED_MAX = 20  # workloads in a text
 
 
@@ -65,6 +66,29 @@ class PodReceipt(Receipt, frozen=True, array_like=True, gc=False):
 
 
 PodLeaves = Callable[[], Sequence[PodReceipt]]  # returns those in use
+
+
+class Signer(Value, frozen=True, array_like=True):
+    """The slowest signer that has called lately. It shows that there are pods, although their receipts may be lost."""
+
+    renewal: int  # seconds in which each of its pods gets a new leaf
+    seen_at: int
+
+    def merged(self, other: Signer | None) -> Signer:
+        """Return the slower of two, unless it has stopped calling."""
+        if other is None:
+            return self
+        latest = max(self.seen_at, other.seen_at)
+        return max(self, other, key=lambda each: (each.is_current(latest), each.renewal, each.seen_at))
+
+    def is_current(self, now: int) -> bool:
+        """Return whether it may still have pods."""
+        return now - self.seen_at < _SIGNER_LASTS
+
+
+def renewal_time(refresh_after: int) -> int:
+    """Return the seconds in which each pod gets a new leaf."""
+    return refresh_after + REFRESH_DELAY + PROJECTION
 
 
 def refresh_at(not_before: int, not_after: int, wanted: int) -> int:

@@ -23,7 +23,7 @@ from caserver.operations.request import Failure
 from caserver.pki.certificates import serial_text
 from caserver.pki.spiffe import check_service_name
 from caserver.state.levels import require_level
-from caserver.state.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at
+from caserver.state.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at, renewal_time
 
 
 async def sign(node: NodeView, call: Call) -> Reply:
@@ -56,6 +56,8 @@ async def list_held(node: NodeView, call: Call) -> Reply:
     await node.gate.require(call.caller(node), SERVICE_WRITE.of(""), operation="ReadPods")  # a read checks that itself
     _check(node, call)
     cluster = call.options.flags.get("cluster")
+    if refresh_after := call.options.flags.get("refresh-after"):
+        node.receipts.note_signer(renewal_time(read_ttl(refresh_after, "refresh-after")))
     leaves = [each for each in node.receipts.pod_leaves() if each.pod.cluster == cluster]
     own, active = await _own_services(node, call, leaves), node.log.state.active_root
     pods, is_behind = defaultdict[str, set[str]](set), False

@@ -224,7 +224,10 @@ ROUTES: tuple[Route, ...] = (
         pods.list_held,
         needs(SignForPods),
         answer=HeldPods,
-        parameters=(Parameter("cluster", "As in the requests for their leaves."),),
+        parameters=(
+            Parameter("cluster", "As in the requests for their leaves."),
+            Parameter("refresh-after", "The same; plans then expect pods that they do not know.", Duration),
+        ),
     ),
     _of_signer("sign", pods.sign, PodsRequest, PodResults),
     _of_signer("release", pods.release, PodsRelease, None),

@@ -17,7 +17,7 @@ from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
 from caserver.state.login import Claim
 from caserver.state.model import ServiceGrant, Stolen
-from caserver.state.pods import Pod, PodReceipt
+from caserver.state.pods import Pod, PodReceipt, Signer
 from caserver.state.receipt import Receipt
 from caserver.state.settings import SettingChange
 from caserver.text.fields import Secret
@@ -81,7 +81,9 @@ REQUESTS: list[Request[Any]] = [
     ca.ReadForecast(consistent=True),
     ca.ReadCertificates(),
     receipts.ExchangeReceipts(RECEIPTS),
-    receipts.ExchangeReceipts(replace(RECEIPTS, pod_receipts=(PodReceipt(*astuple(RECEIPT), POD, 9, "bb"),))),
+    receipts.ExchangeReceipts(
+        replace(RECEIPTS, pod_receipts=(PodReceipt(*astuple(RECEIPT), POD, 9, "bb"),), signer=Signer(1, 2))
+    ),
     SignForPods((PodKey(ca.Terms("web", 3600), "u1", public_key=b"\xff key", proof=b"\0"),)),
     ca.AbandonCleanup("3-aabbccdd"),
     cluster.AdmitRestore(),

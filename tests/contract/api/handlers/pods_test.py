@@ -16,6 +16,7 @@ from caserver.state.pods import PROJECTION, REFRESH_DELAY
 from tests.contract.acl_world import MASTER, get, put, secret_of
 from tests.contract.revoking import fleet_of, new_key, read
 from tests.testkit.builders.pods import proven, stub_csr
+from tests.testkit.builders.states import issue
 from tests.testkit.judges.paths import verify_whole_chain
 from tests.testkit.rigs.nodes import split_chain
 
@@ -261,6 +262,25 @@ async def test_the_leader_knows_the_pods_of_a_follower_and_their_end():
         await release(fleet, UIDs=[pod()["UID"]])
 
         assert (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"] == []
+
+
+async def test_pods_are_named_among_unknown_holders_while_a_signer_calls():
+    async with fleet_of(dev=False, node="n1", leader="n2") as fleet:
+        old = fleet.state.active_root.id
+        fleet.world.leader_log.commit(
+            issue(fleet.state, "web", at=int(fleet.world.clock.now().timestamp()))
+        )  # no receipt
+        await change(fleet, "rotate")
+
+        async def doubt():
+            return (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"][-1]
+
+        assert "pods" not in await doubt()
+        for wish in ("2h", "10m"):  # of two clusters
+            read(await get(fleet.world, f"{PODS}?cluster=one&refresh-after={wish}"))
+        assert (await doubt()).endswith("so restart all pods, or wait until 129 min after the rotation")
+        await later(fleet, 24 * HOUR)
+        assert "pods" not in await doubt()
 
 
 async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
