@@ -1,6 +1,7 @@
 """The signer's memory of its CA, which it keeps in the ClusterTrustBundle beside the roots. Pure functions.
 
-It follows the rules of the workload agent in ``client.model.roots``. All times are those of the servers.
+It follows the rules of the workload agent in ``client.model.roots``. All times are those of Kubernetes: all signers
+share that clock, and no server with a wrong one ends a wait.
 """
 
 from __future__ import annotations
@@ -73,18 +74,18 @@ def read_published(stored: Bundle) -> Published | None:
     return Published(memory, TrustBundle(memory.trust.trust_domain, roots))
 
 
-def after(before: Published | None, shown: Shown, *, wanted: str, renewal: float) -> Published:
+def after(before: Published | None, shown: Shown, time: float, *, wanted: str, renewal: float) -> Published:
     """Return the roots after an answer of the servers; ClientError if its roots must not be used.
 
     ``wanted`` is the operator's trust domain. A root that a restore has lost stays for the ``renewal`` seconds that pods need.
     """
-    now = Now(shown.time, shown.time)
+    now = Now(time, time)
     ours = from_trust(before.memory.trust, before.bundle, now) if before else None
     ca = followed(ca_of(shown, ours, wanted), shown, now, is_late=False)
-    if ca.lost is not None and (ca.lost.is_final or shown.time >= ca.lost.move_at + renewal):
+    if ca.lost is not None and (ca.lost.is_final or time >= ca.lost.move_at + renewal):
         ca = handed_over(ca, now, is_needed=False)
     added = dict[str, float]()
     if before is not None:
-        added = before.memory.arriving(shown.time)
-        added |= dict.fromkeys(sorted(ca.certificates.keys() - set(map(fingerprint, before.bundle.roots))), shown.time)
+        added = before.memory.arriving(time)
+        added |= dict.fromkeys(sorted(ca.certificates.keys() - set(map(fingerprint, before.bundle.roots))), time)
     return Published(Memory(to_trust(ca, 0.0), added), ca.bundle)

@@ -41,7 +41,6 @@ class Roots:
         self._name = means.settings.signer_name.replace("/", ":") + ":roots"
         self._published: Published | None = None  # it outlasts the deletion of the bundle
         self._version, self._index = "", 0  # of the API, and of the last answer; empty after a failure
-        self._ahead = -inf  # the time of the servers, less the monotonic one
         self._hindered_at = means.clock.monotonic()  # before the start, no signer may have run
         means.servers.check = self._check
 
@@ -56,8 +55,8 @@ class Roots:
     async def waits(self) -> Callable[[Leaf], float | None]:
         """Return ``Published.waits_for`` of the present bundle, which another signer may have changed; KubernetesError."""
         _, found = await self._read(self._version or await self._means.kubernetes.version_of(BUNDLES))
-        clock, published = self._means.clock, self._newest(found)
-        return lambda leaf: published.waits_for(leaf, clock.monotonic() + self._ahead) if published else None
+        time, published = self._means.kubernetes.transport.time, self._newest(found)
+        return lambda leaf: published.waits_for(leaf, time()) if published else None
 
     async def _read(self, version: str) -> tuple[Bundle | None, Published | None]:
         stored = await self._means.kubernetes.find(f"/apis/{GROUP}/{version}/{BUNDLES}/{self._name}", Bundle)
@@ -93,7 +92,6 @@ class Roots:
         if wanted != found and not await self._write(version, stored, wanted):
             return
         self._published, self._index = wanted, shown.index
-        self._ahead = shown.time - means.clock.monotonic()
         self._report(before, wanted, is_written=wanted != found)
         if shown.index != index:
             self.changed.set()
@@ -109,7 +107,8 @@ class Roots:
         settings = self._means.settings
         is_steady = self._means.clock.monotonic() > self._hindered_at + _CATCHING_UP
         renewal = renewal_time(settings.refresh_after) if is_steady else inf
-        return after(self._published, shown, wanted=settings.trust_domain, renewal=renewal)
+        time = self._means.kubernetes.transport.time()
+        return after(self._published, shown, time, wanted=settings.trust_domain, renewal=renewal)
 
     async def _write(self, version: str, stored: Bundle | None, wanted: Published) -> bool:
         """Return False if somebody else has written or deleted the bundle meanwhile."""

@@ -99,6 +99,23 @@ def test_a_leaf_is_held_back_also_by_a_signer_whose_time_is_a_second_behind():
     play(story)
 
 
+def test_a_server_with_a_wrong_clock_does_not_end_the_wait_for_a_root():
+    def story(scene):
+        changes.rotate_without_cross_signing(scene)
+        scene.wait(1)
+        for error in (600, 0):
+            for each in scene.cluster.servers.values():
+                each.clock.set(error)
+            for each in scene.signers:
+                each.restart()
+            scene.wait(0.5)
+        pod = scene.create()
+
+        assert scene.until(lambda: pod.runs, PROJECTION + 3) > 90
+
+    play(story)
+
+
 @pytest.mark.parametrize("outage", ["no signer", "Kubernetes refuses leaves"])
 def test_a_lost_root_stays_longer_while_pods_cannot_renew(outage):
     def story(scene):
