@@ -114,7 +114,7 @@ def own_cgroups(listing: str, *, unified: bool) -> list[Path]:
 
 
 def _remove(group: Path) -> None:
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + 120
     while group.exists():
         try:
             for directory, _, _ in os.walk(group, topdown=False):
