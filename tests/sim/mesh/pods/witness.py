@@ -40,7 +40,7 @@ class PodWitness(Witness):
         super().__init__(world)
         # Since the last recovery:
         self.warned: dict[Pod, bool] = {}  # whether a plan said that all verifiers reject it
-        self.has_doubt = False  # a plan said that holders are unknown, or the cluster is new
+        self.has_doubt = False  # the servers cannot name all pods: after lost receipts, or with a wrong clock
         self.unplanned = ""  # the cause of a change of the roots that had no plan
         self._forgotten: set[Pod] = set()  # a withdrawal has broken them, and no server had their receipts
         self._abrupt_before = 0
@@ -69,10 +69,10 @@ class PodWitness(Witness):
         if before == self.roots:
             return
         self._changed_at = self._loop.lived
-        if isinstance(command, PruneRoots) and command.request_id:
+        if command is not None and abs(self._world.cluster.leader.clock.error) > 30:  # it misjudges which leaves live
+            self.unplanned, self.has_doubt = self.unplanned or "a wrong clock", True
+        elif isinstance(command, PruneRoots) and command.request_id:
             self._check_plan(before)
-        elif self._world.has_wrong_servers():
-            self.unplanned = self.unplanned or "a wrong clock"
 
     def _check_plan(self, before: Certificates) -> None:
         now, known = self._loop.wall, {each.serial for each in self._world.receipts()}
