@@ -25,7 +25,6 @@ from caserver.client.feed import BATCH_MAX
 from caserver.client.leaf import Leaf
 from caserver.environment import wait_at_most
 from caserver.kubernetes.api import KubernetesError
-from caserver.kubernetes.holders import Holders
 from caserver.kubernetes.objects import GROUP, REQUESTS, Pod, pod_event, verdict
 from caserver.kubernetes.orders import Denial, Result, Signed, check_pod, check_request, order_for, read_result
 from caserver.kubernetes.part import Means, Part
@@ -38,7 +37,7 @@ _LIMIT_PAUSE = 0.5  # between two calls at the signing limit, which saves up the
 _OUTAGE_RETRY = 5.0  # until the last repetition after a failure that is no refusal
 _IDLE = 3600.0
 _SHORT_WAIT = 60.0
-_AHEAD_MAX = 300  # of the start of a leaf; Kubernetes refuses a later one
+_OFF_MAX = 300  # between the start of a leaf and the time of Kubernetes, which refuses more
 # Kubernetes deletes a request after 15 minutes. If it was the first one of a pod, the kubelet 1.34 then crashes.
 _LAST_MINUTES, _CRASHING = 13 * 60, "v1alpha1"
 _OUTAGE = "the servers or Kubernetes fail; see the log of the signer"
@@ -52,8 +51,8 @@ _log = structlog.get_logger("caserver.signer")
 class Answers:
     """Works through the table of a watch."""
 
-    def __init__(self, means: Means, watch: Watch, roots: Roots, holders: Holders) -> None:
-        self._means, self._watch, self._roots, self._holders = means, watch, roots, holders
+    def __init__(self, means: Means, watch: Watch, roots: Roots) -> None:
+        self._means, self._watch, self._roots = means, watch, roots
         self.part = Part(means, "leaves", "get leaves")
         self.results = Counter({"issued": 0, "denied": 0})
         self._paused_until = -inf  # monotonic
@@ -73,7 +72,7 @@ class Answers:
             return
         try:
             waits_for = await self._roots.waits()
-            await _each(self._deliver(each, each.early, waits_for) for each in ready if each.early)
+            await _each(self._deliver(each, each.kept, waits_for) for each in ready if each.kept)
             ready = {each: order for each, order in ready.items() if not each.is_over and self._is_due(each)}
             results = await self._sign([*ready.values()]) if ready else []
         except (ClientError, KubernetesError) as exc:
@@ -155,31 +154,30 @@ class Answers:
         if result.error:
             await self._not_signed(waiting, result.status, result.error)
             return
+        waiting.rank += 1  # if this leaf fails, others come first
         try:
             signed = read_result(service, result)
         except ValueError as exc:
-            self._holders.unused(result.serial_number)
             await self._refused(waiting, str(exc))
             return
         await self._deliver(waiting, signed, waits_for)
 
     async def _deliver(self, waiting: Waiting, signed: Signed, waits_for: _WaitsFor) -> None:
         """Give a pod its leaf, as soon as all running pods accept that."""
-        now, wait, waiting.early = self._means.clock.monotonic(), waits_for(signed.leaf), None
+        now, wait, waiting.kept = self._means.clock.monotonic(), waits_for(signed.leaf), None
         if wait == 0 and not waiting.is_over:
-            waiting.offered[signed.chain_pem] = signed.serial_number
             ahead = signed.leaf.not_before - self._means.kubernetes.transport.time()
-            if 0 < ahead <= _AHEAD_MAX:  # a new leaf would begin even later
-                waiting.early, waiting.due = signed, now + ahead + 1
+            if 0 < ahead <= _OFF_MAX:  # a new leaf would begin even later
+                waiting.kept, waiting.due = signed, now + ahead + 1
                 await self._tell(waiting, _CLOCKS)
             elif await self._answer(waiting, signed.status):
                 self.results["issued"] += 1
                 _log.info(
                     "leaf issued", pod=waiting.request.title, service=signed.leaf.service, serial=signed.serial_number
                 )
+            elif _SHORT_WAIT - _OFF_MAX < ahead <= 0:  # it will still fit at the next attempt
+                waiting.kept = signed
             return
-        waiting.offered.pop(signed.chain_pem, None)
-        self._holders.unused(signed.serial_number)
         if wait is None:
             await self._failed(waiting, "its leaf leads to no published root")
         elif wait:  # the same holds for every new leaf
@@ -197,16 +195,13 @@ class Answers:
 
     async def _answer(self, waiting: Waiting, status: dict[str, Any]) -> bool:
         """Write the status of a request; return whether that has worked."""
-        metadata, chain = waiting.request.metadata, status.get("certificateChain", "")
+        metadata = waiting.request.metadata
         path = f"/apis/{GROUP}/{waiting.version}/namespaces/{metadata.namespace}/{REQUESTS}/{metadata.name}/status"
         # The items of a list lack their kind.
         document = {"apiVersion": f"{GROUP}/{waiting.version}", "kind": "PodCertificateRequest", "status": status}
         try:
             await self._means.kubernetes.write("PUT", path, msgspec.json.decode(waiting.data) | document)
         except KubernetesError as exc:
-            is_refusal = 0 < exc.status < HTTPStatus.INTERNAL_SERVER_ERROR  # otherwise only the watch tells the outcome
-            if is_refusal and (serial := waiting.offered.pop(chain, "")):
-                self._holders.unused(serial)
             if exc.status in {HTTPStatus.CONFLICT, HTTPStatus.NOT_FOUND}:  # the watch brings the news
                 waiting.due = self._means.clock.monotonic() + waiting.backoff.next()
             else:
@@ -215,7 +210,7 @@ class Answers:
                 )
                 await self._failed(waiting, str(exc), cause, at_most=inf)
             return False
-        self._watch.end(waiting, chain)
+        self._watch.end(waiting)
         return True
 
     async def _deny(self, waiting: Waiting, reason: str, message: str) -> None:

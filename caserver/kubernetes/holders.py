@@ -1,4 +1,4 @@
-"""Tells the servers which pods are gone, and which leaves have reached no pod.
+"""Tells the servers which pods are gone, and which leaves have reached their pods.
 
 Each round first asks the servers for their pods, and then Kubernetes. A pod that only the first list has is gone for certain.
 So the signer remembers no pod, and misses none that has ended while it was down.
@@ -7,6 +7,7 @@ So the signer remembers no pod, and misses none that has ended while it was down
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 from math import inf
@@ -26,7 +27,7 @@ _PAUSE, _PAUSE_BEHIND = 60.0, 5.0  # seconds between two rounds; the second whil
 _IDLE_SHARE = 20  # that pause is so many times longer than a round, at least
 _GATHER = 1.0  # seconds between two messages
 _AT_ONCE = 1000  # pods or leaves in a message; the limit of the API
-_UNUSED_MAX = 10_000
+_DELIVERED_MAX = 20_000  # that wait for the servers; without its report, a pod only stays behind for longer
 
 _log = structlog.get_logger("caserver.signer")
 
@@ -41,15 +42,15 @@ class Holders:
 
     def __init__(self, means: Means, roots: Roots) -> None:
         self._means, self._roots = means, roots
-        self.part = Part(means, "holders", "report the pods that are gone")
-        self._unused, self._has_unused = set[str](), asyncio.Event()
+        self.part = Part(means, "holders", "report on the pods")
+        self._delivered, self._has_news = dict[str, str](), asyncio.Event()  # serial number -> UID of the pod
         self._due = -inf  # monotonic
 
-    def unused(self, serial_number: str) -> None:
-        """Note that no pod has got a leaf."""
-        if serial_number and len(self._unused) < _UNUSED_MAX:
-            self._unused.add(serial_number)
-            self._has_unused.set()
+    def delivered(self, pod_uid: str, serial_number: str) -> None:
+        """Note that Kubernetes has accepted a leaf."""
+        if len(self._delivered) < _DELIVERED_MAX:
+            self._delivered[serial_number] = pod_uid
+            self._has_news.set()
 
     async def run(self) -> None:
         """Report until cancelled."""
@@ -58,10 +59,12 @@ class Holders:
 
     async def _round(self) -> None:
         clock, changed = self._means.clock, self._roots.changed
-        self._has_unused.clear()
-        while serials := list(islice(sorted(self._unused), _AT_ONCE)):
-            await self._release("SerialNumbers", serials)
-            self._unused.difference_update(serials)
+        self._has_news.clear()
+        for _ in range(0, len(self._delivered), _AT_ONCE):
+            leaves = dict(islice(self._delivered.items(), _AT_ONCE))
+            await self._report("Delivered", [{"UID": uid, "SerialNumber": serial} for serial, uid in leaves.items()])
+            for serial in leaves:
+                del self._delivered[serial]
         if changed.is_set() or clock.monotonic() >= self._due:
             changed.clear()
             self._due, began = -inf, clock.monotonic()
@@ -70,7 +73,7 @@ class Holders:
             self._due = clock.monotonic() + min(pause, _PAUSE)
         self.part.works()
         await clock.sleep(_GATHER)
-        await wait_at_most(clock, self._due - clock.monotonic(), first(changed.wait(), self._has_unused.wait()))
+        await wait_at_most(clock, self._due - clock.monotonic(), first(changed.wait(), self._has_news.wait()))
 
     async def _release_gone(self) -> bool:
         """Return whether a pod was behind."""
@@ -85,11 +88,11 @@ class Holders:
         for namespace, uids in held.pods.items():
             gone += sorted(set(uids) - await means.kubernetes.running_pods(namespace))
         for start in range(0, len(gone), _AT_ONCE):
-            await self._release("UIDs", gone[start : start + _AT_ONCE])
+            await self._report("Gone", gone[start : start + _AT_ONCE])
         if gone:
             _log.info("pods are gone", count=len(gone))
         return held.behind
 
-    async def _release(self, kind: str, names: list[str]) -> None:
-        body = msgspec.json.encode({"Cluster": await self._means.cluster(), kind: names})
-        await self._means.workers.run(partial(self._means.servers.call, "PUT", f"{_PATH}/release", body=body))
+    async def _report(self, kind: str, news: Sequence[object]) -> None:
+        body = msgspec.json.encode({"Cluster": await self._means.cluster(), kind: news})
+        await self._means.workers.run(partial(self._means.servers.call, "PUT", f"{_PATH}/report", body=body))

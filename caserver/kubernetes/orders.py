@@ -50,11 +50,6 @@ class Signed(Struct, frozen=True):
     serial_number: str
     status: dict[str, Any]  # of the request
 
-    @property
-    def chain_pem(self) -> str:
-        """The chain, as the request will show it."""
-        return str(self.status["certificateChain"])
-
 
 def check_request(request: Request) -> None:
     """Raise Denial for a key or annotations that the signer does not support."""
@@ -108,8 +103,8 @@ def read_result(service: str, result: Result) -> Signed:
     begins, ends = int(chain[0].not_valid_before_utc.timestamp()), int(chain[0].not_valid_after_utc.timestamp())
     if ends - begins < LIFETIME_MIN:
         raise ValueError(
-            f"leaves of {service} live for less than an hour, which Kubernetes refuses; raise the TTL of the service, "
-            "LeafCertTTL or maxExpirationSeconds, or replace an issuer that expires"
+            f"leaves of {service} live for less than an hour, which Kubernetes refuses; raise maxExpirationSeconds, "
+            "or replace an issuer that expires"
         )
     leaf = Leaf(service, uri, tuple(each.public_bytes(Encoding.DER) for each in chain), Secret(""), begins, ends)
     times = {

@@ -79,8 +79,8 @@ class Signer:
         means = Means(settings, Kubernetes(transport), self._servers, runtime.clock, runtime.entropy, workers)
         self._roots = Roots(means)
         self._holders = Holders(means, self._roots)
-        self._watch = Watch(means, self._holders.unused)
-        self._answers = Answers(means, self._watch, self._roots, self._holders)
+        self._watch = Watch(means, self._holders.delivered)
+        self._answers = Answers(means, self._watch, self._roots)
         self._loops = self._watch, self._roots, self._answers, self._holders
 
     async def run(self) -> None:

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass
 from http import HTTPStatus
 
 import msgspec
 import structlog
 
 from caserver.backoff import Backoff
+from caserver.errors import CaserverError
 from caserver.kubernetes.api import KubernetesError, decoded
 from caserver.kubernetes.objects import GROUP, REQUESTS, Failure, Object, Request, WatchEvent
 from caserver.kubernetes.orders import Signed
 from caserver.kubernetes.part import Means, Part
+from caserver.pki.certificates import read_first, serial_text
 
 # Seconds.
 SPREAD = 0.5  # over which signers begin with a new request, so that mostly one of them signs it
@@ -34,12 +37,11 @@ class Waiting:
     request: Request
     data: bytes  # the whole object
     version: str  # of the API
-    rank: float  # random, so that two signers work through a burst in different orders
+    rank: float  # random, so that two signers work through a burst in different orders; each leaf raises it
     due: float  # monotonic
     backoff: Backoff
     pod: tuple[str, int] | None = None  # its workload and number of leaves, once the pod was checked
-    offered: dict[str, str] = field(default_factory=dict)  # chain -> serial number; the pod may have got it
-    early: Signed | None = None  # a leaf that is not valid yet; it counts as offered
+    kept: Signed | None = None  # a leaf for the next attempt
     told: str = ""  # the last reason why it waits
     failure: str = ""  # the last one in the log
     is_over: bool = False
@@ -48,9 +50,9 @@ class Waiting:
 class Watch:
     """Keeps the table of open requests."""
 
-    def __init__(self, means: Means, unused: Callable[[str], None]) -> None:
-        """``unused`` gets the serial number of each offered leaf that has not reached its pod."""
-        self._means, self._unused = means, unused
+    def __init__(self, means: Means, delivered: Callable[[str, str], None]) -> None:
+        """``delivered`` gets the UID of the pod and the serial number of each leaf that any signer has written."""
+        self._means, self._delivered = means, delivered
         self.part = Part(means, "watch", "watch the requests")
         self.waiting: dict[str, Waiting] = {}  # by UID
         self.is_current = False  # the table, as far as the signer can tell
@@ -63,13 +65,10 @@ class Watch:
         """Watch until cancelled."""
         await self.part.repeat(self._round)
 
-    def end(self, waiting: Waiting, chain: str = "") -> None:
-        """Forget a request that was answered with ``chain``, or is gone."""
+    def end(self, waiting: Waiting) -> None:
+        """Forget a request that is answered or gone."""
         waiting.is_over = True
         self.waiting.pop(waiting.request.metadata.uid, None)
-        offered, waiting.offered = waiting.offered, {}
-        for each in offered.keys() - {chain}:
-            self._unused(offered[each])
 
     async def _round(self) -> None:
         means, (version, since), began = self._means, self._resume, self._means.clock.monotonic()
@@ -96,7 +95,6 @@ class Watch:
             for each in page.items or ():
                 gone.pop(self._note(version, each), None)
         for waiting in gone.values():
-            waiting.offered.clear()  # the pod may have got one of them
             self.end(waiting)
         return since
 
@@ -141,7 +139,11 @@ class Watch:
         known = self.waiting.get(uid)
         if is_deleted or not request.is_open:
             if known is not None:
-                self.end(known, request.status.certificate_chain)
+                self.end(known)
+            if not is_deleted:
+                with suppress(ValueError, CaserverError):  # a denied one has no leaf
+                    leaf = read_first(request.status.certificate_chain)
+                    self._delivered(request.spec.pod_uid, serial_text(leaf.serial_number))
         elif known is None:
             rank = entropy.uniform(0.0, 1.0)
             due = self._means.clock.monotonic() + rank * SPREAD

@@ -15,14 +15,27 @@ from caserver.state.links import after_leaf
 from caserver.state.model import CAState
 
 
-def pod_chain(state: CAState, leaf: IssuedLeaf, now: int) -> tuple[str, str]:
-    """Return the chain in PEM, and the ID of the root at which it ends."""
-    if not after_leaf(leaf.chain_pem):
-        return leaf.chain_pem, leaf.root_id
-    gone = compromised_roots(state, now)
-    roots = {each.id: load_certificate(each.pem) for each in state.roots if each.id == leaf.root_id or each not in gone}
-    chain = read_all(leaf.chain_pem)
-    lasting = [each for each in chain if each.not_valid_after_utc >= chain[0].not_valid_after_utc]
-    path = one_path(chain, [*roots.values()], lasting) or chain
-    anchor = next((name for name, root in roots.items() if leads_to(path[-1], root)), leaf.root_id)
-    return "".join(map(to_pem, path)), anchor
+class PodChains:
+    """The chains of the leaves in one answer. Those of a batch share the work."""
+
+    def __init__(self, state: CAState, now: int) -> None:
+        self._state, self._now = state, now
+        self._found: dict[tuple[str, str, int], tuple[str, str]] = {}
+
+    def of(self, leaf: IssuedLeaf) -> tuple[str, str]:
+        """Return the chain in PEM, and the ID of the root at which it ends."""
+        if not (rest := after_leaf(leaf.chain_pem)):
+            return leaf.chain_pem, leaf.root_id
+        if (key := (rest, leaf.root_id, leaf.not_after)) not in self._found:
+            self._found[key] = self._after(leaf)
+        kept, anchor = self._found[key]
+        return leaf.chain_pem.removesuffix(rest) + kept, anchor
+
+    def _after(self, leaf: IssuedLeaf) -> tuple[str, str]:
+        gone = compromised_roots(self._state, self._now)
+        staying = (each for each in self._state.roots if each.id == leaf.root_id or each not in gone)
+        roots, chain = {each.id: load_certificate(each.pem) for each in staying}, read_all(leaf.chain_pem)
+        lasting = [each for each in chain if each.not_valid_after_utc >= chain[0].not_valid_after_utc]
+        path = one_path(chain, [*roots.values()], lasting) or chain
+        anchor = next((name for name, root in roots.items() if leads_to(path[-1], root)), leaf.root_id)
+        return "".join(map(to_pem, path[1:])), anchor

@@ -1,6 +1,6 @@
 """Chooses the receipts that a full table gives up. Pure functions.
 
-Outdated receipts go first. The holders with the most receipts lose some, so a caller in a loop displaces only its own.
+Outdated receipts go first. The callers with the most receipts lose some, so a caller in a loop displaces only its own.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from operator import attrgetter
 
-from caserver.state.pods import PodReceipt, in_use
+from caserver.state.pods import PodReceipt
 from caserver.state.receipt import Receipt
 
 
-def evicted(receipts: Iterable[Receipt], kept: int, now: float) -> tuple[list[Receipt], int]:
+def evicted(receipts: Iterable[Receipt], kept: int, pods: Iterable[Receipt] = ()) -> tuple[list[Receipt], int]:
     """Return the receipts to evict so that ``kept`` are left, and the highest index of one that a census needs, or 0.
 
-    A census needs the latest and the longest-lived receipt of each holder and service, those that pods use, and those of the
+    A census needs the latest and the longest-lived receipt of each holder and service, those in ``pods``, and those of the
     leaves in caches.
     """
     needed, outdated = defaultdict[str, list[Receipt]](list), defaultdict[str, list[Receipt]](list)
@@ -27,15 +27,20 @@ def evicted(receipts: Iterable[Receipt], kept: int, now: float) -> tuple[list[Re
             latest.setdefault(key := (each.holder, each.service), each)
             if each.not_after > longest.setdefault(key, each).not_after:
                 longest[key] = each
-    used = {(each.serial, each.holder) for each in (*latest.values(), *longest.values(), *in_use(ordered, now))}
+    used = {(each.serial, each.holder) for each in (*latest.values(), *longest.values(), *pods)}
     for each in ordered:
         if (each.serial, each.holder) in used if each.holder else each.cache:
-            needed[each.holder or f"cache {each.service}"].append(each)
+            needed[_caller(each) or f"cache {each.service}"].append(each)
         else:
-            outdated[each.holder].append(each)
+            outdated[_caller(each)].append(each)
     lost = _above_share(needed.values(), kept)
     places = max(0, kept - sum(map(len, needed.values())))
     return lost + _above_share(outdated.values(), places), max((each.index for each in lost), default=0)
+
+
+def _caller(receipt: Receipt) -> str:
+    """Return the holder without the names that a caller can make up."""
+    return f"pods {receipt.service}" if isinstance(receipt, PodReceipt) else receipt.holder.partition(" on ")[0]
 
 
 def _above_share(groups: Collection[list[Receipt]], places: int) -> list[Receipt]:

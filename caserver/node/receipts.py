@@ -21,6 +21,7 @@ from msgspec.structs import asdict, replace
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import CaserverError
+from caserver.node.pod_table import PodTable
 from caserver.node.receipt_eviction import evicted
 from caserver.node.tallies import Tallies
 from caserver.node.to_leader import LeaderClient
@@ -32,7 +33,7 @@ from caserver.state.holders import Census
 from caserver.state.lifecycle import links
 from caserver.state.log import Log
 from caserver.state.model import HOUR, CAState, LeafBatch
-from caserver.state.pods import Pod, PodReceipt, Signer, in_use
+from caserver.state.pods import Pod, PodReceipt, Signer, pod_holder
 from caserver.state.receipt import RELEASED, Receipt
 from caserver.state.reissue import SPARE, reissued_leaves, renew_window
 
@@ -83,7 +84,7 @@ class Receipts:
         self._tallies = Tallies(self._process)
         self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
         self._restore = (0, 0)
-        self._signer: Signer | None = None
+        self._pods = PodTable()
         self._peers = defaultdict[str, _Peer](_Peer)
         self._grown = asyncio.Event()
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
@@ -106,9 +107,17 @@ class Receipts:
         self._write(PodReceipt(**facts, pod=pod, refresh_at=refresh_at, anchor=intern(anchor)))
         self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
 
-    def note_signer(self, renewal: int) -> None:
-        """Note that a signer has called, whose pods get new leaves within so many seconds."""
-        self._signer = Signer(renewal, epoch_seconds(self._clock)).merged(self._signer)
+    def note_signer(self, cluster: str, accessor_id: str, renewal: int) -> None:
+        """Note that the signer of a cluster has called, whose pods get new leaves within so many seconds."""
+        now = self._clock.now().timestamp()
+        self._pods.add_signer(Signer(cluster, accessor_id, renewal, now), now)
+
+    def note_delivered(self, receipts: Iterable[PodReceipt]) -> None:
+        """Note that Kubernetes has these leaves."""
+        for each in receipts:
+            latest = self.of_pod(each.pod.uid, each.serial)  # the pod may have been released meanwhile
+            if latest is not None and not latest.delivered_at:
+                self._write(replace(latest, delivered_at=epoch_seconds(self._clock), at=self._next_time()))
 
     def note_cached(self, leaf: IssuedLeaf, *, is_new: bool, spare: bool) -> None:
         """Note that holders can get a leaf from the cache of this server. ``spare``: a rotation does not replace it."""
@@ -125,19 +134,31 @@ class Receipts:
         self._tally(self._tallies.count(batch.root_id, batch.not_after, batch.index))
         self._pass_on()
 
-    async def held(self) -> list[Receipt]:
-        """Return the receipts of leaves with a holder, also the latest ones of the other servers."""
+    async def gather(self) -> None:
+        """Get the latest receipts of the other servers that answer."""
         await self._exchange_with_all()
-        return [each for _, each in self._known.values() if each.is_held]
+
+    def of_holder(self, holder: str) -> list[Receipt]:
+        """Return the receipts of the leaves that a holder has not given up."""
+        return [each for _, each in self._known.values() if each.holder == holder and each.is_held]
+
+    def of_pod(self, uid: str, serial: int) -> PodReceipt | None:
+        """Return the receipt of one leaf."""
+        _, found = self._known.get((serial, pod_holder(uid)), (0, None))
+        return found if isinstance(found, PodReceipt) else None
+
+    def of_cluster(self, cluster: str) -> list[PodReceipt]:
+        """Return the leaves that the pods of a cluster use."""
+        return [*self._pods.in_use(epoch_seconds(self._clock), cluster)]
 
     def release(self, receipts: Iterable[Receipt]) -> None:
         """Note that their holders do not use these leaves."""
         for each in receipts:
             self._write(replace(each, first_at=RELEASED, at=self._next_time()))
 
-    def pod_leaves(self) -> list[PodReceipt]:
-        """Return the leaves that pods use."""
-        return in_use((each for _, each in self._known.values()), epoch_seconds(self._clock))
+    def pod_leaves(self, state: CAState) -> list[PodReceipt]:
+        """Return the leaves that pods use, and that will get successors."""
+        return self._pods.renewed(state.acl, epoch_seconds(self._clock))
 
     def reissued(self, state: CAState) -> int:
         """Return how many leaves a rotation replaces."""
@@ -167,9 +188,12 @@ class Receipts:
             receipts = [each for _, each in self._known.values() if each.holder or each.index > floor]
             unheard = {each.root_id for each in receipts if each.cache and not (each.holder or each.cache in heard)}
             complete = self._tallies.complete_roots(state, floor, now) - unheard
-            for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete):
+            found.pods, found.pod_renewal = self.pod_leaves(state), self._pods.renewal(state.acl, now)
+            pods = [*self._pods.in_use(now)]
+            for _ in found.take(
+                state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete, pods=pods
+            ):
                 await self._clock.sleep(0)
-            found.pod_renewal = self._signer.renewal if self._signer and self._signer.is_current(now) else 0
         return found
 
     def facts(self, state: CAState, leadership: Leadership) -> object:
@@ -225,6 +249,7 @@ class Receipts:
         return max(self._clock.now().timestamp(), self._latest + _TICK)
 
     def _add(self, receipt: Receipt) -> None:
+        receipt = self._pods.add(receipt) if isinstance(receipt, PodReceipt) else receipt
         key = receipt.serial, receipt.holder
         self._number += 1
         self._known.pop(key, None)
@@ -243,10 +268,11 @@ class Receipts:
         for key in [key for key, (_, each) in self._known.items() if each.not_after <= now]:
             del self._known[key]
         if len(self._known) > kept:
-            gone, floor = evicted((each for _, each in self._known.values()), kept, now)
+            gone, floor = evicted((each for _, each in self._known.values()), kept, self._pods.in_use(now))
             self._floor = max(self._floor, floor)
             for each in gone:
                 del self._known[each.serial, each.holder]
+        self._pods.keep(lambda each: (each.serial, each.holder) in self._known)
         self._tallies.expire(int(now))
         self._order = list(self._known.values())
         self._sweep_above = min(self._most, 2 * len(self._known) + PAGE)
@@ -310,7 +336,7 @@ class Receipts:
             restore=self._latest_restore(),
             tallies=tuple(self._tallies.after(peer.tallied)) if has_tallies else UNSET,
             pod_receipts=tuple([each for each in current if isinstance(each, PodReceipt)]) or UNSET,
-            signer=self._signer or UNSET,
+            signers=tuple(self._pods.signers.values()) or UNSET,
         )
 
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
@@ -319,7 +345,8 @@ class Receipts:
         peer.sent = page.received[1] if page.received[0] == self._process else 0
         peer.tallied = peer.sent if peer.sent == peer.offered else min(peer.tallied, peer.sent)
         self._floor = max(self._floor, page.floor)
-        self._signer = page.signer.merged(self._signer) if page.signer else self._signer
+        for signer in page.signers or ():
+            self._pods.add_signer(signer, self._clock.now().timestamp())
         self._restore = max(self._restore, page.restore, key=lambda each: (each[0], -each[1]))
         if page.after > peer.received:  # meant for the process before a restart
             return

@@ -34,7 +34,7 @@ class ReceiptPage(Answer, frozen=True):
     restore: tuple[int, int]  # index of the latest restore, and when a server first saw it
     tallies: tuple[Tally, ...] | msgspec.UnsetType = msgspec.UNSET  # from level 3 on, and only on a last page
     pod_receipts: tuple[PodReceipt, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
-    signer: Signer | msgspec.UnsetType = msgspec.UNSET  # level 3
+    signers: tuple[Signer, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
 
 
 @operation(None, PEER_TIMEOUT, anywhere=True, level=2)

@@ -18,7 +18,7 @@ from caserver.state.hosts import NAMES_LEVEL, host_title
 from caserver.state.ledger import hour_is_over
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import HOUR, CAState, LeafBatch
-from caserver.state.pods import PodReceipt, in_use
+from caserver.state.pods import PodReceipt
 from caserver.state.receipt import Receipt
 from caserver.state.removals import removals_of
 
@@ -52,7 +52,7 @@ class Census(Struct):
     clones: dict[tuple[str, str], str] = field(
         default_factory=dict
     )  # service, root ID -> the host that makes it unknown
-    pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
+    pods: list[PodReceipt] = field(default_factory=list)  # leaves in use that will get successors, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
@@ -86,35 +86,32 @@ class Census(Struct):
         restored_at: int,
         now: int,
         complete: Collection[str] = (),
+        pods: Iterable[PodReceipt] = (),
     ) -> Iterator[None]:
         """Fill an empty census; yields after every few milliseconds of work.
 
         ``heard`` are the processes whose receipts are all there. The latest restore was not after ``restored_at``.
         ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
+        ``pods`` are the receipts of the leaves that pods use.
         """
         active: set[str] = {root.id for root in state.roots if root.active}
         accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         latest = dict[tuple[str, str], Receipt]()
         arrived = dict[tuple[str, str], float]()  # first receipt under the active root
-        renamed, of_pods = successors(state.acl), list[Receipt]()
+        renamed = successors(state.acl)
         for done, each in enumerate(receipts, 1):
             key = each.service, self._holder(state, each, renamed, active, now)
             if not each.cache or (not each.holder and each.cache in heard):
                 accounted[each.index, each.service] += 1
             is_over = each.not_after <= now and each.root_id not in active  # an earlier leaf may live longer
-            if isinstance(each, PodReceipt):
-                of_pods.append(each)
-            elif each.is_held and not is_over and each.at >= latest.get(key, each).at:
+            if each.is_held and not (is_over or isinstance(each, PodReceipt)) and each.at >= latest.get(key, each).at:
                 latest[key] = each
             if each.is_held and each.root_id in active:
                 arrived[key] = min(each.first_at, arrived.get(key, each.first_at))
             if done % _AT_ONCE == 0:
                 yield
-        self.pods = in_use(of_pods, now)
         # A pod is behind as long as one of its leaves is.
-        latest |= {
-            (each.service, each.holder): each for each in sorted(self.pods, key=lambda x: x.root_id not in active)
-        }
+        latest |= {(each.service, each.holder): each for each in sorted(pods, key=lambda x: x.root_id not in active)}
         yield from self._sort(state, latest, arrived, active)
         yield from self._compare(state, accounted, active.union(complete), now)
         self.unlisted |= {
@@ -134,7 +131,9 @@ class Census(Struct):
         deleted_tokens = set(removals_of(state).tokens or ())
         for done, (key, each) in enumerate(latest.items(), 1):
             if each.root_id in active:
-                self.moved_at[each.service] = max(int(arrived[key]), self.moved_at.get(each.service, 0))
+                self.moved_at[each.service] = max(
+                    int(arrived.get(key, each.first_at)), self.moved_at.get(each.service, 0)
+                )
             else:
                 is_over = _is_deleted(state, each, deleted_tokens) or _lacks_service(state, *key)
                 found = self.deleted if is_over else self.behind

@@ -7,13 +7,13 @@ one, so only a restart is faster.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from math import ceil
 from operator import attrgetter
 
 from msgspec import Struct
 
-from caserver.state.ledger import BACKDATED
+from caserver.state.model import CAState
 from caserver.state.receipt import Receipt
 from caserver.state.value import Value
 
@@ -25,8 +25,12 @@ REFRESH_DELAY = 420  # from that time until the kubelet asks, at most
 PROJECTION = 100  # until the kubelet has written a new leaf or new roots into a running pod, at most
 
 RESTARTED = ("deployment", "statefulset", "daemonset")  # kinds that ``kubectl rollout restart`` knows
-_SIGNER_LASTS = 86400  # seconds; the usual life of a leaf
 _NAMED_MAX = 20  # workloads in a text
+
+
+def pod_holder(uid: str) -> str:
+    """Return the name of a pod in receipts."""
+    return f"pod {uid}"
 
 
 class Pod(Value, frozen=True, array_like=True, gc=False):
@@ -43,7 +47,7 @@ class Pod(Value, frozen=True, array_like=True, gc=False):
     @property
     def holder(self) -> str:
         """The name in receipts."""
-        return f"pod {self.uid}"
+        return pod_holder(self.uid)
 
     @property
     def title(self) -> str:
@@ -58,6 +62,7 @@ class PodReceipt(Receipt, frozen=True, array_like=True, gc=False):
     pod: Pod
     refresh_at: int
     anchor: str  # ID of the root at which its chain ends
+    delivered_at: int = 0  # when a signer reported that Kubernetes has the leaf; 0: the pod may have it or not
 
     @property
     def renewed_by(self) -> int:
@@ -65,25 +70,16 @@ class PodReceipt(Receipt, frozen=True, array_like=True, gc=False):
         return min(self.refresh_at + REFRESH_DELAY + PROJECTION, self.not_after)
 
 
-PodLeaves = Callable[[], Sequence[PodReceipt]]  # returns those in use
+PodLeaves = Callable[[CAState], Sequence[PodReceipt]]  # returns those in use that will get successors
 
 
 class Signer(Value, frozen=True, array_like=True):
-    """The slowest signer that has called lately. It shows that there are pods, although their receipts may be lost."""
+    """The latest call from a cluster. It shows that there are pods, although their receipts may be lost."""
 
+    cluster: str
+    accessor_id: str  # of its token; empty while ACLs are off
     renewal: int  # seconds in which each of its pods gets a new leaf
-    seen_at: int
-
-    def merged(self, other: Signer | None) -> Signer:
-        """Return the slower of two, unless it has stopped calling."""
-        if other is None:
-            return self
-        latest = max(self.seen_at, other.seen_at)
-        return max(self, other, key=lambda each: (each.is_current(latest), each.renewal, each.seen_at))
-
-    def is_current(self, now: int) -> bool:
-        """Return whether it may still have pods."""
-        return now - self.seen_at < _SIGNER_LASTS
+    seen_at: float
 
 
 def renewal_time(refresh_after: int) -> int:
@@ -96,20 +92,26 @@ def refresh_at(not_before: int, not_after: int, wanted: int) -> int:
     return not_before + max(REFRESH_MARGIN, min(wanted, (not_after - not_before) // 2))
 
 
-def in_use(receipts: Iterable[Receipt], now: float) -> list[PodReceipt]:
-    """Return the leaves that pods may use now. A leaf stays until the kubelet has had the time to write its successor."""
-    by_pod = defaultdict[tuple[str, str], list[PodReceipt]](list)
-    for each in receipts:
-        if isinstance(each, PodReceipt) and each.is_held and each.not_after > now:
-            by_pod[each.holder, each.service].append(each)
-    found = list[PodReceipt]()
-    for leaves in by_pod.values():
-        written = 0
-        for each in sorted(leaves, key=attrgetter("at"), reverse=True):
-            found.append(each)
-            written += each.not_before + BACKDATED + PROJECTION <= now  # after a wrong clock, ``at`` stays ahead
-            if written >= each.pod.leaves:
-                break
+def latest_leaves(leaves: Sequence[PodReceipt], now: float) -> list[PodReceipt]:
+    """Return the receipts of one pod that no later one has replaced, the newest first.
+
+    A leaf replaces the former one when it was delivered, and the kubelet has had the time to write it. Of undelivered leaves
+    with the same roots, one stands for all. A released one is the end of the pod.
+    """
+    found, written, offered = list[PodReceipt](), 0, set[tuple[str, str]]()
+    for each in sorted(leaves, key=attrgetter("index"), reverse=True):
+        if not each.is_held:
+            return [*found, each]
+        # A request does not name its projection, so a short leaf must not count as the successor of a long one.
+        if written >= each.pod.leaves and (each.pod.leaves == 1 or each.renewed_by <= now):
+            continue
+        if each.delivered_at:
+            written += each.delivered_at + PROJECTION <= now
+        elif (each.root_id, each.anchor) in offered:
+            continue
+        else:
+            offered.add((each.root_id, each.anchor))
+        found.append(each)
     return found
 
 
@@ -126,17 +128,17 @@ class PodWait(Struct, frozen=True):
     def of(cls, leaves: Sequence[PodReceipt], now: int) -> PodWait:
         """Return the wait for the successors of these leaves."""
         targets = sorted({_target(each.pod) for each in leaves})
-        groups = defaultdict[tuple[str, str, str], list[str]](list)
-        for cluster_name, namespace, verb, name in targets[:_NAMED_MAX]:
-            groups[cluster_name, namespace, verb].append(name)
+        groups = defaultdict[tuple[str, str], list[str]](list)
+        for cluster_name, verb, name in targets[:_NAMED_MAX]:
+            groups[cluster_name, verb].append(name)
         pods = {each.holder for each in leaves}
         return cls(
             pods=len(pods),
             seconds=max([0, *(each.renewed_by - now for each in leaves)]),
             overdue=len(pods - {each.holder for each in leaves if each.renewed_by > now}),
             restarts=tuple(
-                f"kubectl -n {namespace} {verb} {' '.join(names)}" + (f"  # in {cluster}" if cluster else "")
-                for (cluster, namespace, verb), names in groups.items()
+                f"{verb} {' '.join(names)}" + (f"  # in {cluster}" if cluster else "")
+                for (cluster, verb), names in groups.items()
             ),
             unnamed=max(0, len(targets) - _NAMED_MAX),
         )
@@ -158,7 +160,8 @@ class PodWait(Struct, frozen=True):
 NO_PODS = PodWait()
 
 
-def _target(pod: Pod) -> tuple[str, str, str, str]:
+def _target(pod: Pod) -> tuple[str, str, str]:
+    """Return cluster, beginning and end of the advice. Any caller can name a pod, so no command deletes one."""
     if pod.workload.partition("/")[0] in RESTARTED:
-        return pod.cluster_name, pod.namespace, "rollout restart", pod.workload
-    return pod.cluster_name, pod.namespace, "delete", f"pod/{pod.name}"
+        return pod.cluster_name, f"kubectl -n {pod.namespace} rollout restart", pod.workload
+    return pod.cluster_name, "# replace by hand:", f"{pod.namespace}/{pod.name}"

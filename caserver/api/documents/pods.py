@@ -9,13 +9,16 @@ from msgspec import Meta
 
 from caserver.api.documents.ca import PEM, REF, SIGN_MAX, Document, Duration
 
-RELEASE_MAX = 1000  # pods, and leaves, in one request
+REPORT_MAX = 1000  # pods, and leaves, in one request
+CLUSTER_MAX = 128  # characters
 # Plans put these names into commands, so they have only the characters that Kubernetes allows.
 _NAME = r"[a-z0-9][-a-z0-9.]*"
 _Name = Annotated[str, Meta(pattern=rf"^{_NAME}$(?!\n)", max_length=253)]
 _UID = Annotated[str, Meta(pattern=r"^[0-9a-f][-0-9a-f]*$(?!\n)", max_length=64)]
 _Serial = Annotated[str, Meta(pattern=r"^[0-9a-f]{2}(:[0-9a-f]{2}){0,19}$(?!\n)")]
-_Cluster = Annotated[str, Meta(min_length=1, max_length=128, description="The signers of one cluster share it.")]
+_Cluster = Annotated[
+    str, Meta(min_length=1, max_length=CLUSTER_MAX, description="The signers of one cluster share it.")
+]
 
 
 class PodRequest(Document, frozen=True):
@@ -61,9 +64,16 @@ class HeldPods(Document, frozen=True):
     behind: Annotated[bool, Meta(description="Whether one of them has a leaf under a former root.")]
 
 
-class PodsRelease(Document, frozen=True):
-    """Pods of one cluster that are gone, and leaves that no pod has got."""
+class Delivered(Document, frozen=True):
+    """A leaf that Kubernetes has accepted for a pod."""
+
+    uid: _UID
+    serial_number: _Serial
+
+
+class PodsReport(Document, frozen=True):
+    """News of the pods of one cluster."""
 
     cluster: _Cluster
-    uids: Annotated[tuple[_UID, ...], Meta(max_length=RELEASE_MAX)] = ()
-    serial_numbers: Annotated[tuple[_Serial, ...], Meta(max_length=RELEASE_MAX)] = ()
+    gone: Annotated[tuple[_UID, ...], Meta(max_length=REPORT_MAX)] = ()
+    delivered: Annotated[tuple[Delivered, ...], Meta(max_length=REPORT_MAX)] = ()

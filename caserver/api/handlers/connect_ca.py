@@ -360,7 +360,8 @@ async def release_leaves(node: NodeView, call: Call) -> Reply:
         raise InvalidQuery("Must specify the name with which the caller got its leaves, with ?holder=")
     require_level(node.log.state, node.log.leadership, RELEASE_LEVEL, "the release of leaves")
     holder = call.holder(node)
-    node.receipts.release(each for each in await node.receipts.held() if each.holder == holder)
+    await node.receipts.gather()
+    node.receipts.release(node.receipts.of_holder(holder))
     return Reply()
 
 

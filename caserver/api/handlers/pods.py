@@ -7,21 +7,23 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from caserver.acl.gate import UNKNOWN_ACCESSOR
 from caserver.acl.permissions import SERVICE_WRITE
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import UNMARSHAL, NotSigned, decode, instant
 from caserver.api.documents.grants import read_ttl
-from caserver.api.documents.pods import HeldPods, PodLeaf, PodRequest, PodsRelease, PodsRequest
+from caserver.api.documents.pods import CLUSTER_MAX, HeldPods, PodLeaf, PodRequest, PodsReport, PodsRequest
 from caserver.api.freshness import reached
 from caserver.api.handlers.connect_ca import check_ca, not_signed, signed_together
 from caserver.environment import epoch_seconds
 from caserver.errors import InvalidRequest
-from caserver.node.pod_chains import pod_chain
+from caserver.node.pod_chains import PodChains
 from caserver.operations.ca import IssuedLeaf, Terms
 from caserver.operations.pods import PodKey, SignForPods
 from caserver.operations.request import Failure
 from caserver.pki.certificates import serial_text
 from caserver.pki.spiffe import check_service_name
+from caserver.state.grants import settings_of
 from caserver.state.levels import require_level
 from caserver.state.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at, renewal_time
 
@@ -33,12 +35,14 @@ async def sign(node: NodeView, call: Call) -> Reply:
     refresh_after, request = read_ttl(body.refresh_after, "RefreshAfter"), SignForPods(tuple(map(_key, body.pods)))
     results = await signed_together(node, call.caller(node), request)
     await reached(node, max((each.index for each in results if isinstance(each, IssuedLeaf)), default=0))
+    chains = PodChains(node.log.state, epoch_seconds(node.clock))
+    _note_signer(node, call, body.cluster, refresh_after)
     documents, sent = list[PodLeaf | NotSigned](), list[tuple[IssuedLeaf, Pod, int, str]]()
     for each, result in zip(body.pods, results, strict=True):
         if isinstance(result, Failure):
             documents.append(not_signed(result))
             continue
-        chain, anchor = pod_chain(node.log.state, result, epoch_seconds(node.clock))
+        chain, anchor = chains.of(result)
         refresh = refresh_at(result.not_before, result.not_after, refresh_after)
         documents.append(PodLeaf(serial_text(result.serial), chain, instant(refresh)))
         pod = Pod(body.cluster, body.cluster_name, each.namespace, each.name, each.uid, each.workload, each.leaves)
@@ -55,10 +59,10 @@ async def list_held(node: NodeView, call: Call) -> Reply:
     """Return the pods of ``?cluster=`` that count as holders, for the services of the caller."""
     await node.gate.require(call.caller(node), SERVICE_WRITE.of(""), operation="ReadPods")  # a read checks that itself
     _check(node, call)
-    cluster = call.options.flags.get("cluster")
+    cluster = call.options.flags.get("cluster", "")[:CLUSTER_MAX]
     if refresh_after := call.options.flags.get("refresh-after"):
-        node.receipts.note_signer(renewal_time(read_ttl(refresh_after, "refresh-after")))
-    leaves = [each for each in node.receipts.pod_leaves() if each.pod.cluster == cluster]
+        _note_signer(node, call, cluster, read_ttl(refresh_after, "refresh-after"))
+    leaves = node.receipts.of_cluster(cluster)
     own, active = await _own_services(node, call, leaves), node.log.state.active_root
     pods, is_behind = defaultdict[str, set[str]](set), False
     for each in (each for each in leaves if each.service in own):
@@ -67,18 +71,26 @@ async def list_held(node: NodeView, call: Call) -> Reply:
     return json_reply(node, call, HeldPods({name: sorted(uids) for name, uids in pods.items()}, is_behind))
 
 
-async def release(node: NodeView, call: Call) -> Reply:
-    """Note that pods are gone, or that leaves have reached no pod. Only those of the caller's services count."""
+async def report(node: NodeView, call: Call) -> Reply:
+    """Note which pods are gone, and which leaves have reached their pods. Only those of the caller's services count."""
     _check(node, call)
-    body = decode(call.text, PodsRelease, UNMARSHAL)
-    uids, serials = set(body.uids), {int(each.replace(":", ""), 16) for each in body.serial_numbers}
-    pods = (each for each in await node.receipts.held() if isinstance(each, PodReceipt))
-    named = [
-        each for each in pods if each.pod.cluster == body.cluster and (each.pod.uid in uids or each.serial in serials)
-    ]
-    own = await _own_services(node, call, named)
-    node.receipts.release(each for each in named if each.service in own)
+    body, receipts = decode(call.text, PodsReport, UNMARSHAL), node.receipts
+    await receipts.gather()
+    uids = set(body.gone)
+    gone = [each for each in receipts.of_cluster(body.cluster) if each.pod.uid in uids] if uids else []
+    named = (receipts.of_pod(each.uid, int(each.serial_number.replace(":", ""), 16)) for each in body.delivered)
+    delivered = [each for each in named if each is not None and each.pod.cluster == body.cluster]
+    own = await _own_services(node, call, [*gone, *delivered])
+    receipts.release(each for each in gone if each.service in own)
+    receipts.note_delivered(each for each in delivered if each.service in own)
     return Reply()
+
+
+def _note_signer(node: NodeView, call: Call, cluster: str, refresh_after: int) -> None:
+    accessor_id, longest = "", settings_of(node.log.state).leaf_ttl // 2
+    if node.gate.mode.enabled:
+        accessor_id = token.accessor_id if (token := node.gate.token(call.caller(node))) else UNKNOWN_ACCESSOR
+    node.receipts.note_signer(cluster, accessor_id, renewal_time(min(refresh_after, longest)))
 
 
 def _check(node: NodeView, call: Call) -> None:

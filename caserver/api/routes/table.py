@@ -38,7 +38,7 @@ from caserver.api.documents.ca import (
     Success,
 )
 from caserver.api.documents.grants import GrantChange, GrantedLeaf, GrantResult, GrantsRequest, ServiceGrants
-from caserver.api.documents.pods import HeldPods, PodResults, PodsRelease, PodsRequest
+from caserver.api.documents.pods import HeldPods, PodResults, PodsReport, PodsRequest
 from caserver.api.documents.servers import (
     AuditEntries,
     Autopilot,
@@ -230,7 +230,7 @@ ROUTES: tuple[Route, ...] = (
         ),
     ),
     _of_signer("sign", pods.sign, PodsRequest, PodResults),
-    _of_signer("release", pods.release, PodsRelease, None),
+    _of_signer("report", pods.report, PodsReport, None),
     Route(
         "GET",
         "/v1/connect/ca/status",

@@ -74,7 +74,7 @@ class ServiceGrants:
     def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
         within, longest = ceil(renew_window(state, self._reissued(state))) + _NOTICE, settings_of(state).leaf_ttl
         yield f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s."
-        pods = [each for each in self._pod_leaves() if each.service == service]
+        pods = [each for each in self._pod_leaves(state) if each.service == service]
         yield from PodWait.of(pods, epoch_seconds(self._clock)).lines()
         if grant.ttl != former.ttl:
             yield _outage_text(grant.ttl or longest)

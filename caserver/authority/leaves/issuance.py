@@ -50,12 +50,14 @@ from caserver.state.grants import OUTDATED, LeafGrant, grant_for, revision_for, 
 from caserver.state.ledger import BACKDATED
 from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
+from caserver.state.pods import LIFETIME_MIN
 from caserver.state.revocation import key_refusal
 
 PIPELINE = 3  # batches in progress
 # A commit costs as much processor time as four leaves. So under load a batch waits for more of them, but only briefly.
 GATHER_FROM, GATHER_UP_TO = 4, 32  # leaves
 GATHER_SECONDS = 0.008
+_TOO_SHORT = "leaves of {} live for less than an hour, which Kubernetes refuses; raise its TTL, or LeafCertTTL"
 _STALE = (Reason.STALE_EPOCH, Reason.ROOT_NOT_ACTIVE)
 
 _log = structlog.get_logger("caserver.authority.issuance")
@@ -190,13 +192,15 @@ class Issuance:
     def _check_pod(
         self, key: PodKey, state: CAState, effective: Effective, authorize: _Authorize
     ) -> _Wanted | CaserverError:
-        if key.csr:
-            return self._check_csr(key.csr, key.terms, state, effective, authorize)
         try:
             caller, _ = authorize(key.terms.service)
+            grant = grant_for(state, key.terms.service, datacenter=self._datacenter, ttl=key.terms.ttl)
+            if grant.ttl < LIFETIME_MIN:  # its signer asks again and again, and must not use up the signing limit
+                raise InvalidCSR(_TOO_SHORT.format(grant.service))
+            if key.csr:
+                return self._check_csr(key.csr, key.terms, state, effective, authorize)
             if state.active_root is not None and not state.active_root.custody.signs_here:
                 raise InvalidCSR("the provider signs only CSRs, which pods have from Kubernetes 1.36 on; use a sidecar")
-            grant = grant_for(state, key.terms.service, datacenter=self._datacenter, ttl=key.terms.ttl)
             self._limiter.admit(caller, effective)
         except CaserverError as exc:
             return _refusal(exc)

@@ -193,10 +193,11 @@ class Revocations:
             return report
         behind, unknown = plans.stragglers(state, await self._census(state), gone)
         left = plans.reissue_left(state, renew_window(state, self._reissued(state)), now)
-        pods = pods_ending_with(state, self._pod_leaves(), report.root_ids, now)
+        leaves = self._pod_leaves(state)
+        pods = pods_ending_with(state, leaves, report.root_ids, now)
         return replace(
             report,
-            warnings=(*report.warnings, *([_POD_ROOTS] if self._pod_leaves() else [])),
+            warnings=(*report.warnings, *([_POD_ROOTS] if leaves else [])),
             pod_seconds=pods.seconds,
             pod_advice=pods.lines(),
             may_withdraw=not (left or _changes(state, gone)) and (force or not (behind or unknown)),

@@ -208,7 +208,7 @@ class Rotation:
             )
             inspection = replace(inspection, warnings=(*inspection.warnings, shared))
         now, leaves = epoch_seconds(self._clock), self._reissued(state)
-        pods = PodWait.of(self._pod_leaves(), now)
+        pods = PodWait.of(self._pod_leaves(state), now)
         planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves, pods=pods)
         if planned.way.needs_old_key:
             await self._require_signer(state, stored, planned.way)
@@ -290,7 +290,7 @@ class Rotation:
         state, now, rotation = self._log.state, epoch_seconds(self._clock), None
         if plan.effect is Effect.ROTATE:
             rotation = completed_root_change(state, plan.rotation, now, self._reissued(state))
-            rotation = rotation and with_pods(rotation, PodWait.of(self._pod_leaves(), now))
+            rotation = rotation and with_pods(rotation, PodWait.of(self._pod_leaves(state), now))
         return replace(plan, index=index, modify_index=state.configuration_index, rotation=rotation)
 
     def _earlier_result(self, state: CAState, request_id: str) -> Plan | None:

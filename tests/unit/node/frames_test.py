@@ -82,7 +82,9 @@ REQUESTS: list[Request[Any]] = [
     ca.ReadCertificates(),
     receipts.ExchangeReceipts(RECEIPTS),
     receipts.ExchangeReceipts(
-        replace(RECEIPTS, pod_receipts=(PodReceipt(*astuple(RECEIPT), POD, 9, "bb"),), signer=Signer(1, 2))
+        replace(
+            RECEIPTS, pod_receipts=(PodReceipt(*astuple(RECEIPT), POD, 9, "bb"),), signers=(Signer("c1", "a1", 1, 2.5),)
+        )
     ),
     SignForPods((PodKey(ca.Terms("web", 3600), "u1", public_key=b"\xff key", proof=b"\0"),)),
     ca.AbandonCleanup("3-aabbccdd"),

@@ -1,20 +1,30 @@
 """Each pod is a holder until it is gone, and plans say when pods renew and what to restart."""
 
 import json
+import re
 import uuid
 from datetime import datetime
 
 import pytest
 import pytest_asyncio
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from msgspec.structs import replace
 
+from caserver.api.call import Call
+from caserver.api.handlers import pods as handlers
+from caserver.api.options import Options
 from caserver.internode.releases import Release
+from caserver.node.pod_chains import PodChains
+from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import load_certificate, public_key_der, uri_sans
 from caserver.pki.keys import public_key_der as der_of
 from caserver.state.model import HOUR
 from caserver.state.pods import PROJECTION, REFRESH_DELAY
+from caserver.text.fields import Secret
 from tests.contract.acl_world import MASTER, get, put, secret_of
-from tests.contract.revoking import fleet_of, new_key, read
+from tests.contract.revoking import Fleet, fleet_of, new_key, read
+from tests.contract.world import running
+from tests.testkit.builders import mesh
 from tests.testkit.builders.pods import proven, stub_csr
 from tests.testkit.builders.states import issue
 from tests.testkit.judges.paths import verify_whole_chain
@@ -45,14 +55,16 @@ async def ask(fleet, *pods, token=MASTER, **members):
     return await put(fleet.world, f"{PODS}/sign", {"Cluster": "one", "Pods": pods, **members}, token)
 
 
-async def sign(fleet, wanted, **options):
+async def sign(fleet, wanted, *, is_delivered=True, **options):
     (result,) = read(await ask(fleet, wanted, **options))
     assert "Error" not in result, result
+    if is_delivered:
+        await tell(fleet, Delivered=[{"UID": wanted["UID"], "SerialNumber": result["SerialNumber"]}])
     return result
 
 
-async def release(fleet, token=MASTER, **members):
-    assert (await put(fleet.world, f"{PODS}/release", {"Cluster": "one", **members}, token)).status == 200
+async def tell(fleet, token=MASTER, **members):
+    assert (await put(fleet.world, f"{PODS}/report", {"Cluster": "one", **members}, token)).status == 200
 
 
 async def change(fleet, verb):
@@ -158,7 +170,7 @@ async def test_plans_give_the_time_of_the_last_pod_and_the_workloads(fleet):
     advice = [
         "Pods get new leaves only when their kubelet asks: 3 within 68 min. To be faster, restart them:",
         f"{RESTART} statefulset/db",
-        "  kubectl -n shop delete pod/job-1  # in prod",
+        "  # replace by hand: shop/job-1  # in prod",
     ]
     old = fleet.state.active_root.id
 
@@ -175,6 +187,13 @@ async def test_plans_give_the_time_of_the_last_pod_and_the_workloads(fleet):
     assert (await get(fleet.world, "/v1/connect/ca/roots")).headers["X-Caserver-Reissue-Window"] == "30"
     await later(fleet, RENEWAL - 300)
     assert "2 within 5 min; 1 overdue" in " ".join((await change(fleet, f"withdraw?plan&root={old}"))["Warnings"])
+
+
+async def test_plans_know_the_pods_while_acls_are_off():
+    async with running() as world:
+        await sign(Fleet(world), pod(), token="")
+
+        assert RESTART in (await change(Fleet(world), "rotate?plan"))["Effects"]
 
 
 async def test_other_names_need_the_time_of_the_pods_and_other_settings_do_not(fleet):
@@ -215,6 +234,7 @@ async def test_a_pod_with_two_leaves_is_behind_until_it_has_two_new_ones(fleet):
     for _ in range(2):
         await sign(fleet, pod(Leaves=2))
     await change(fleet, "rotate")
+    await later(fleet, RENEWAL)
 
     for expected in (1, 0):
         await sign(fleet, pod(Leaves=2))
@@ -222,14 +242,91 @@ async def test_a_pod_with_two_leaves_is_behind_until_it_has_two_new_ones(fleet):
         assert len(await behind(fleet)) == expected
 
 
-async def test_a_leaf_that_has_not_reached_its_pod_does_not_count(fleet):
-    await sign(fleet, pod())
+async def test_a_short_leaf_of_a_pod_does_not_hide_its_long_one(fleet):
+    for ttl in ("24h", "1h"):
+        await sign(fleet, pod(Leaves=2, TTL=ttl), RefreshAfter="6h")
     await change(fleet, "rotate")
 
-    await release(fleet, SerialNumbers=[(await sign(fleet, pod()))["SerialNumber"]])
+    for _ in range(3):
+        await later(fleet, 1800)
+        await sign(fleet, pod(Leaves=2, TTL="1h"), RefreshAfter="6h")
 
-    await later(fleet, PROJECTION)
     assert len(await behind(fleet)) == 1
+
+
+async def test_only_the_signer_can_say_that_a_leaf_has_reached_its_pod(fleet):
+    other = await secret_of(fleet.world, 'service "db" { policy = "write" }')
+    await sign(fleet, pod())
+    await change(fleet, "rotate")
+    first, _ = [await sign(fleet, pod(), is_delivered=False) for _ in range(2)]
+    delivered = [{"UID": pod()["UID"], "SerialNumber": first["SerialNumber"]}]
+
+    for options, expected in (({"token": other}, 1), ({"Cluster": "two"}, 1), ({}, 0)):
+        await tell(fleet, Delivered=delivered, **options)
+        await later(fleet, PROJECTION)
+        assert len(await behind(fleet)) == expected
+
+
+async def test_a_pod_may_have_a_leaf_whose_delivery_nobody_has_reported(fleet):
+    await sign(fleet, pod(), is_delivered=False)
+    await change(fleet, "rotate")
+
+    assert len(await behind(fleet)) == 1
+
+
+async def test_a_late_report_of_a_leaf_does_not_bring_its_pod_back_but_a_new_leaf_does(fleet):
+    await sign(fleet, pod())
+    last = await sign(fleet, pod(), is_delivered=False)
+    await tell(fleet, Gone=[pod()["UID"]], Delivered=[{"UID": pod()["UID"], "SerialNumber": last["SerialNumber"]}])
+    assert read(await get(fleet.world, f"{PODS}?cluster=one"))["Pods"] == {}
+
+    await sign(fleet, pod())
+
+    assert read(await get(fleet.world, f"{PODS}?cluster=one"))["Pods"] == {"shop": [pod()["UID"]]}
+
+
+async def test_a_lifetime_that_kubernetes_refuses_costs_no_leaf(fleet):
+    read(await put(fleet.world, "/v1/connect/ca/service/web", {"TTL": "59m"}))
+
+    (result,) = read(await ask(fleet, pod()))
+
+    assert ("less than an hour" in result["Error"], fleet.state.active_root.live_leaves) == (True, 0)
+
+
+async def test_a_revocation_neither_waits_for_the_pods_of_the_thief_nor_restarts_them(fleet):
+    thief = await fleet.host("thief")
+    await sign(fleet, pod("coredns", Workload="deployment/coredns"), token=thief.token, Cluster="x", RefreshAfter="30h")
+    await sign(fleet, pod())
+
+    for query in ({"host": "thief", "plan": "true"}, {"host": "thief"}):
+        found = read(await fleet.ask(query))
+        assert (found["PodSeconds"], found["PodAdvice"][1:]) == (RENEWAL, [RESTART])
+
+
+async def test_a_server_knows_the_pods_of_another_one_and_only_leaves_that_were_sent():
+    async with fleet_of(dev=False, node="n1", leader="n2") as fleet:
+        for name, is_sent in (("gone", True), ("running", True), ("unsent", False)):
+            body = json.dumps({"Cluster": "one", "Pods": [pod(name, CSR=stub_csr(new_key()))]}).encode()
+            call = Call(Options(token=Secret(MASTER)), "127.0.0.1:1", body=body)
+            (await handlers.sign(fleet.world.hop.servers["n2"].node, call)).on_end(is_sent)
+
+        await tell(fleet, Gone=[pod("gone")["UID"]])
+
+        await change(fleet, "rotate")
+        assert await behind(fleet) == ["pod shop/running of deployment/web"]
+
+
+@pytest.mark.parametrize(("days", "length", "anchor"), [(7, 2, "old"), (1, 1, "new")])
+async def test_a_pod_gets_no_cross_signed_certificate_that_ends_before_its_leaf(fleet, days, length, anchor):
+    old, new, root = mesh.root("ec-256"), mesh.root("ec-384"), fleet.state.active_root
+    roots = replace(root, id="old", pem=old, active=False), replace(root, id="new", pem=new)
+    chain = mesh.leaf(new, "ec-384") + mesh.crossed(new, old=old, old_key="ec-256", days=days)
+
+    found = PodChains(replace(fleet.state, roots=roots), int(mesh.NOW.timestamp())).of(
+        IssuedLeaf(1, chain, "web", "", 0, 0, "new", 0, 0)
+    )
+
+    assert (len(split_chain(found[0])), found[1]) == (length, anchor)
 
 
 async def test_only_a_signer_of_its_cluster_and_service_sees_and_releases_a_pod(fleet):
@@ -243,11 +340,11 @@ async def test_only_a_signer_of_its_cluster_and_service_sees_and_releases_a_pod(
     await change(fleet, "rotate")
     assert (await held("one", web))["Behind"]
     assert await held("one", db) == await held("two", web) == {"Pods": {}, "Behind": False}
-    await release(fleet, db, UIDs=[pod()["UID"]])
-    await release(fleet, web, UIDs=[pod()["UID"]], Cluster="two")
+    await tell(fleet, db, Gone=[pod()["UID"]])
+    await tell(fleet, web, Gone=[pod()["UID"]], Cluster="two")
     assert len(await behind(fleet)) == 1
 
-    await release(fleet, web, UIDs=[pod()["UID"]])
+    await tell(fleet, web, Gone=[pod()["UID"]])
 
     assert (await behind(fleet), (await held("one", web))["Pods"]) == ([], {})
 
@@ -259,7 +356,7 @@ async def test_the_leader_knows_the_pods_of_a_follower_and_their_end():
         await change(fleet, "rotate")
         assert RESTART in (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"]
 
-        await release(fleet, UIDs=[pod()["UID"]])
+        await tell(fleet, Gone=[pod()["UID"]])
 
         assert (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"] == []
 
@@ -276,8 +373,10 @@ async def test_pods_are_named_among_unknown_holders_while_a_signer_calls():
             return (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"][-1]
 
         assert "pods" not in await doubt()
-        for wish in ("2h", "10m"):  # of two clusters
-            read(await get(fleet.world, f"{PODS}?cluster=one&refresh-after={wish}"))
+        for cluster, wish in (("one", "9000h"), ("one", "2h"), ("two", "10m")):
+            await later(fleet, 1)
+            read(await get(fleet.world, f"{PODS}?cluster={cluster}&refresh-after={wish}"))
+            assert re.search(r" (2169|129) min", await doubt())  # at most half of LeafCertTTL
         assert (await doubt()).endswith("so restart all pods, or wait until 129 min after the rotation")
         await later(fleet, 24 * HOUR)
         assert "pods" not in await doubt()
@@ -313,7 +412,7 @@ async def test_a_revocation_waits_until_the_operator_has_restarted_the_pods(flee
     async def restart_late():
         if not chains and fleet.world.clock.monotonic() > began + 200:
             chains.append((await sign(fleet, pod("web-2")))["CertPEM"])
-            await release(fleet, UIDs=[pod()["UID"]])
+            await tell(fleet, Gone=[pod()["UID"]])
 
     fleet.each_second.append(restart_late)
     report = await fleet.revoke({"host": "thief"})

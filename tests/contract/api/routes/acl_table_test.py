@@ -50,7 +50,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("PUT", "/v1/connect/ca/release"): Line("service:write", "/v1/connect/ca/release?holder=a"),
     ("GET", "/v1/connect/ca/pods"): Line("service:write", "/v1/connect/ca/pods?cluster=a"),
     ("PUT", "/v1/connect/ca/pods/sign"): Line("service:write", body={"Cluster": "a"}),
-    ("PUT", "/v1/connect/ca/pods/release"): Line("service:write", body={"Cluster": "a"}),
+    ("PUT", "/v1/connect/ca/pods/report"): Line("service:write", body={"Cluster": "a"}),
     ("GET", "/v1/connect/ca/status"): Line("operator:read"),
     ("GET", "/v1/connect/ca/leaves"): Line("operator:read"),
     ("GET", "/v1/connect/ca/forecast"): Line("operator:read"),

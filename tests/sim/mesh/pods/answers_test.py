@@ -253,7 +253,7 @@ def test_no_pod_is_denied_in_an_outage_even_if_the_kubelet_crashes(fault):
     play(story, release=34)
 
 
-def test_two_signers_share_a_burst_and_release_the_leaves_that_no_pod_got():
+def test_two_signers_share_a_burst_and_report_the_leaves_that_pods_got():
     def story(scene):
         pods = [scene.create() for _ in range(300)]
         seconds = scene.until(lambda: all(each.runs for each in pods), 30)

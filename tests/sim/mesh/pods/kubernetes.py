@@ -100,6 +100,7 @@ class SignerPod:
         self.clock = MachineClock(world.loop)
         self.uplink = Uplink(world, name, self.clock)
         self.link = Link(kubernetes.api, lambda: self.clock.wall, self._keep_awake)
+        self.cluster_name = ""
         self.process = None
         self.signer: Signer | None = None
 
@@ -132,6 +133,7 @@ class SignerPod:
         settings = {
             "servers": URLS,
             "token_file": f"{directory}/token",
+            "cluster_name": self.cluster_name,
             "kubernetes": {"address": "https://kubernetes.test"},
             "refresh_after": f"{world.plan.refresh_after}s",
             "service": {service: {"accounts": [account]} for account, service in self._kubernetes.rules.items()},

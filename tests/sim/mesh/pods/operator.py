@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.pods.world import PodWorld
 
 FORGOTTEN = 75  # seconds until no server counts a pod that is gone
-_RESTART = re.compile(r"  kubectl -n (\S+) (?:rollout restart|delete) (.*)")
+_RESTART = re.compile(r"  kubectl -n (\S+) rollout restart (.*)|  # replace by hand: (.*)")
 
 
 class Advice(NamedTuple):
@@ -51,7 +51,7 @@ class PodOperator(Operator):
         warnings = self.call("PUT", "/v1/connect/ca/withdraw", root=root, plan="true").json()["Warnings"]
         self._world.note(f"== the plan warns: {[each for each in warnings if each.startswith(('Pods', ' ', 'it is'))]}")
         advice = self._read(warnings, has_doubt=any(each.startswith("it is unknown") for each in warnings))
-        return advice, [each for each in warnings if each.startswith(("Pods", "  kubectl"))]
+        return advice, [each for each in warnings if each.startswith(("Pods", "  "))]
 
     def _read(self, lines: Iterable[str], *, has_doubt: bool) -> Advice:
         advice, named, minutes = Advice([], [], 0, has_doubt), [], [0]
@@ -60,9 +60,11 @@ class PodOperator(Operator):
                 named = advice.chains if "whole chains" in line else advice.leaves
                 minutes += map(int, re.findall(r"within (\d+) min", line))
             elif found := _RESTART.fullmatch(line):
-                pods = (each for each in self._world.kubernetes.kubelets.pods.values() if each.namespace == found[1])
+                names = {f"{found[1]}/{each}" for each in found[2].split()} if found[1] else {*found[3].split()}
                 named += [
-                    each for each in pods if {f"deployment/{each.deployment}", f"pod/{each.name}"} & {*found[2].split()}
+                    each
+                    for each in self._world.kubernetes.kubelets.pods.values()
+                    if {f"{each.namespace}/deployment/{each.deployment}", f"{each.namespace}/{each.name}"} & names
                 ]
         return advice._replace(seconds=60 * max(minutes))
 

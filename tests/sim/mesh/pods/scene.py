@@ -54,8 +54,8 @@ class Scene(PodWorld):
         return [each["message"] for each in self.api.events.values() if each["involvedObject"]["uid"] == pod.uid]
 
     def held(self) -> int:
-        """Return the number of leaves that count as held."""
-        return sum(each.is_held for each in self.receipts())
+        """Return the number of leaves that count as delivered and held."""
+        return sum(each.is_held and bool(getattr(each, "delivered_at", 0)) for each in self.receipts())
 
     @property
     def bundle(self) -> Certificates:

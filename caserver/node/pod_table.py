@@ -1,0 +1,69 @@
+"""An index of the receipts that matter for pods, and the signers of their clusters.
+
+A pod has a receipt for each hour of a day, but uses only the last ones. Signers ask often, so no request walks all receipts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from msgspec.structs import replace
+
+from caserver.state.acl import ACLState
+from caserver.state.pods import PodReceipt, Signer, latest_leaves
+
+SIGNERS_MAX = 256  # clusters
+_SKEW = 60  # seconds by which the clock of another server may be ahead
+_LASTS = 86400  # seconds for which a silent signer may still have pods: the usual life of a leaf
+
+
+class PodTable:
+    """The latest receipts of each pod, by cluster."""
+
+    def __init__(self) -> None:
+        self._clusters: dict[str, dict[tuple[str, str], list[PodReceipt]]] = {}  # holder and service -> receipts
+        self.signers: dict[str, Signer] = {}  # by cluster, in the order of their calls
+
+    def add(self, receipt: PodReceipt) -> PodReceipt:
+        """Enter a new or changed receipt. Return it with the description that the other receipts of its pod share."""
+        pods, key = self._clusters.setdefault(receipt.pod.cluster, {}), (receipt.holder, receipt.service)
+        known = pods.get(key, [])
+        if known and known[0].pod == receipt.pod:
+            receipt = replace(receipt, pod=known[0].pod)
+        leaves = [receipt, *(each for each in known if each.serial != receipt.serial)]
+        pods[key] = latest_leaves(leaves, max(each.delivered_at for each in leaves))
+        return receipt
+
+    def keep(self, is_known: Callable[[PodReceipt], bool]) -> None:
+        """Forget the receipts that the server has dropped."""
+        kept = (
+            (cluster, {key: found for key, leaves in pods.items() if (found := [*filter(is_known, leaves)])})
+            for cluster, pods in self._clusters.items()
+        )
+        self._clusters = {cluster: pods for cluster, pods in kept if pods}
+
+    def in_use(self, now: float, cluster: str | None = None) -> Iterator[PodReceipt]:
+        """Yield the leaves that pods may use now, in one cluster or in all."""
+        for pods in self._clusters.values() if cluster is None else [self._clusters.get(cluster, {})]:
+            for leaves in pods.values():
+                yield from (each for each in latest_leaves(leaves, now) if each.is_held and each.not_after > now)
+
+    def renewed(self, acl: ACLState, now: float) -> list[PodReceipt]:
+        """Return the leaves in use whose signer can get successors. The pods that a revoked thief has named have none."""
+        return [leaf for each in self._working(acl) for leaf in self.in_use(now, each.cluster)]
+
+    def renewal(self, acl: ACLState, now: float) -> int:
+        """Return the seconds in which all pods get new leaves, also those without a receipt; 0 without a signer."""
+        return max((each.renewal for each in self._working(acl) if abs(now - each.seen_at) < _LASTS), default=0)
+
+    def add_signer(self, signer: Signer, now: float) -> None:
+        """Note a call of a signer, unless a later one is known. A time in the future comes from a wrong clock."""
+        known = self.signers.get(signer.cluster)
+        if known is None or max(known, signer, key=lambda each: (each.seen_at <= now + _SKEW, each.seen_at)) is signer:
+            self.signers.pop(signer.cluster, None)
+            self.signers[signer.cluster] = signer
+        if len(self.signers) > SIGNERS_MAX:
+            del self.signers[next(iter(self.signers))]
+
+    def _working(self, acl: ACLState) -> Iterator[Signer]:
+        return (each for each in self.signers.values() if not each.accessor_id or each.accessor_id in acl.tokens)

@@ -1,0 +1,44 @@
+"""The index of pods stays small, and does not depend on the order of receipts or on a clock that was wrong."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from caserver.node.pod_table import SIGNERS_MAX, PodTable
+from caserver.state.acl import ACLState
+from caserver.state.model import HOUR
+from caserver.state.pods import PROJECTION, Pod, PodReceipt, Signer
+
+POD = Pod("c", "", "shop", "web-1", "u", "", 1)
+RECEIPTS = [
+    PodReceipt("web", at, "root", at, at, at + 24 * HOUR, POD.holder, "", at, at, POD, at + HOUR, "root", at)
+    for at in range(HOUR, 6 * HOUR, HOUR)
+]
+
+
+@given(st.permutations(RECEIPTS))
+def test_a_pod_uses_its_last_leaf_in_any_order_of_the_receipts(receipts):
+    table = PodTable()
+    for each in receipts:
+        table.add(each)
+
+    assert [*table.in_use(5 * HOUR + PROJECTION - 1)] == [RECEIPTS[-1], RECEIPTS[-2]]
+    assert [*table.in_use(5 * HOUR + PROJECTION)] == [RECEIPTS[-1]]
+    assert [*table.in_use(29 * HOUR)] == []
+    table.keep(lambda each: each not in RECEIPTS[-2:])
+    assert [*table.in_use(5 * HOUR)] == []  # the earlier ones have left the index
+
+
+def test_a_call_with_a_time_in_the_future_does_not_hide_the_true_one():
+    table, true, ahead = PodTable(), Signer("c", "", 6 * HOUR, 1000), Signer("c", "", HOUR, 1000 + 9000 * HOUR)
+    for each in (ahead, true, ahead):
+        table.add_signer(each, 1000)
+
+    assert table.renewal(ACLState(), 1000) == 6 * HOUR
+
+
+def test_the_clusters_that_have_been_silent_longest_are_forgotten():
+    table = PodTable()
+    for number, name in enumerate([*range(SIGNERS_MAX), 0, SIGNERS_MAX]):
+        table.add_signer(Signer(str(name), "", HOUR, number), number)
+
+    assert (len(table.signers), "0" in table.signers, "1" in table.signers) == (SIGNERS_MAX, True, False)
