@@ -46,7 +46,15 @@ spec:
         - name: workload
           image: caserver
           restartPolicy: Always
-          args: [workload, -config-file=/etc/caserver/conf.d]
+          # Two pods can have one name, and the end of one must not count for the other.
+          args: [workload, -config-file=/etc/caserver/conf.d, "-holder=$(POD_NAME).$(POD_UID)"]
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: POD_UID
+              valueFrom:
+                fieldRef: {fieldPath: metadata.uid}
           securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
