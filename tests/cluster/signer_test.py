@@ -200,6 +200,29 @@ def test_two_signers_answer_a_burst_while_the_leader_and_one_of_them_die(site, t
     site.cluster.wait_ready()
 
 
+def test_a_signer_with_a_login_notices_a_new_binding_rule(site, tmp_path):
+    kubernetes, leader = site.kubernetes, site.cluster.leader()
+    account = "/api/v1/namespaces/caserver/serviceaccounts/caserver-signer"
+    jwt = kubernetes.call("POST", f"{account}/token", {"spec": {"audiences": ["caserver"]}})["status"]["token"]
+    (tmp_path / "jwt").write_text(jwt)
+    config = {"JWKS": kubernetes.call("GET", "/openid/v1/jwks"), "BoundAudiences": ["caserver"]}
+    config["BoundIssuer"] = "https://kubernetes.default.svc"
+    assert (
+        leader.put("/v1/acl/auth-method", {"Name": "k", "Type": "jwt", "Config": config}, token=MANAGEMENT).status
+        == 200
+    )
+    site.cli("acl", "binding-rule", "create", "-method=k", "-bind-name=web")
+    login = {"auth_method": "k", "bearer_token_file": tmp_path / "jwt"}
+    settings = {"servers": [leader.url], "login": login, "service": {"pay": {"accounts": ["shop/pay"]}}}
+    with SignerProcess(tmp_path, kubernetes, settings) as signer:
+        asked = kubernetes.ask(kubernetes.pod("shop", "pay"))
+        wait_for("the refusal", lambda: "lacks permission" in signer.log or None)
+
+        site.cli("acl", "binding-rule", "create", "-method=k", "-bind-name=pay")
+
+        assert service_of(site.answer(asked)) == "pay"
+
+
 def test_readiness_follows_the_watch(site):
     site.signer.wait_ready()
     site.kubernetes.kill()
