@@ -9,7 +9,7 @@ from __future__ import annotations
 import hmac
 from collections.abc import Callable
 
-from caserver.acl.permissions import Caller, Permission, Resource, Rules, authorize, could_authorize
+from caserver.acl.permissions import SERVICE_WRITE, Caller, Permission, Resource, Rules, authorize, could_authorize
 from caserver.acl.refusals import Refusal, Refusals
 from caserver.config.acl_settings import ACLSettings, token_sha256
 from caserver.environment import Clock
@@ -143,6 +143,15 @@ class Gate:
             self._rules_of(acl, token), permission, default_allow=mode.default_allow
         )
         return None if covered else PermissionDenied(DENIED)
+
+    def may_sign(self, accessor_id: str, service: str) -> bool:
+        """Return whether a token exists, and may have leaves of a service."""
+        acl = self._log.state.acl
+        if (token := acl.tokens.get(accessor_id)) is None:
+            return False
+        return authorize(
+            self._rules_of(acl, token), SERVICE_WRITE.of(service), default_allow=self._mode(acl).default_allow
+        )
 
     def accessor(self, caller: Caller) -> str:
         """Return the accessor ID of the caller's token, even if it has expired; never fails."""

@@ -164,7 +164,7 @@ def assemble(
     )
     key_sets = KeySets(log, clock=clock)
     logins = Logins(log, gate=gate, hasher=hasher, writes=writes, key_sets=key_sets)
-    receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy)
+    receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy, may_sign=gate.may_sign)
     reach = KeyReach(
         log,
         providers=providers,

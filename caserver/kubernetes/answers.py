@@ -37,6 +37,7 @@ _LIMIT_PAUSE = 0.5  # between two calls at the signing limit, which saves up the
 _OUTAGE_RETRY = 5.0  # until the last repetition after a failure that is no refusal
 _IDLE = 3600.0
 _SHORT_WAIT = 60.0
+_KEPT_FOR = 120  # after the start of a leaf, which is a minute before its signature; the root may change meanwhile
 _OFF_MAX = 300  # between the start of a leaf and the time of Kubernetes, which refuses more
 # Kubernetes deletes a request after 15 minutes. If it was the first one of a pod, the kubelet 1.34 then crashes.
 _LAST_MINUTES, _CRASHING = 13 * 60, "v1alpha1"
@@ -72,7 +73,11 @@ class Answers:
             return
         try:
             waits_for = await self._roots.waits()
-            await _each(self._deliver(each, each.kept, waits_for) for each in ready if each.kept)
+            await _each(
+                self._deliver(each, each.kept, waits_for)
+                for each in ready
+                if each.kept and self._ahead(each.kept) > -_KEPT_FOR
+            )
             ready = {each: order for each, order in ready.items() if not each.is_over and self._is_due(each)}
             results = await self._sign([*ready.values()]) if ready else []
         except (ClientError, KubernetesError) as exc:
@@ -166,7 +171,7 @@ class Answers:
         """Give a pod its leaf, as soon as all running pods accept that."""
         now, wait, waiting.kept = self._means.clock.monotonic(), waits_for(signed.leaf), None
         if wait == 0 and not waiting.is_over:
-            ahead = signed.leaf.not_before - self._means.kubernetes.transport.time()
+            ahead = self._ahead(signed)
             if 0 < ahead <= _OFF_MAX:  # a new leaf would begin even later
                 waiting.kept, waiting.due = signed, now + ahead + 1
                 await self._tell(waiting, _CLOCKS)
@@ -175,7 +180,7 @@ class Answers:
                 _log.info(
                     "leaf issued", pod=waiting.request.title, service=signed.leaf.service, serial=signed.serial_number
                 )
-            elif _SHORT_WAIT - _OFF_MAX < ahead <= 0:  # it will still fit at the next attempt
+            elif ahead <= 0:
                 waiting.kept = signed
             return
         if wait is None:
@@ -183,6 +188,10 @@ class Answers:
         elif wait:  # the same holds for every new leaf
             waiting.due = self._paused_until = now + wait
             await self._tell(waiting, "running pods get the new root first; that takes less than two minutes")
+
+    def _ahead(self, signed: Signed) -> float:
+        """Return the seconds until a leaf begins, by the clock of Kubernetes."""
+        return signed.leaf.not_before - self._means.kubernetes.transport.time()
 
     async def _not_signed(self, waiting: Waiting, status: int, error: str) -> None:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:

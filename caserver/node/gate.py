@@ -52,6 +52,10 @@ class NodeGate:
         """Return ``Gate.now``."""
         return self._gate.now()
 
+    def names(self, caller: Caller) -> tuple[str, str]:
+        """Return ``Gate.account`` and ``Gate.accessor``."""
+        return self._gate.account(caller), self._gate.accessor(caller)
+
     def would_refuse(self, caller: Caller, permission: Permission) -> bool:
         """Whether the copy refuses the caller now, without catching up."""
         return self._gate.refusal(caller, permission) is not None

@@ -5,14 +5,18 @@ A pod has a receipt for each hour of a day, but uses only the last ones. Signers
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
+from functools import cache
 
 from msgspec.structs import replace
 
 from caserver.state.acl import ACLState
 from caserver.state.pods import PodReceipt, Signer, latest_leaves
 
-SIGNERS_MAX = 256  # clusters
+MaySign = Callable[[str, str], bool]  # whether the token with an accessor ID may have leaves of a service
+
+SIGNERS_MAX = 256
 _SKEW = 60  # seconds by which the clock of another server may be ahead
 _LASTS = 86400  # seconds for which a silent signer may still have pods: the usual life of a leaf
 
@@ -20,9 +24,10 @@ _LASTS = 86400  # seconds for which a silent signer may still have pods: the usu
 class PodTable:
     """The latest receipts of each pod, by cluster."""
 
-    def __init__(self) -> None:
+    def __init__(self, may_sign: MaySign) -> None:
+        self._may_sign = may_sign
         self._clusters: dict[str, dict[tuple[str, str], list[PodReceipt]]] = {}  # holder and service -> receipts
-        self.signers: dict[str, Signer] = {}  # by cluster, in the order of their calls
+        self.signers: dict[tuple[str, str], Signer] = {}  # by cluster and account, in the order of their calls
 
     def add(self, receipt: PodReceipt) -> PodReceipt:
         """Enter a new or changed receipt. Return it with the description that the other receipts of its pod share."""
@@ -48,9 +53,18 @@ class PodTable:
             for leaves in pods.values():
                 yield from (each for each in latest_leaves(leaves, now) if each.is_held and each.not_after > now)
 
-    def renewed(self, acl: ACLState, now: float) -> list[PodReceipt]:
-        """Return the leaves in use whose signer can get successors. The pods that a revoked thief has named have none."""
-        return [leaf for each in self._working(acl) for leaf in self.in_use(now, each.cluster)]
+    def for_plans(self, acl: ACLState, now: float) -> list[PodReceipt]:
+        """Return the leaves in use. Those without a signer that may get their successors have no time of refresh."""
+        tokens = defaultdict[str, list[str]](list)
+        for each in self._working(acl):
+            tokens[each.cluster].append(each.accessor_id)
+
+        @cache
+        def is_served(cluster: str, service: str) -> bool:
+            return any(not each or self._may_sign(each, service) for each in tokens[cluster])
+
+        leaves = self.in_use(now)
+        return [each if is_served(each.pod.cluster, each.service) else replace(each, refresh_at=0) for each in leaves]
 
     def renewal(self, acl: ACLState, now: float) -> int:
         """Return the seconds in which all pods get new leaves, also those without a receipt; 0 without a signer."""
@@ -58,12 +72,13 @@ class PodTable:
 
     def add_signer(self, signer: Signer, now: float) -> None:
         """Note a call of a signer, unless a later one is known. A time in the future comes from a wrong clock."""
-        known = self.signers.get(signer.cluster)
+        known = self.signers.get(key := (signer.cluster, signer.account))
         if known is None or max(known, signer, key=lambda each: (each.seen_at <= now + _SKEW, each.seen_at)) is signer:
-            self.signers.pop(signer.cluster, None)
-            self.signers[signer.cluster] = signer
-        if len(self.signers) > SIGNERS_MAX:
-            del self.signers[next(iter(self.signers))]
+            self.signers.pop(key, None)
+            self.signers[key] = signer
+        if len(self.signers) > SIGNERS_MAX:  # a caller that makes up clusters displaces only its own
+            counts = Counter(account for _, account in self.signers)
+            del self.signers[max(self.signers, key=lambda each: counts[each[1]])]
 
     def _working(self, acl: ACLState) -> Iterator[Signer]:
         return (each for each in self.signers.values() if not each.accessor_id or each.accessor_id in acl.tokens)

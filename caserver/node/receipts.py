@@ -21,7 +21,7 @@ from msgspec.structs import asdict, replace
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import CaserverError
-from caserver.node.pod_table import PodTable
+from caserver.node.pod_table import MaySign, PodTable
 from caserver.node.receipt_eviction import evicted
 from caserver.node.tallies import Tallies
 from caserver.node.to_leader import LeaderClient
@@ -68,6 +68,7 @@ class Receipts:
         leader: Callable[[], LeaderClient],
         clock: Clock,
         entropy: Entropy,
+        may_sign: MaySign,
         most: int = RECEIPTS_MAX,
     ) -> None:
         self._log = log
@@ -84,7 +85,7 @@ class Receipts:
         self._tallies = Tallies(self._process)
         self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
         self._restore = (0, 0)
-        self._pods = PodTable()
+        self._pods = PodTable(may_sign)
         self._peers = defaultdict[str, _Peer](_Peer)
         self._grown = asyncio.Event()
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
@@ -107,10 +108,11 @@ class Receipts:
         self._write(PodReceipt(**facts, pod=pod, refresh_at=refresh_at, anchor=intern(anchor)))
         self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
 
-    def note_signer(self, cluster: str, accessor_id: str, renewal: int) -> None:
+    def note_signer(self, cluster: str, account: str, accessor_id: str, renewal: int) -> None:
         """Note that the signer of a cluster has called, whose pods get new leaves within so many seconds."""
         now = self._clock.now().timestamp()
-        self._pods.add_signer(Signer(cluster, accessor_id, renewal, now), now)
+        self._pods.add_signer(Signer(cluster, account, accessor_id, renewal, now), now)
+        self._pass_on()
 
     def note_delivered(self, receipts: Iterable[PodReceipt]) -> None:
         """Note that Kubernetes has these leaves."""
@@ -157,8 +159,8 @@ class Receipts:
             self._write(replace(each, first_at=RELEASED, at=self._next_time()))
 
     def pod_leaves(self, state: CAState) -> list[PodReceipt]:
-        """Return the leaves that pods use, and that will get successors."""
-        return self._pods.renewed(state.acl, epoch_seconds(self._clock))
+        """Return the leaves that pods use, as plans need them."""
+        return self._pods.for_plans(state.acl, epoch_seconds(self._clock))
 
     def reissued(self, state: CAState) -> int:
         """Return how many leaves a rotation replaces."""
@@ -189,10 +191,7 @@ class Receipts:
             unheard = {each.root_id for each in receipts if each.cache and not (each.holder or each.cache in heard)}
             complete = self._tallies.complete_roots(state, floor, now) - unheard
             found.pods, found.pod_renewal = self.pod_leaves(state), self._pods.renewal(state.acl, now)
-            pods = [*self._pods.in_use(now)]
-            for _ in found.take(
-                state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete, pods=pods
-            ):
+            for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete):
                 await self._clock.sleep(0)
         return found
 

@@ -52,7 +52,7 @@ class Census(Struct):
     clones: dict[tuple[str, str], str] = field(
         default_factory=dict
     )  # service, root ID -> the host that makes it unknown
-    pods: list[PodReceipt] = field(default_factory=list)  # leaves in use that will get successors, under any root
+    pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
@@ -86,13 +86,11 @@ class Census(Struct):
         restored_at: int,
         now: int,
         complete: Collection[str] = (),
-        pods: Iterable[PodReceipt] = (),
     ) -> Iterator[None]:
-        """Fill an empty census; yields after every few milliseconds of work.
+        """Fill a census that has only its ``pods``; yields after every few milliseconds of work.
 
         ``heard`` are the processes whose receipts are all there. The latest restore was not after ``restored_at``.
         ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
-        ``pods`` are the receipts of the leaves that pods use.
         """
         active: set[str] = {root.id for root in state.roots if root.active}
         accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
@@ -111,7 +109,9 @@ class Census(Struct):
             if done % _AT_ONCE == 0:
                 yield
         # A pod is behind as long as one of its leaves is.
-        latest |= {(each.service, each.holder): each for each in sorted(pods, key=lambda x: x.root_id not in active)}
+        latest |= {
+            (each.service, each.holder): each for each in sorted(self.pods, key=lambda x: x.root_id not in active)
+        }
         yield from self._sort(state, latest, arrived, active)
         yield from self._compare(state, accounted, active.union(complete), now)
         self.unlisted |= {

@@ -25,6 +25,7 @@ REFRESH_DELAY = 420  # from that time until the kubelet asks, at most
 PROJECTION = 100  # until the kubelet has written a new leaf or new roots into a running pod, at most
 
 RESTARTED = ("deployment", "statefulset", "daemonset")  # kinds that ``kubectl rollout restart`` knows
+_KEPT = 3  # delivered leaves for each projection
 _NAMED_MAX = 20  # workloads in a text
 
 
@@ -60,7 +61,7 @@ class PodReceipt(Receipt, frozen=True, array_like=True, gc=False):
     """A server sent a leaf to the signer of a pod."""
 
     pod: Pod
-    refresh_at: int
+    refresh_at: int  # in plans, 0 while no signer can get its successor
     anchor: str  # ID of the root at which its chain ends
     delivered_at: int = 0  # when a signer reported that Kubernetes has the leaf; 0: the pod may have it or not
 
@@ -70,13 +71,14 @@ class PodReceipt(Receipt, frozen=True, array_like=True, gc=False):
         return min(self.refresh_at + REFRESH_DELAY + PROJECTION, self.not_after)
 
 
-PodLeaves = Callable[[CAState], Sequence[PodReceipt]]  # returns those in use that will get successors
+PodLeaves = Callable[[CAState], Sequence[PodReceipt]]  # returns those in use
 
 
 class Signer(Value, frozen=True, array_like=True):
-    """The latest call from a cluster. It shows that there are pods, although their receipts may be lost."""
+    """The latest call of one caller for a cluster. It shows that there are pods, although their receipts may be lost."""
 
     cluster: str
+    account: str  # as in ``Gate.account``
     accessor_id: str  # of its token; empty while ACLs are off
     renewal: int  # seconds in which each of its pods gets a new leaf
     seen_at: float
@@ -93,49 +95,52 @@ def refresh_at(not_before: int, not_after: int, wanted: int) -> int:
 
 
 def latest_leaves(leaves: Sequence[PodReceipt], now: float) -> list[PodReceipt]:
-    """Return the receipts of one pod that no later one has replaced, the newest first.
+    """Return the receipts of one pod that no later one has replaced.
 
-    A leaf replaces the former one when it was delivered, and the kubelet has had the time to write it. Of undelivered leaves
-    with the same roots, one stands for all. A released one is the end of the pod.
+    A leaf replaces the former one when it was delivered, and the kubelet has had the time to write it. A released one is the
+    end of the pod. Of further leaves with the same roots, such as undelivered ones, the longest-lived stands for all.
     """
-    found, written, offered = list[PodReceipt](), 0, set[tuple[str, str]]()
+    found, written, further = list[PodReceipt](), list[int](), dict[tuple[str, str], PodReceipt]()
     for each in sorted(leaves, key=attrgetter("index"), reverse=True):
         if not each.is_held:
-            return [*found, each]
+            found.append(each)
+            break
         # A request does not name its projection, so a short leaf must not count as the successor of a long one.
-        if written >= each.pod.leaves and (each.pod.leaves == 1 or each.renewed_by <= now):
+        if len(written) >= each.pod.leaves and (each.pod.leaves == 1 or each.not_after <= max(written)):
             continue
-        if each.delivered_at:
-            written += each.delivered_at + PROJECTION <= now
-        elif (each.root_id, each.anchor) in offered:
-            continue
-        else:
-            offered.add((each.root_id, each.anchor))
-        found.append(each)
-    return found
+        if each.delivered_at and each.delivered_at + PROJECTION <= now:
+            written.append(each.not_after)
+        if each.delivered_at and len(found) < _KEPT * each.pod.leaves:
+            found.append(each)
+        elif each.not_after > further.setdefault(roots := (each.root_id, each.anchor), each).not_after:
+            further[roots] = each
+    return [*found, *further.values()]
 
 
 class PodWait(Struct, frozen=True):
     """Pods whose present leaves must be replaced."""
 
     pods: int = 0
-    seconds: int = 0  # until the last one has a new leaf by itself, except the overdue ones
+    seconds: int = 0  # until the last one has a new leaf by itself, except the following ones
     overdue: int = 0  # pods that should have one by now
+    unserved: int = 0  # pods without a signer; a revoked thief may have made them up
     restarts: tuple[str, ...] = ()  # commands that replace the pods
     unnamed: int = 0  # workloads that the commands leave out
 
     @classmethod
     def of(cls, leaves: Sequence[PodReceipt], now: int) -> PodWait:
         """Return the wait for the successors of these leaves."""
-        targets = sorted({_target(each.pod) for each in leaves})
+        served = [each for each in leaves if each.refresh_at]
+        targets = sorted({_target(each.pod) for each in served})
         groups = defaultdict[tuple[str, str], list[str]](list)
         for cluster_name, verb, name in targets[:_NAMED_MAX]:
             groups[cluster_name, verb].append(name)
-        pods = {each.holder for each in leaves}
+        pods, with_signer = {each.holder for each in leaves}, {each.holder for each in served}
         return cls(
             pods=len(pods),
-            seconds=max([0, *(each.renewed_by - now for each in leaves)]),
-            overdue=len(pods - {each.holder for each in leaves if each.renewed_by > now}),
+            seconds=max([0, *(each.renewed_by - now for each in served)]),
+            overdue=len(with_signer - {each.holder for each in served if each.renewed_by > now}),
+            unserved=len(pods - with_signer),
             restarts=tuple(
                 f"{verb} {' '.join(names)}" + (f"  # in {cluster}" if cluster else "")
                 for (cluster, verb), names in groups.items()
@@ -147,12 +152,13 @@ class PodWait(Struct, frozen=True):
         """Return the time and the commands for operators; nothing without pods."""
         if not self.pods:
             return ()
-        waiting = self.pods - self.overdue
+        waiting = self.pods - self.overdue - self.unserved
         times = [f"{waiting} within {ceil(self.seconds / 60)} min"] if waiting else []
         times += [f"{self.overdue} overdue, so check their nodes and the signer"] if self.overdue else []
+        times += [f"{self.unserved} without a signer whose token allows their service"] if self.unserved else []
         more = f"and {self.unnamed} more; after a rotation, `caserver connect ca leaves -root=former` names their pods"
         return (
-            f"{heading}: {'; '.join(times)}. To be faster, restart them:",
+            f"{heading}: {'; '.join(times)}." + (" To be faster, restart them:" if self.restarts else ""),
             *(f"  {each}" for each in (*self.restarts, *([more] if self.unnamed else []))),
         )
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from caserver.acl.gate import UNKNOWN_ACCESSOR
 from caserver.acl.permissions import SERVICE_WRITE
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import UNMARSHAL, NotSigned, decode, instant
@@ -87,10 +86,9 @@ async def report(node: NodeView, call: Call) -> Reply:
 
 
 def _note_signer(node: NodeView, call: Call, cluster: str, refresh_after: int) -> None:
-    accessor_id, longest = "", settings_of(node.log.state).leaf_ttl // 2
-    if node.gate.mode.enabled:
-        accessor_id = token.accessor_id if (token := node.gate.token(call.caller(node))) else UNKNOWN_ACCESSOR
-    node.receipts.note_signer(cluster, accessor_id, renewal_time(min(refresh_after, longest)))
+    account, accessor_id = node.gate.names(call.caller(node)) if node.gate.mode.enabled else ("", "")
+    longest = settings_of(node.log.state).leaf_ttl // 2
+    node.receipts.note_signer(cluster, account, accessor_id, renewal_time(min(refresh_after, longest)))
 
 
 def _check(node: NodeView, call: Call) -> None:

@@ -113,7 +113,7 @@ class Run:
         # unless some are unknown: their moves do not show.
         idle = STALLED_AFTER - _LOOK if self._force and not (report["ReissueSeconds"] or report["Unknown"]) else 0
         quiet, overdue, loading, shown = _SHOWN_EVERY, 0, self._settle, ""
-        for advice in () if self._force else _pods(escaped(report)):
+        for advice in _pods(escaped(report)) if report.get("PodSeconds") and not self._force else ():
             self._tell(f"{advice}\nThis command waits for them. After Ctrl-C, go on with: {_CONTINUE}")
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
             if quiet >= _SHOWN_EVERY and not (report.get("PodSeconds") and _progress(report) == shown):

@@ -1,4 +1,4 @@
-"""What the trial needs from the machine: tools, downloads, and cgroups."""
+"""The needs of the trial on the machine: tools, downloads, and cgroups."""
 
 from __future__ import annotations
 

@@ -150,7 +150,13 @@ async def _record_nothing(_caller: Caller, _leaf: IssuedLeaf) -> None: ...
 
 def new_receipts(log: object, clock: ManualClock) -> Receipts:
     """Return receipts that are passed to no other server."""
-    return Receipts(cast("Any", log), leader=lambda: cast("Any", None), clock=clock, entropy=SeededEntropy())
+    return Receipts(
+        cast("Any", log),
+        leader=lambda: cast("Any", None),
+        clock=clock,
+        may_sign=lambda *_: True,
+        entropy=SeededEntropy(),
+    )
 
 
 def new_cache(log: object, leader: object, clock: ManualClock, *, seed: int = 1, **options: Any) -> LeafCache:

@@ -83,7 +83,9 @@ REQUESTS: list[Request[Any]] = [
     receipts.ExchangeReceipts(RECEIPTS),
     receipts.ExchangeReceipts(
         replace(
-            RECEIPTS, pod_receipts=(PodReceipt(*astuple(RECEIPT), POD, 9, "bb"),), signers=(Signer("c1", "a1", 1, 2.5),)
+            RECEIPTS,
+            pod_receipts=(PodReceipt(*astuple(RECEIPT), POD, 9, "bb"),),
+            signers=(Signer("c1", "token a1", "a1", 1, 2.5),),
         )
     ),
     SignForPods((PodKey(ca.Terms("web", 3600), "u1", public_key=b"\xff key", proof=b"\0"),)),

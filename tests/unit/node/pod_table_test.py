@@ -2,6 +2,7 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from caserver.node.pod_table import SIGNERS_MAX, PodTable
 from caserver.state.acl import ACLState
@@ -17,7 +18,7 @@ RECEIPTS = [
 
 @given(st.permutations(RECEIPTS))
 def test_a_pod_uses_its_last_leaf_in_any_order_of_the_receipts(receipts):
-    table = PodTable()
+    table = PodTable(lambda *_: True)
     for each in receipts:
         table.add(each)
 
@@ -29,7 +30,11 @@ def test_a_pod_uses_its_last_leaf_in_any_order_of_the_receipts(receipts):
 
 
 def test_a_call_with_a_time_in_the_future_does_not_hide_the_true_one():
-    table, true, ahead = PodTable(), Signer("c", "", 6 * HOUR, 1000), Signer("c", "", HOUR, 1000 + 9000 * HOUR)
+    table, true, ahead = (
+        PodTable(lambda *_: True),
+        Signer("c", "", "", 6 * HOUR, 1000),
+        Signer("c", "", "", HOUR, 1000 + 9000 * HOUR),
+    )
     for each in (ahead, true, ahead):
         table.add_signer(each, 1000)
 
@@ -37,8 +42,17 @@ def test_a_call_with_a_time_in_the_future_does_not_hide_the_true_one():
 
 
 def test_the_clusters_that_have_been_silent_longest_are_forgotten():
-    table = PodTable()
+    table = PodTable(lambda *_: True)
     for number, name in enumerate([*range(SIGNERS_MAX), 0, SIGNERS_MAX]):
-        table.add_signer(Signer(str(name), "", HOUR, number), number)
+        table.add_signer(Signer(str(name), "", "", HOUR, number), number)
 
-    assert (len(table.signers), "0" in table.signers, "1" in table.signers) == (SIGNERS_MAX, True, False)
+    assert (len(table.signers), ("0", "") in table.signers, ("1", "") in table.signers) == (SIGNERS_MAX, True, False)
+
+
+def test_a_caller_in_a_loop_does_not_lengthen_the_list_of_its_pod():
+    table, first = PodTable(lambda *_: True), replace(RECEIPTS[0], pod=replace(POD, leaves=2))
+    for number in range(100):
+        table.add(replace(first, serial=number, index=number, not_after=first.not_after - number))
+
+    ends = [each.not_after for each in table.in_use(2 * HOUR)]
+    assert (len(ends), max(ends)) == (7, first.not_after)

@@ -222,7 +222,12 @@ async def test_a_new_process_gets_all_receipts_and_evicted_ones_are_unknown():
         for most, at_least in ((4 * PAGE, 3 * PAGE), (2 * PAGE, 3 * PAGE // 2)):
             entropy = SeededEntropy(most)
             started = Receipts(
-                world.log, leader=lambda: world.node.leader, clock=world.clock, entropy=entropy, most=most
+                world.log,
+                leader=lambda: world.node.leader,
+                clock=world.clock,
+                may_sign=lambda *_: True,
+                entropy=entropy,
+                most=most,
             )
             census = await started.census(world.log.state)
             assert at_least <= len(census.behind) <= most

@@ -15,6 +15,7 @@ from caserver.api.handlers import pods as handlers
 from caserver.api.options import Options
 from caserver.internode.releases import Release
 from caserver.node.pod_chains import PodChains
+from caserver.node.pod_table import SIGNERS_MAX
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import load_certificate, public_key_der, uri_sans
 from caserver.pki.keys import public_key_der as der_of
@@ -242,16 +243,20 @@ async def test_a_pod_with_two_leaves_is_behind_until_it_has_two_new_ones(fleet):
         assert len(await behind(fleet)) == expected
 
 
-async def test_a_short_leaf_of_a_pod_does_not_hide_its_long_one(fleet):
+@pytest.mark.parametrize("is_delivered", [True, False])
+async def test_a_short_leaf_of_a_pod_does_not_hide_its_long_one(fleet, is_delivered):
     for ttl in ("24h", "1h"):
-        await sign(fleet, pod(Leaves=2, TTL=ttl), RefreshAfter="6h")
+        await sign(fleet, pod(Leaves=2, TTL=ttl), is_delivered=is_delivered, RefreshAfter="6h")
     await change(fleet, "rotate")
 
-    for _ in range(3):
+    for _ in range(15):  # until the long one is overdue
         await later(fleet, 1800)
         await sign(fleet, pod(Leaves=2, TTL="1h"), RefreshAfter="6h")
-
     assert len(await behind(fleet)) == 1
+
+    await sign(fleet, pod(Leaves=2, TTL="24h"), RefreshAfter="6h")
+    await later(fleet, PROJECTION)
+    assert await behind(fleet) == []
 
 
 async def test_only_the_signer_can_say_that_a_leaf_has_reached_its_pod(fleet):
@@ -293,14 +298,40 @@ async def test_a_lifetime_that_kubernetes_refuses_costs_no_leaf(fleet):
     assert ("less than an hour" in result["Error"], fleet.state.active_root.live_leaves) == (True, 0)
 
 
-async def test_a_revocation_neither_waits_for_the_pods_of_the_thief_nor_restarts_them(fleet):
-    thief = await fleet.host("thief")
-    await sign(fleet, pod("coredns", Workload="deployment/coredns"), token=thief.token, Cluster="x", RefreshAfter="30h")
-    await sign(fleet, pod())
+@pytest.mark.parametrize("cluster", ["made up", "one"])
+async def test_a_revocation_neither_waits_for_the_pods_of_the_thief_nor_restarts_them(fleet, cluster):
+    thief, signer = await fleet.host("thief", "db"), await secret_of(fleet.world, 'service "web" { policy = "write" }')
+    forged = pod("coredns", Workload="deployment/coredns", Service="db")
+    await sign(fleet, forged, token=thief.token, Cluster=cluster, RefreshAfter="30h", is_delivered=False)
+    await sign(fleet, pod(), token=signer)
+    for number in range(SIGNERS_MAX):
+        read(await get(fleet.world, f"{PODS}?cluster={number or 'one'}&refresh-after=10m", thief.token))
 
     for query in ({"host": "thief", "plan": "true"}, {"host": "thief"}):
         found = read(await fleet.ask(query))
         assert (found["PodSeconds"], found["PodAdvice"][1:]) == (RENEWAL, [RESTART])
+        assert "1 without a signer" in found["PodAdvice"][0]
+
+
+async def test_pods_whose_signer_has_lost_its_token_stay_in_all_warnings():
+    async with fleet_of(dev=False, node="n1", leader="n2") as fleet:
+        old, stolen, other = fleet.state.active_root.id, await fleet.token(), await fleet.token()
+        await change(fleet, "rotate")
+        await sign(fleet, pod(), token=stolen.token)
+        await behind(fleet)
+        assert (
+            await fleet.world.fetch("DELETE", f"/v1/acl/token/{stolen.id}", {"X-Consul-Token": MASTER})
+        ).status == 200
+
+        assert any("java-spiffe" in each for each in (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"])
+        found = read(await fleet.ask({"accessor-id": stolen.id}))
+        assert found["PodAdvice"] == [
+            "Pods get new leaves only when their kubelet asks: 1 without a signer whose token allows their service."
+        ]
+        assert any("pods accept the stolen leaves" in each for each in found["Warnings"])
+
+        read(await get(fleet.world, f"{PODS}?cluster=one&refresh-after=1h", other.token))
+        assert read(await fleet.ask({}))["PodAdvice"][1:] == [RESTART]
 
 
 async def test_a_server_knows_the_pods_of_another_one_and_only_leaves_that_were_sent():

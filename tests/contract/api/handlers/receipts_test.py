@@ -45,6 +45,7 @@ class Servers:
             self.logs[name],
             leader=lambda: self,
             clock=self.world.clock,
+            may_sign=lambda *_: True,
             entropy=SeededEntropy(self._started),
             most=self._most,
         )

@@ -26,12 +26,29 @@ def test_a_pod_is_behind_until_its_leaf_is_delivered(is_killed):
         scene.wait(130)
 
         assert (pod.chain, behind(scene)) == (old, 1)
-        assert len(scene.receipts()) <= before + 2  # each signer has kept its leaf
+        assert len(scene.receipts()) <= before + 6  # each signer keeps a leaf for a minute
         for each in scene.signers:
             each.link.refusals = {}
             each.start()
         scene.until(lambda: not behind(scene), 140)
         assert pod.chain != old
+
+    play(story)
+
+
+def test_a_leaf_from_before_a_long_outage_is_not_sent():
+    def story(scene):
+        link = scene.signers[0].link
+        scene.signers[1].kill()
+        link.refusals, pod = {"PUT .*/status": 500}, scene.create()
+        scene.until(scene.receipts, 5)
+        scene.wait(0.5)
+        link.refusals = {"GET .*/clustertrustbundles/.*": 500}
+        scene.wait(300)
+        link.refusals = {}
+
+        scene.until(lambda: pod.runs, 10)
+        assert not any("clocks" in each for each in scene.events_of(pod))
 
     play(story)
 

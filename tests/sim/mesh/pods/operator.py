@@ -19,7 +19,7 @@ _RESTART = re.compile(r"  kubectl -n (\S+) rollout restart (.*)|  # replace by h
 
 
 class Advice(NamedTuple):
-    """What a plan says about pods."""
+    """The statements of a plan about pods."""
 
     leaves: list[Pod]  # every verifier will reject these
     chains: list[Pod]  # only verifiers of whole chains will

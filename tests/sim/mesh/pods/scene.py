@@ -12,7 +12,7 @@ from tests.testkit.doubles.kubelets import Pod
 
 
 class Scene(PodWorld):
-    """What signers write is checked as in the mesh."""
+    """The writes of the signers are checked as in the mesh."""
 
     story: Callable[[Scene], None]
 
