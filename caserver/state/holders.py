@@ -72,9 +72,7 @@ class Census(Struct):
             )
         if reasons and self.pod_renewal:
             minutes = ceil(self.pod_renewal / 60)
-            reasons.append(
-                f"pods may be among them, so restart all pods, or wait until {minutes} min after the rotation"
-            )
+            reasons.append(f"restart all pods from before the rotation, or wait until {minutes} min after it")
         return "; ".join(reasons)
 
     def take(

@@ -24,6 +24,9 @@ REFRESH_MARGIN = 600  # between the time of a refresh and both ends of its leaf
 REFRESH_DELAY = 420  # from that time until the kubelet asks, at most
 PROJECTION = 100  # until the kubelet has written a new leaf or new roots into a running pod, at most
 
+OLD_ROOTS = (
+    f"pods accept the stolen leaves for up to {PROJECTION} s after the withdrawal, and longer while no signer runs"
+)
 RESTARTED = ("deployment", "statefulset", "daemonset")  # kinds that ``kubectl rollout restart`` knows
 _KEPT = 3  # delivered leaves for each projection
 _NAMED_MAX = 20  # workloads in a text

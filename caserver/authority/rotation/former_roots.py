@@ -32,7 +32,7 @@ from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
-from caserver.state.pods import PodReceipt, PodWait
+from caserver.state.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
 from caserver.state.revocation import revoked_roots
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
@@ -177,7 +177,9 @@ class FormerRoots:
         if not request.dry_run and plan.effect is not Effect.NOTHING:  # before the census, which may wait for a server
             plan = replace(plan, index=await self._commit(caller, request, command))
         if isinstance(command, PruneRoots):
-            losses = _losses(state, await self._census(state), command.root_ids, command.at)
+            losses = _losses(state, census := await self._census(state), command.root_ids, command.at)
+            is_stolen = any(each.distrusted_at is not None for each in state.roots if each.id in command.root_ids)
+            losses += [OLD_ROOTS] if is_stolen and census.pods and not request.dry_run else []
             plan = replace(plan, warnings=(*losses, *plan.warnings))
         return plan
 

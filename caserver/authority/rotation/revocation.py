@@ -34,14 +34,11 @@ from caserver.operations.ca import (
 from caserver.state.commands import BeginRevocation, Refused
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Stolen
-from caserver.state.pods import PROJECTION, PodLeaves
+from caserver.state.pods import OLD_ROOTS, PodLeaves
 from caserver.state.reissue import renew_window
 from caserver.state.revocation import begin_revocation, revoked_roots
 
 NAMED_MAX = 100  # holders in a report
-_POD_ROOTS = (
-    f"pods accept the stolen leaves for up to {PROJECTION} s after the withdrawal, and longer while no signer runs"
-)
 
 Step = RotateRoot | DistrustRoot | ShortenChains | WithdrawRoot
 TakeStep = Callable[[Caller, Step], Awaitable[Plan]]
@@ -197,7 +194,7 @@ class Revocations:
         pods = pods_ending_with(state, leaves, report.root_ids, now)
         return replace(
             report,
-            warnings=(*report.warnings, *([_POD_ROOTS] if leaves else [])),
+            warnings=(*report.warnings, *([OLD_ROOTS] if leaves else [])),
             pod_seconds=pods.seconds,
             pod_advice=pods.lines(),
             may_withdraw=not (left or _changes(state, gone)) and (force or not (behind or unknown)),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from math import ceil, inf
@@ -43,7 +44,7 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
         report = send({**query, "plan": "true"})
         say(as_json(report) if is_json else _plan_text(escaped(report), force=parsed.switch("force")))
         return 0
-    run = Run(send, pause, complain if is_json else say, force=parsed.switch("force"), settle=settle)
+    run = Run(send, pause, complain if is_json else _say_now, force=parsed.switch("force"), settle=settle)
     try:
         report = run.finish(query)
     except KeyboardInterrupt:
@@ -51,6 +52,12 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
         raise
     say(as_json(report) if is_json else _result_text(escaped(report)))
     return 1 if report["RootIDs"] else 0
+
+
+def _say_now(text: str) -> None:
+    """Print a line before a wait. A pipe would otherwise hold the advice back until the end."""
+    say(text)
+    sys.stdout.flush()
 
 
 def _query(parsed: Parsed) -> dict[str, str]:
@@ -113,9 +120,9 @@ class Run:
         # unless some are unknown: their moves do not show.
         idle = STALLED_AFTER - _LOOK if self._force and not (report["ReissueSeconds"] or report["Unknown"]) else 0
         quiet, overdue, loading, shown = _SHOWN_EVERY, 0, self._settle, ""
-        for advice in _pods(escaped(report)) if report.get("PodSeconds") and not self._force else ():
-            self._tell(f"{advice}\nThis command waits for them. After Ctrl-C, go on with: {_CONTINUE}")
+        advised = set[str]()
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
+            self._advise(report, advised)
             if quiet >= _SHOWN_EVERY and not (report.get("PodSeconds") and _progress(report) == shown):
                 quiet = 0
                 self._tell(shown := _progress(report))
@@ -128,6 +135,15 @@ class Run:
             is_new = (has_moved and overdue > _LATE) or report["RootIDs"] != before["RootIDs"]
             loading = self._settle if is_new else max(0, loading - seconds)
         return report, loading
+
+    def _advise(self, report: Report, advised: set[str]) -> None:
+        """Name the workloads to restart, unless all have been named. A signer with a new token adds some later."""
+        words = {word for line in report.get("PodAdvice", ())[1:] for word in line.split()}
+        if report.get("PodSeconds") and not self._force and not words <= advised:
+            advised |= words
+            self._tell(
+                f"{_pods(escaped(report))[0]}\nThis command waits for them. After Ctrl-C, go on with: {_CONTINUE}"
+            )
 
     def _withdraw(self, report: Report, loading: float) -> Report:
         """Take the last steps, unless a further revocation or rotation gets in between."""

@@ -408,7 +408,7 @@ async def test_pods_are_named_among_unknown_holders_while_a_signer_calls():
             await later(fleet, 1)
             read(await get(fleet.world, f"{PODS}?cluster={cluster}&refresh-after={wish}"))
             assert re.search(r" (2169|129) min", await doubt())  # at most half of LeafCertTTL
-        assert (await doubt()).endswith("so restart all pods, or wait until 129 min after the rotation")
+        assert (await doubt()).endswith("restart all pods from before the rotation, or wait until 129 min after it")
         await later(fleet, 24 * HOUR)
         assert "pods" not in await doubt()
 
@@ -431,6 +431,7 @@ async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
     ]
     assert "java-spiffe" in warnings[0]
     assert warnings[1] == "  kubectl -n shop rollout restart deployment/early"
+    assert warnings[2].startswith("pods accept the stolen leaves for up to 100 s")
 
 
 async def test_a_revocation_waits_until_the_operator_has_restarted_the_pods(fleet):
@@ -453,6 +454,21 @@ async def test_a_revocation_waits_until_the_operator_has_restarted_the_pods(flee
     assert sum(RESTART in each for each in fleet.told) == 1
     assert sum(each.startswith("Waiting for new leaves") for each in fleet.told) < 12
     assert any("pods accept the stolen leaves for up to 100 s" in each for each in report["Warnings"])
+
+
+async def test_a_revocation_names_the_workloads_once_their_signer_has_a_new_token(fleet):
+    stolen, other = await fleet.token(), await fleet.token()
+    await sign(fleet, pod(), token=stolen.token)
+
+    async def signer_and_operator():
+        if any(RESTART in each for each in fleet.told):
+            await tell(fleet, Gone=[pod()["UID"]])
+        await get(fleet.world, f"{PODS}?cluster=one&refresh-after=1h", other.token)
+
+    fleet.each_second.append(signer_and_operator)
+
+    assert (await fleet.revoke({"accessor-id": stolen.id}))["RootIDs"] == []
+    assert sum(RESTART in each for each in fleet.told) == 1
 
 
 async def test_force_does_not_wait_for_pods_and_names_them(fleet):

@@ -1,6 +1,8 @@
 """``connect ca revoke``: flags, texts, exit codes and outages. ``revocation_test`` runs it against a server."""
 
+import io
 import json
+from contextlib import redirect_stdout
 
 import pytest
 
@@ -99,6 +101,21 @@ def test_the_steps_follow_each_other_and_only_force_sends_force(server, capsys, 
     assert queries(server) == ["", *(f"{'force=true&' * force}step={each}" for each in ("shorten", "withdraw"))]
     shown = capsys.readouterr().out
     assert ("Revoked: host web-1. Services refuse" in shown, "mind this" in shown) == (True, True)
+
+
+def test_a_pipe_gets_each_line_before_the_next_request(server):
+    requests_so_far = {}
+
+    class Pipe(io.BytesIO):
+        def write(self, data):
+            requests_so_far[bytes(data)] = len(server.asked)
+            return len(data)
+
+    server.answers_in_turn(json.dumps(READY | {"Warnings": ["mind this"]}), json.dumps(READY))
+    with redirect_stdout(io.TextIOWrapper(Pipe())):
+        assert revoke(server, "-continue", "-settle=0s") == 0
+
+    assert requests_so_far[b"Warning: mind this\n"] == 1
 
 
 def test_leaves_that_stay_valid_are_not_called_refused(server, capsys):
