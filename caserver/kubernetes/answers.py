@@ -56,7 +56,7 @@ class Answers:
         self._means, self._watch, self._roots = means, watch, roots
         self.part = Part(means, "leaves", "get leaves")
         self.results = Counter({"issued": 0, "denied": 0})
-        self._paused_until = -inf  # monotonic
+        self._paused_until = self._held_until = -inf  # monotonic
         self._batch: list[Waiting] = []  # the latest requests for the servers; a problem ends with them
 
     async def run(self) -> None:
@@ -69,6 +69,9 @@ class Answers:
         orders = await _each(map(self._prepare, self._batch))
         ready = {each: order for each, order in zip(self._batch, orders, strict=True) if order and not each.is_over}
         self._batch = [*ready] or former
+        if self._means.clock.monotonic() < self._held_until:
+            await _each(map(self._hold, ready))
+            return
         if not ready:
             return
         try:
@@ -186,8 +189,12 @@ class Answers:
         if wait is None:
             await self._failed(waiting, "its leaf leads to no published root")
         elif wait:  # the same holds for every new leaf
-            waiting.due = self._paused_until = now + wait
-            await self._tell(waiting, "running pods get the new root first; that takes less than two minutes")
+            self._held_until = now + wait
+            await self._hold(waiting)
+
+    async def _hold(self, waiting: Waiting) -> None:
+        waiting.due = self._held_until
+        await self._tell(waiting, "running pods get the new root first; that takes less than two minutes")
 
     def _ahead(self, signed: Signed) -> float:
         """Return the seconds until a leaf begins, by the clock of Kubernetes."""

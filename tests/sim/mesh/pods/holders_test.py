@@ -53,6 +53,25 @@ def test_a_leaf_from_before_a_long_outage_is_not_sent():
     play(story)
 
 
+def test_each_pod_that_is_held_back_learns_why_and_costs_no_leaf():
+    def story(scene):
+        scene.running()
+        scene.signers[1].kill()
+        scene.operator.distrust()
+        scene.wait(3)
+        pods = [scene.create()]
+        scene.wait(3)
+        before = len(scene.receipts())
+        pods.append(scene.create())
+        scene.wait(3)
+
+        assert ["new root first" in "".join(scene.events_of(each)) for each in pods] == [True, True]
+        assert len(scene.receipts()) == before
+        scene.until(lambda: all(each.runs for each in pods), 100)
+
+    play(story)
+
+
 def test_a_new_signer_reports_a_leaf_that_its_predecessor_has_written():
     def story(scene):
         scene.api.listeners.append(lambda kind, _: kind == "MODIFIED" and [each.kill() for each in scene.signers])
