@@ -40,6 +40,14 @@ spec:
               server.serve_forever()
           ports:
             - containerPort: 8443
+          # In a rollout, calls come only after the start, and go on for a moment after the end has begun.
+          startupProbe:
+            tcpSocket: {port: 8443}
+            periodSeconds: 1
+            failureThreshold: 60
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "3"]}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

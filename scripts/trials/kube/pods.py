@@ -191,6 +191,7 @@ def run(node: Node) -> None:
     traffic = Traffic(node)
     _refuse_wrong_peers(node)
     _refuse_other_namespace(node)
+    type_section(node, "reference/container-changes.md#replace-the-token-of-the-signer")
     traffic.require_unbroken("the start")
 
     node.edit(servers.SETTINGS, "join_existing = false", "join_existing = true")
@@ -207,10 +208,12 @@ def run(node: Node) -> None:
     _kill_signers(node)
     traffic.require_unbroken("the kill of the signers")
 
+    before = len(node.log("curl"))
     _restart_holders(node, root)
+    failed = set(node.log("curl")[before:].split("\n")[:-1]) - {"200"}
+    require(not failed, f"calls failed during the restarts: {failed}")
     wait("the host reaches the new web", lambda: node.run(_curl("shop")) == "200\n")
-    time.sleep(11)  # web has one pod and no probe, so a call that began during its restart may still time out
-    traffic.begin()
+    traffic.begin()  # the log of pay has begun anew
     type_all(node, [f"caserver connect ca withdraw {root}"])
     _await_roots(node, 1)
     traffic.require_unbroken("the withdrawal")

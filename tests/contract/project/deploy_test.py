@@ -92,8 +92,8 @@ def volumes(secrets: Path) -> dict[tuple[str, str], dict[str, Path]]:
     """Return the files of each Secret and ConfigMap that init, the manual, kustomize or a manifest creates."""
     found = {}
     for kind, name, key, path in re.findall(r"create (secret generic|configmap) (\S+) --from-file=(\S+)=(\S+)", MANUAL):
-        # The signer's token comes through a pipe; any token will do here.
-        source = secrets / "management.token" if path == "/dev/stdin" else secrets.parent / path
+        # The signer's token comes from the servers; any token will do here.
+        source = secrets / "management.token" if name == "caserver-signer" else secrets.parent / path
         found["ConfigMap" if kind == "configmap" else "Secret", name] = {key: source}
     for path in KUBERNETES.rglob("kustomization.yaml"):
         for each in yaml.safe_load(path.read_text()).get("configMapGenerator", ()):
@@ -200,7 +200,7 @@ def test_rules_token_permissions_and_example_of_the_signer_fit_each_other() -> N
     sources = [one for pod in pods.values() for each in pod["volumes"] for one in each["projected"]["sources"]]
 
     assert settings.rules.accounts == {f"shop/{pod['serviceAccountName']}": name for name, pod in pods.items()}
-    assert re.findall(r" -service-identity=(\w+)", MANUAL) == [*pods]
+    assert re.findall(r" -service-identity=(\w+)", MANUAL) == [*pods] * 2  # for the first token, and for its replacement
     assert [each["resourceNames"] for each in rules if each["resources"] == ["signers"]] == [[settings.signer_name]]
     assert {source["signerName"] for each in sources for source in each.values()} == {settings.signer_name}
 
