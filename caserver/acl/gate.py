@@ -145,9 +145,9 @@ class Gate:
         return None if covered else PermissionDenied(DENIED)
 
     def may_sign(self, accessor_id: str, service: str) -> bool:
-        """Return whether a token exists, and may have leaves of a service."""
+        """Return whether a token is valid, and may have leaves of a service."""
         acl = self._log.state.acl
-        if (token := acl.tokens.get(accessor_id)) is None:
+        if (token := acl.tokens.get(accessor_id)) is None or token.is_expired(self.now()):
             return False
         return authorize(
             self._rules_of(acl, token), SERVICE_WRITE.of(service), default_allow=self._mode(acl).default_allow

@@ -109,7 +109,8 @@ def latest_leaves(leaves: Sequence[PodReceipt], now: float) -> list[PodReceipt]:
             found.append(each)
             break
         # A request does not name its projection, so a short leaf must not count as the successor of a long one.
-        if len(written) >= each.pod.leaves and (each.pod.leaves == 1 or each.not_after <= max(written)):
+        is_outlived = each.renewed_by <= now and each.not_after <= max(written, default=0)
+        if len(written) >= each.pod.leaves and (each.pod.leaves == 1 or is_outlived):
             continue
         if each.delivered_at and each.delivered_at + PROJECTION <= now:
             written.append(each.not_after)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
@@ -27,6 +28,7 @@ _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
 _UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
+_ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # in \S+)?")  # command, workloads and cluster
 
 Report = Mapping[str, Any]
 Send = Callable[[Mapping[str, str]], Report]
@@ -120,7 +122,7 @@ class Run:
         # unless some are unknown: their moves do not show.
         idle = STALLED_AFTER - _LOOK if self._force and not (report["ReissueSeconds"] or report["Unknown"]) else 0
         quiet, overdue, loading, shown = _SHOWN_EVERY, 0, self._settle, ""
-        advised = set[str]()
+        advised = set[tuple[str, str, str]]()
         while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
             self._advise(report, advised)
             if quiet >= _SHOWN_EVERY and not (report.get("PodSeconds") and _progress(report) == shown):
@@ -136,14 +138,18 @@ class Run:
             loading = self._settle if is_new else max(0, loading - seconds)
         return report, loading
 
-    def _advise(self, report: Report, advised: set[str]) -> None:
-        """Name the workloads to restart, unless all have been named. A signer with a new token adds some later."""
-        words = {word for line in report.get("PodAdvice", ())[1:] for word in line.split()}
-        if report.get("PodSeconds") and not self._force and not words <= advised:
-            advised |= words
-            self._tell(
-                f"{_pods(escaped(report))[0]}\nThis command waits for them. After Ctrl-C, go on with: {_CONTINUE}"
-            )
+    def _advise(self, report: Report, advised: set[tuple[str, str, str]]) -> None:
+        """Name each workload to restart once. Those beyond the first ones, or of a signer with a new token, come later."""
+        if self._force or not report.get("PodSeconds"):
+            return
+        advice, is_first = escaped(report["PodAdvice"]), not advised
+        if is_first:
+            self._tell("\n".join([*advice, f"This command waits for them. After Ctrl-C, go on with: {_CONTINUE}"]))
+        for command, names, cluster in (found.groups("") for found in map(_ADVICE.fullmatch, advice) if found):
+            new = [each for each in names.split() if (command, each, cluster) not in advised]
+            advised.update((command, each, cluster) for each in new)
+            if new and not is_first:
+                self._tell(f"Also restart:\n{command} {' '.join(new)}{cluster}")
 
     def _withdraw(self, report: Report, loading: float) -> Report:
         """Take the last steps, unless a further revocation or rotation gets in between."""

@@ -200,7 +200,9 @@ def test_rules_token_permissions_and_example_of_the_signer_fit_each_other() -> N
     sources = [one for pod in pods.values() for each in pod["volumes"] for one in each["projected"]["sources"]]
 
     assert settings.rules.accounts == {f"shop/{pod['serviceAccountName']}": name for name, pod in pods.items()}
-    assert re.findall(r" -service-identity=(\w+)", MANUAL) == [*pods] * 2  # for the first token, and for its replacement
+    assert (
+        re.findall(r" -service-identity=(\w+)", MANUAL) == [*pods] * 2
+    )  # for the first token, and for its replacement
     assert [each["resourceNames"] for each in rules if each["resources"] == ["signers"]] == [[settings.signer_name]]
     assert {source["signerName"] for each in sources for source in each.values()} == {settings.signer_name}
 

@@ -22,7 +22,7 @@ from caserver.pki.keys import public_key_der as der_of
 from caserver.state.model import HOUR
 from caserver.state.pods import PROJECTION, REFRESH_DELAY
 from caserver.text.fields import Secret
-from tests.contract.acl_world import MASTER, get, put, secret_of
+from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
 from tests.contract.revoking import Fleet, fleet_of, new_key, read
 from tests.contract.world import running
 from tests.testkit.builders import mesh
@@ -257,6 +257,25 @@ async def test_a_short_leaf_of_a_pod_does_not_hide_its_long_one(fleet, is_delive
     await sign(fleet, pod(Leaves=2, TTL="24h"), RefreshAfter="6h")
     await later(fleet, PROJECTION)
     assert await behind(fleet) == []
+
+
+async def test_a_long_leaf_stays_until_it_is_due_although_a_short_one_outlives_it(fleet):
+    await sign(fleet, pod(Leaves=2, TTL="90m"))
+    await change(fleet, "rotate")
+
+    for seconds in (31 * 60, PROJECTION):
+        await sign(fleet, pod(Leaves=2, TTL="1h"))
+        await later(fleet, seconds)
+
+    assert len(await behind(fleet)) == 1
+
+
+async def test_no_restart_is_advised_once_the_token_of_the_signer_has_expired(fleet):
+    token = await made_token(fleet.world, 'service "web" { policy = "write" }', ExpirationTTL="2m")
+    await sign(fleet, pod(), token=token["SecretID"], is_delivered=False)
+    await later(fleet, 130)
+
+    assert "1 without a signer" in (await change(fleet, "rotate?plan"))["Effects"][-1]
 
 
 async def test_only_the_signer_can_say_that_a_leaf_has_reached_its_pod(fleet):

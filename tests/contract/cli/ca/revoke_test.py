@@ -172,6 +172,31 @@ def test_a_revocation_that_began_during_a_long_wait_gets_its_own_waits():
     assert asked == [None, None, "shorten", None, None, "shorten", None, "withdraw"]
 
 
+def test_each_workload_is_named_once_also_if_it_appears_later():
+    def waiting(*commands):
+        return READY | {
+            "MayWithdraw": False,
+            "PodSeconds": 60,
+            "PodAdvice": ["Pods:", *(f"  {each}" for each in commands)],
+        }
+
+    shop, canary = (f"kubectl -n {each} rollout restart" for each in ("shop", "canary"))
+    answers = [
+        waiting(f"{shop} deployment/web", f"{canary} deployment/api", "and 2 more; see"),
+        waiting(f"{canary} deployment/api deployment/web", "and 1 more; see"),
+        waiting(f"{canary} deployment/web", f"{canary} deployment/web  # in prod"),
+        DONE,
+    ]
+    told = []
+
+    Run(lambda _: answers.pop(0), lambda _: None, told.append, force=False, settle=0).finish({})
+
+    assert [line.strip() for each in told for line in each.splitlines() if "kubectl" in line] == [
+        *(f"{shop} deployment/web", f"{canary} deployment/api"),
+        *(f"{canary} deployment/web", f"{canary} deployment/web  # in prod"),
+    ]
+
+
 def test_an_outage_is_waited_for():
     asked = []
 
