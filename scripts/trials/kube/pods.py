@@ -99,9 +99,20 @@ def _apply_like_shop(node: Node, namespace: str, name: str, patch: str = "") -> 
     node.run(f"kubectl apply -k deploy/kubernetes/{directory.name}")
 
 
-def _add_pay(node: Node) -> None:
+def _signer_token(node: Node) -> str:
     tokens = json.loads(node.run("caserver acl token list -format=json"))
-    (accessor,) = (each["AccessorID"] for each in tokens if each["Description"] == "signer")
+    (accessor,) = (str(each["AccessorID"]) for each in tokens if each["Description"] == "signer")
+    return accessor
+
+
+def _replace_token(node: Node) -> None:
+    former = _signer_token(node)
+    type_section(node, f"{CHANGES}#replace-the-token-of-the-signer")
+    type_all(node, [f"caserver acl token delete -id={former}"])
+
+
+def _add_pay(node: Node) -> None:
+    accessor = _signer_token(node)
     rule = 'service "web" {'
     node.edit("deploy/kubernetes/signer/signer.hcl", rule, f'service "pay" {{ accounts = ["shop/pay"] }}\n{rule}')
     type_all(node, [each.replace("=ID", f"={accessor}") for each in commands(f"{GUIDE}#add-a-service")])
@@ -187,11 +198,11 @@ def _restart_holders(node: Node, root: str) -> None:
 def run(node: Node) -> None:
     """Type the guide, then keep pods and a host talking through all changes."""
     start(node)
+    _replace_token(node)
     _join_host(node)
     traffic = Traffic(node)
     _refuse_wrong_peers(node)
     _refuse_other_namespace(node)
-    type_section(node, "reference/container-changes.md#replace-the-token-of-the-signer")
     traffic.require_unbroken("the start")
 
     node.edit(servers.SETTINGS, "join_existing = false", "join_existing = true")
