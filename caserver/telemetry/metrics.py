@@ -102,7 +102,7 @@ WORKLOAD_PROBLEM = _gauge("caserver.workload.problem", "1 if the identity is unu
 WORKLOAD_COMMANDS = _gauge("caserver.workload.commands", "commands that have not succeeded since the files changed")
 
 SIGNER_WAITING = _gauge("caserver.signer.waiting", "open requests of pods")
-SIGNER_WAITED = _gauge("caserver.signer.waited_seconds", "age of the oldest open request; 0 without one")
+SIGNER_WAITED = _gauge("caserver.signer.waited_seconds", "seconds since the oldest open request; 0 without one")
 SIGNER_ANSWERS = _counter("caserver.signer.answers", "requests that this signer has issued or denied", "result")
 SIGNER_PROBLEM = _gauge("caserver.signer.problem", "1 if a part fails: watch, roots, leaves or holders", "part")
 
