@@ -10,15 +10,16 @@ import base64
 import binascii
 import re
 from collections.abc import Collection, Iterable, Mapping
-from functools import cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from cryptography.hazmat.primitives.serialization import load_pem_public_key
+from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 from msgspec import Struct
 from msgspec.json import encode
 
+from caserver.environment import PrivateKey
 from caserver.pki.certificates import read_first
 from caserver.pki.keys import public_key_der, rsa_fault
 from caserver.text import pem, untrusted_json
@@ -64,6 +65,42 @@ def key_of_pem(text: str) -> VerifyingKey:
     except (ValueError, UnsupportedAlgorithm):
         raise ValueError("is not a public key or certificate in PEM") from None
     return _verifying(key)
+
+
+@lru_cache(maxsize=512)
+def key_of_der(der: bytes, named: str = "") -> VerifyingKey:
+    """Return the key of a SubjectPublicKeyInfo; ValueError says why it is refused."""
+    try:
+        key = _verifying(load_der_public_key(der))
+    except UnsupportedAlgorithm:
+        raise ValueError("is not a public key") from None
+    return VerifyingKey(key.key, key.algorithms, named)
+
+
+def der_of_jwk(given: Mapping[str, object]) -> bytes | None:
+    """Return the SubjectPublicKeyInfo of a JWK, whatever its use; None if it has no usable public key."""
+    key = _key_of_set({**given, "use": "sig"})
+    return None if key is None else public_key_der(key.key)
+
+
+def public_jwk(der: bytes) -> dict[str, str]:
+    """Return the members of a JWK that describe an RSA or EC key (RFC 7518 6); ValueError if no name fits its curve."""
+    key = load_der_public_key(der)
+    if isinstance(key, rsa.RSAPublicKey):
+        return {"kty": "RSA", "n": _number(key.public_numbers().n), "e": _number(key.public_numbers().e)}
+    if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name not in _CURVES:
+        raise ValueError("has another type than RSA, P-256, P-384 or P-521")
+    size, point = (key.key_size + 7) // 8, key.public_numbers()
+    return {"kty": "EC", "crv": f"P-{key.key_size}", "x": _number(point.x, size), "y": _number(point.y, size)}
+
+
+def _number(value: int, size: int = 0) -> str:
+    """Encode an unsigned number in ``size`` bytes, or in as few as possible (RFC 7518 2)."""
+    return _encoded(value.to_bytes(size or (value.bit_length() + 7) // 8, "big")).decode()
+
+
+def _encoded(data: bytes) -> bytes:
+    return base64.urlsafe_b64encode(data).rstrip(b"=")
 
 
 def keys_of_set(document: object) -> tuple[VerifyingKey, ...]:
@@ -120,6 +157,12 @@ def key_id(token: str) -> str:
     return str(_parts(token).header.get("kid", ""))
 
 
+def unverified(token: str) -> tuple[Mapping[str, object], Mapping[str, object]]:
+    """Return header and claims of a token, to choose the keys for ``verified``; NotVerified if it is not a JWT."""
+    parts = _parts(token)
+    return parts.header, _object(parts.payload)
+
+
 def verified(
     token: str, keys: Iterable[VerifyingKey], *, allowed: Collection[str] = ALGORITHMS
 ) -> Mapping[str, object]:
@@ -162,6 +205,19 @@ def signed(claims: Mapping[str, object], key: ec.EllipticCurvePrivateKey) -> str
 
     public = ECAlgorithm.to_jwk(key.public_key(), as_dict=True)
     return PyJWS().encode(encode(claims), key, "ES256", {"jwk": public})
+
+
+class Signer:
+    """Signs tokens that name their key. The header is encoded only once."""
+
+    def __init__(self, key: PrivateKey, algorithm: str, named: str) -> None:
+        self._key, self._algorithm = key, _verifiers()[algorithm]
+        self._header = _encoded(encode({"alg": algorithm, "kid": named, "typ": "JWT"}))
+
+    def sign(self, claims: Mapping[str, object]) -> str:
+        """Return the token in its compact form."""
+        content = b"%b.%b" % (self._header, _encoded(encode(claims)))
+        return (b"%b.%b" % (content, _encoded(self._algorithm.sign(content, self._key)))).decode()
 
 
 def _parts(token: str) -> _Parts:

@@ -28,6 +28,9 @@ _SERVICE_PATH = re.compile(r"/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
 _UNRESERVED = re.compile(r"[A-Za-z0-9._~-]*")
 _BAD_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]{1,255}")
+_WORKLOAD_ID = re.compile(r"spiffe://([a-z0-9._-]{1,255})(?:/(?!\.\.?(?:/|$))[^/]+)+", re.IGNORECASE | re.ASCII)
+_FOREIGN_DOMAIN = re.compile(r"[a-z0-9_-]+(?:\.[a-z0-9_-]+)*")
+_FOREIGN_DOMAIN_MAX = 251  # characters; with ".pem", the longest name of a file
 _PATH_SAFE = "$&+,:;=@~"  # not encoded by Go's url.URL, like letters, digits and "-._"
 
 
@@ -59,6 +62,21 @@ def choice_problem(trust_domain: str) -> str | None:
     if not is_dns_name(trust_domain):
         return "is not a DNS name of lower-case letters, digits and hyphens"
     return None if is_chosen(trust_domain) else "has the form that only ClusterID gives"
+
+
+def foreign_domain_problem(trust_domain: str) -> str | None:
+    """Return why a partner cannot have this trust domain. It becomes the name of a file on hosts."""
+    if len(trust_domain) > _FOREIGN_DOMAIN_MAX:
+        return f"has more than {_FOREIGN_DOMAIN_MAX} characters"
+    if _FOREIGN_DOMAIN.fullmatch(trust_domain) is None:
+        return "is not a name of lower-case letters, digits, hyphens and underscores, with single dots between them"
+    return None
+
+
+def domain_of(uri: str) -> str | None:
+    """Return the trust domain in the SPIFFE ID of any workload, in lower case; None if it is no such ID."""
+    found = _WORKLOAD_ID.fullmatch(uri) if len(uri) <= MAX_URI_BYTES and _is_plain(uri) else None
+    return found[1].lower() if found else None
 
 
 class ServiceID(Struct, frozen=True):

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from cryptography import x509
 
 from caserver.pki.certificates import uri_sans
+from caserver.pki.x509_svid import svid_id
 from caserver.text import pem
 from caserver.text.fields import Secret
 
@@ -86,6 +87,24 @@ def backend_context(
         context.load_default_certs()
     if not verify:
         context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def endpoint_context(ca_pems: Iterable[str], spiffe_id: str) -> ssl.SSLContext:
+    """Create a context for an event loop that accepts only the server with this X509-SVID, under any host name."""
+
+    class Checked(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            super().do_handshake()
+            try:
+                found = svid_id(self.getpeercert(binary_form=True))
+            except ValueError as exc:
+                raise ssl.SSLCertVerificationError(str(exc)) from None
+            if found != spiffe_id:
+                raise ssl.SSLCertVerificationError(f"the server is {found}, not {spiffe_id}")
+
+    context = client_context(None, None, ca_pems=ca_pems, minimum=TLS12)
+    context.sslobject_class = Checked
     return context
 
 
