@@ -36,6 +36,7 @@ from caserver.authority.access.tokens import ResetFile, Tokens
 from caserver.authority.authority import Authority
 from caserver.authority.cluster_servers import ClusterServers
 from caserver.authority.dispatch import Dispatcher
+from caserver.authority.federation.endpoints import Download, over_network
 from caserver.authority.grants.claims import Omissions
 from caserver.authority.key_reach import KeyReach
 from caserver.authority.leaves.checks import Checker
@@ -53,6 +54,7 @@ from caserver.node.receipts import Receipts
 from caserver.node.snapshots import PIECE, Backups
 from caserver.node.to_leader import Hop, LeaderClient
 from caserver.operations.ca import Expiry, LeavesSigned
+from caserver.operations.jwts import JWTSigned
 from caserver.operations.request import Answer, Request
 from caserver.providers.ports import Providers
 from caserver.state.configuration import CAConfiguration
@@ -99,12 +101,13 @@ def assemble(
     checker: Checker | None = None,
     leader_type: type[LeaderClient] = LeaderClient,
     snapshot_piece: int = PIECE,
+    download: Download = over_network,
 ) -> Server:
     """Build a server from the settings in force and the given parts.
 
     ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; None disables Connect.
     ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
-    ``https_fault`` why its files are not in force.
+    ``https_fault`` why its files are not in force. ``download`` reaches the endpoints of partners.
     """
     config, omissions = settings(), Omissions()
 
@@ -190,13 +193,14 @@ def assemble(
         withheld=receipts.note_withheld,
         checker=checker,
         reach=reach,
+        download=download,
     )
     hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard)
     cluster_servers = ClusterServers(
         log,
         raft=raft,
         clock=clock,
-        problems=lambda: (*problems(), *authority.runaways(named=True)),
+        problems=lambda: (*problems(), *authority.problems_of_others(named=True)),
         certificates=certificates,
         record=audit.changed_by_caller,
     )
@@ -261,7 +265,7 @@ def assemble(
         clock=clock,
         keyring=keyring,
         certificate=certificate,
-        problems=lambda: (*problems(), *upkeep.problems, *authority.runaways(named=False)),
+        problems=lambda: (*problems(), *upkeep.problems, *authority.problems_of_others(named=False)),
         expiries=expiries,
         misunderstanding=lambda: leader.misunderstanding,
         needs_https=lambda: bool(settings().public_https) and not settings().http.allow_insecure_http,
@@ -341,6 +345,6 @@ def assemble(
 async def _for_peer(execute: Execute, log: Log, raft: Raft, caller: Caller, request: Request[Any]) -> Answer:
     """Execute the request of another server, which may then wait for the index in the answer."""
     answer = await execute(caller, request)
-    if not isinstance(answer, LeavesSigned):
+    if not isinstance(answer, LeavesSigned | JWTSigned):
         raft.announce(log.state.index)
     return answer

@@ -64,7 +64,7 @@ class Options(Struct, frozen=True):
     def only(self, *names: str) -> None:
         """Raise InvalidQuery for a parameter that is not in ``names``: with a mistyped ``plan``, a plan would be a change."""
         if unknown := sorted(self.flags.keys() - _COMMON - set(names)):
-            raise InvalidQuery(f'Unknown parameter "{unknown[0]}"; use {", ".join(names)}')
+            raise InvalidQuery(f'Unknown parameter "{unknown[0]}"; use {", ".join(names) or "none"}')
 
 
 def parse(query: str, headers: Mapping[str, str], token: Secret | None, *, reading: bool = True) -> Options:

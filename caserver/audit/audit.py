@@ -1,4 +1,4 @@
-"""Writes the audit events of this server: issued leaves, delivered keys, changes and refusals.
+"""Writes the audit events of this server: issued leaves and JWT-SVIDs, delivered keys, changes and refusals.
 
 The authority does not know the trail: ``of_leader`` wraps its requests, and ``of_log`` wraps the log that it writes to. A
 context variable connects the changes in the log to the caller of a request. A change without a caller was made by the
@@ -24,6 +24,7 @@ from caserver.errors import CommitFailed, Unavailable
 from caserver.internode.keyring import Keyring
 from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignForClients, SignLeaves
 from caserver.operations.cluster import LeadershipMoved
+from caserver.operations.jwts import JWTSigned, SignJWT
 from caserver.operations.request import Answer, Request
 from caserver.pki.certificates import format_time, serial_text
 from caserver.raft.ports import Committed, Leadership, NotCommitted, Outcome, OutcomeUnknown
@@ -69,7 +70,7 @@ class Audit:
         trail = self._trail
 
         async def recorded(caller: Caller, request: Request[Any]) -> Answer:
-            if trail is None and isinstance(request, SignForClients | SignLeaves):
+            if trail is None and isinstance(request, SignForClients | SignLeaves | SignJWT):
                 return await execute(caller, request)
             who = self._who(caller)  # now, because a restore can remove the token
             clients = (
@@ -84,6 +85,9 @@ class Audit:
                 _caller.reset(before)
             if trail is not None and isinstance(answer, LeavesSigned):
                 await _issued(trail, clients or [who] * len(answer.results), answer)
+            elif trail is not None and isinstance(request, SignJWT) and isinstance(answer, JWTSigned):
+                trail.write("jwt issued", **who, **_token(request, answer))
+                await _written(trail, "token")
             elif isinstance(answer, LeadershipMoved):
                 self.changed(who, {"operation": "TransferLeadership", "leader": answer.leader})
             return answer
@@ -202,11 +206,15 @@ async def _issued(trail: Trail, clients: Sequence[Mapping[str, str]], answer: Le
     for who, leaf in zip(clients, answer.results, strict=True):
         if isinstance(leaf, IssuedLeaf):
             trail.write("leaf issued", **who, **_certificate(leaf))
+    await _written(trail, "leaf")
+
+
+async def _written(trail: Trail, what: str) -> None:
     if trail.required:
         try:
             await trail.written()
         except Unavailable as exc:
-            raise CommitFailed(f"the leaf was dropped after it was signed: {exc.detail}") from exc
+            raise CommitFailed(f"the {what} was dropped after it was signed: {exc.detail}") from exc
 
 
 def _delivery(accessor: str, source: str, leaf: IssuedLeaf) -> tuple[int, str, str]:
@@ -218,6 +226,17 @@ def _delivery(accessor: str, source: str, leaf: IssuedLeaf) -> tuple[int, str, s
 def _where(source: str) -> dict[str, str]:
     server, _, address = source.partition(" ")
     return {"address": address, "through": server}
+
+
+def _token(request: SignJWT, signed: JWTSigned) -> dict[str, object]:
+    expires = _time_text(signed.expires_at)
+    return {
+        "service": request.service,
+        "audiences": request.audiences,
+        "id": signed.id,
+        "key": signed.key_id,
+        "expires": expires,
+    }
 
 
 def _certificate(leaf: IssuedLeaf) -> dict[str, str]:

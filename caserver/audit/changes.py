@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from hashlib import sha256
 from typing import Any, assert_never
 
 import structlog
@@ -30,9 +31,12 @@ from caserver.state.commands import (
     ExpireLeaves,
     IssueLeaves,
     LoginCommand,
+    PartnerCommand,
     PruneRoots,
     RaiseLevel,
+    RaiseSequence,
     RecordSerials,
+    RefreshPartner,
     RenewService,
     RestoreAbort,
     RestoreChunk,
@@ -48,6 +52,7 @@ from caserver.state.commands import (
 )
 from caserver.state.configuration import secret_purpose
 from caserver.state.device_keys import keys_in_use
+from caserver.state.federation import Partner
 from caserver.state.grants import NO_GRANT, grants_of
 from caserver.state.login import AuthMethod, BindingRule, Claim, Host
 from caserver.state.model import CAState
@@ -55,7 +60,7 @@ from caserver.text.fields import REDACTED, Secret
 
 TEXT_MAX = 2000  # characters of a value
 # Leaves have their own lines. The other commands change no settings.
-ROUTINE = (IssueLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort)
+ROUTINE = (IssueLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort, RaiseSequence)
 
 _log = structlog.get_logger("caserver.audit")
 
@@ -83,6 +88,8 @@ def described(command: Command, before: CAState, after: CAState | None, keyring:
 def _subject(command: Command) -> dict[str, Any]:
     if isinstance(command, LoginCommand):
         return _login_subject(command)
+    if isinstance(command, PartnerCommand | RefreshPartner):
+        return {"partner": command.trust_domain}
     match command:
         case (
             SetToken(token=Token(accessor_id=accessor_id))
@@ -122,6 +129,8 @@ def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str
     """Return the part of the state that the command can change."""
     if isinstance(command, LoginCommand):
         return _login_settings(command, state.acl)
+    if isinstance(command, PartnerCommand | RefreshPartner):
+        return _partner(state.federation.partners.get(command.trust_domain) if state.federation else None)
     match command:
         case SetToken() | ACLBootstrap() | DeleteToken():
             return _token(state.acl.tokens.get(_subject(command)["token"]))
@@ -130,10 +139,8 @@ def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str
         case SetDenied(service=service) | SetServiceGrant(service=service):
             grant = grants_of(state).services.get(service, NO_GRANT)
             return {"denied": service in state.denied, "names": _names(grant.claims), "ttl": grant.ttl or None}
-        case RaiseLevel():
-            return {"level": state.level}
-        case SetACLMode():
-            return {"mode": state.acl.mode and str(state.acl.mode)}
+        case RaiseLevel() | SetACLMode():
+            return {"level": state.level, "mode": state.acl.mode and str(state.acl.mode)}
         case ACLInitialize() | RestoreCommit():
             counts = {"tokens": len(state.acl.tokens), "policies": len(state.acl.policies)}
             return {**_authority(state, keyring), **counts, "mode": state.acl.mode and str(state.acl.mode)}
@@ -191,6 +198,20 @@ def _login_settings(command: LoginCommand, acl: ACLState) -> Mapping[str, object
     return {} if found is None else {name: value for name, value in to_builtins(found).items() if "index" not in name}
 
 
+def _partner(partner: Partner | None) -> Mapping[str, object]:
+    if partner is None:
+        return {}
+    return {
+        "services": partner.services,
+        "profile": partner.endpoint.profile,
+        "urls": tuple(each.partition("?")[0] for each in partner.endpoint.urls),  # a query may be secret
+        "endpoint_id": partner.endpoint.spiffe_id or None,
+        "authorities": partner.remote and partner.remote.authorities,
+        "roots": tuple(sha256(each).hexdigest() for each in partner.bundle.roots),
+        "jwt_keys": tuple(each.id for each in partner.bundle.jwt_keys),
+    }
+
+
 def _policy(policy: Policy | None) -> Mapping[str, object]:
     if policy is None:
         return {}
@@ -208,6 +229,9 @@ def _authority(state: CAState, keyring: Keyring) -> Mapping[str, object]:
         found["csr"] = state.pending_key.csr
     if (active := state.active_root) is not None:
         found |= {"active_root": active.id, "signing_key": active.signing_key_id}
+    if state.jwt and state.jwt.settings:
+        found |= {f"jwt_{name}": value for name, value in structs.asdict(state.jwt.settings).items()}
+        found["jwt_keys"] = tuple(each.public.id for each in state.jwt.keys)
     if labels := tuple(keys_in_use(state)):
         found["device_keys"] = labels
     if state.configuration is None:

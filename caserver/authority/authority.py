@@ -24,11 +24,18 @@ from caserver.authority.access.tokens import Tokens
 from caserver.authority.ca_keys import CAKeys
 from caserver.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.authority.federation.endpoints import Download
+from caserver.authority.federation.partners import Partners
+from caserver.authority.federation.refresh import Refresh
+from caserver.authority.federation.sequence import raise_sequence
 from caserver.authority.grants.services import ServiceGrants
 from caserver.authority.initialization import REMEDY, Initialization
+from caserver.authority.jwts.keys import JWTKeys
+from caserver.authority.jwts.signing import JWTSigning
 from caserver.authority.key_reach import KeyReach
 from caserver.authority.leaves import runaways
 from caserver.authority.leaves.checks import Checker
+from caserver.authority.leaves.csr_limiter import CSRLimiter
 from caserver.authority.leaves.denials import Denials
 from caserver.authority.leaves.issuance import Issuance
 from caserver.authority.restoration import Restoration
@@ -95,6 +102,7 @@ from caserver.operations.cluster import (
     StageRestore,
 )
 from caserver.operations.grants import ChangeGrant, RenewLeaves
+from caserver.operations.jwts import SignJWT
 from caserver.operations.pods import SignForPods
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import Handler, Handlers
@@ -146,11 +154,12 @@ class Authority:
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
         checker: Checker | None,
         reach: KeyReach,
+        download: Download,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
 
         ``reissued`` returns how many leaves a rotation replaces, apart from ``pod_leaves``.
-        ``withheld`` learns of each recorded leaf that nobody gets.
+        ``withheld`` learns of each recorded leaf that nobody gets. ``download`` reaches the endpoints of partners.
         """
         self._log = log
         self._clock = clock
@@ -163,9 +172,21 @@ class Authority:
         self._tasks = ExclusiveTasks(log, clock)
         self.clock_guard = ClockGuard(log, clock)
         self._health = ProviderHealth(log, keys=self._keys, clock=clock)
+        self._limiter = CSRLimiter(clock)
+        self._jwts = JWTSigning(
+            log,
+            authorize=lambda caller, service: self._authorize(caller, service, "SignJWT")[0],
+            limiter=self._limiter,
+            keyring=keyring,
+            guard=self.clock_guard,
+            clock=clock,
+            entropy=entropy,
+            datacenter=datacenter,
+        )
         self._issuance = Issuance(
             log,
             keys=self._keys,
+            limiter=self._limiter,
             checker=checker,
             clock=clock,
             entropy=entropy,
@@ -215,6 +236,10 @@ class Authority:
             guard=self.clock_guard,
             clock=clock,
         )
+        self._jwt_keys = JWTKeys(
+            log, keyring=keyring, guard=self.clock_guard, clock=clock, entropy=entropy, workers=workers
+        )
+        self._refresh = Refresh(log, download=download, clock=clock, entropy=entropy)
         self._start_error = ""  # why the CA did not start; empty if it did
         self._retry_now = asyncio.Event()  # set when the configuration changed: do not wait for the backoff
         self._logged_writes: dict[str, None] = {}  # request IDs, oldest first
@@ -222,6 +247,7 @@ class Authority:
         connect: Handlers = {
             SignLeaves: self._sign,
             SignForPods: self._sign_for_pods,
+            SignJWT: self._jwts.sign,
             SignForClients: self._sign_for_clients,
             ChangeConfiguration: self._change,
             ChangeDenial: Denials(log, clock=clock).change,
@@ -242,6 +268,9 @@ class Authority:
             StageRestore: self._restore,
             CommitRestore: self._restore,
             AbortRestore: self._restore,
+            **Partners(log, gate=gate, download=download, clock=clock, entropy=entropy).handlers,
+            **self._refresh.handlers,
+            **self._jwt_keys.handlers,
         }
         self.handlers: Handlers = {
             ReadIndex: self._read_index,
@@ -282,10 +311,10 @@ class Authority:
             unique.setdefault(code, reason)
         return tuple(unique.items())
 
-    def runaways(self, *, named: bool) -> tuple[tuple[str, str], ...]:
-        """Return code and reason if a caller stays at the signing limit; only operators may read a ``named`` one."""
-        found = self._issuance.runaways.found(self._clock.monotonic())
-        return runaways.problems(found, self._log.state.acl if named else None)
+    def problems_of_others(self, *, named: bool) -> tuple[tuple[str, str], ...]:
+        """Return code and reason for partners, and for a caller at the signing limit; only operators may read ``named`` ones."""
+        found = self._limiter.runaways.found(self._clock.monotonic())
+        return (*runaways.problems(found, self._log.state.acl if named else None), *self._refresh.problems(named=named))
 
     def set_initial(self, initial: CAConfiguration) -> None:
         """Replace the configuration for a new cluster and try to initialize the cluster at once."""
@@ -299,16 +328,18 @@ class Authority:
         unattended.
         """
         term: _Term = None
+        work = self._run_term, self._health.run, self._refresh.run, self._jwt_keys.run
         try:
             while True:
                 changed = asyncio.ensure_future(self._log.changed(term_led, term))
                 if term is None or self._initial is None:
                     term = await changed
-                elif await first(changed, self._run_term(), self._health.run()) is changed:
+                elif await first(changed, *(each() for each in work)) is changed:
                     term = changed.result()
                 else:
                     raise RuntimeError("the CA's task ended before the term")
                 self._keys.forget()
+                self._jwts.forget()
                 self._start_error = ""
         finally:
             await self._issuance.close()
@@ -347,6 +378,7 @@ class Authority:
 
     async def _start(self, initial: CAConfiguration) -> None:
         await self._log.barrier()
+        await raise_sequence(self._log, self.clock_guard, self._clock)
         try:
             await self._initialization.from_file(initial)
         except ProviderUnavailable:
@@ -401,15 +433,15 @@ class Authority:
         wanted = [(each.csr, each.terms) if isinstance(each, ClientCSR) else each for each in request.wanted]
         return await self._signed(partial(self._issuance.sign, wanted, authorize=clients))
 
-    def _authorize(self, caller: Caller, service: str) -> tuple[str, str]:
+    def _authorize(self, caller: Caller, service: str, operation: str = "SignLeaves") -> tuple[str, str]:
         """Check that the caller may have leaves for a service, or for any if it is empty.
 
         Return its name in the limiter, and its ID if it is a host.
         """
         needed = SERVICE_WRITE.of(service)
-        admit(self._gate, caller, needed, operation="SignLeaves")
+        admit(self._gate, caller, needed, operation=operation)
         if (refusal := denial(self._log.state, service)) is not None:
-            raise recorded(self._gate, refusal, caller, needed, operation="SignLeaves")
+            raise recorded(self._gate, refusal, caller, needed, operation=operation)
         account = self._gate.account(caller)
         if account in {ANONYMOUS_ID, UNKNOWN_ACCESSOR}:
             return f"service {service}", ""  # callers without a token of their own cannot be told apart

@@ -59,6 +59,8 @@ GROUPS: Mapping[str, tuple[str, str]] = {
     "connect": ("Work with the certificate authority (CA) of the mesh.", "caserver connect ca roots"),
     "connect ca": ("Configure the certificate authority (CA), and get certificates.", "caserver connect ca roots"),
     "connect ca cleanup": ("Manage pending cleanups at former CA providers.", "caserver connect ca cleanup list"),
+    "connect ca jwt-issuer": ("Turn JWT-SVIDs on, and manage their keys.", "caserver connect ca jwt-issuer status"),
+    "connect ca partner": ("Federate with other trust domains.", "caserver connect ca partner list"),
     "connect ca service": ("Grant names and lifetimes to services.", "caserver connect ca service list"),
     "operator": ("Inspect and manage the servers of the cluster.", "caserver operator raft list-peers"),
     "operator autopilot": ("Show the health limits of servers.", "caserver operator autopilot get-config"),

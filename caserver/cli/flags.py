@@ -20,6 +20,7 @@ _HARMLESS = {"get-config", "info", "keygen", "list", "list-peers", "members", "r
 _READ_FILES = {
     *("bearer-token-file", "join-file", "secret-file", "token-file", "client-key", "key"),
     *("ca-file", "ca-path", "cert", "client-cert", "config-dir", "config-file", "csr", "csr-file", "restore"),
+    *("bundle", "endpoint-ca"),
 }
 
 

@@ -167,6 +167,7 @@ class _Change:
         self._wait("the servers to seal their data with the new secret", self._is_sealed)
         if not self._parsed.switch("force"):
             self._wait("the hosts to learn the new CA of HTTPS", lambda keyring: not keyring.get("HostsBehind"))
+            self._wait("the partners to confirm the new secret", lambda keyring: not keyring.get("PartnersBehind"))
         self._send(3)
         self._note(3)
         keyring = self._wait("every server to drop the old secret", lambda keyring: len(keyring["Keys"]) == 1)
@@ -277,8 +278,14 @@ class _Change:
 
 
 def _obstacle(keyring: Any) -> str:
-    if not str(step := keyring.get("NextStep", "")).startswith("Round 3") or not keyring.get("HostsBehind"):
+    step, partners = str(keyring.get("NextStep", "")), ", ".join(keyring.get("PartnersBehind", ()))
+    if not step.startswith("Round 3") or not (partners or keyring.get("HostsBehind")):
         return printable(step)
+    if not keyring.get("HostsBehind"):
+        return (
+            f"These partners have not: {printable(partners)}. Repair the way to them; see `caserver connect ca partner "
+            "list`. With -force, the change goes on, and they need a new partner string."
+        )
     return (
         f"These hosts may lack it:\n{hosts_text(keyring)}Start or reload their agents, or delete them. With -force, the "
         "change goes on, and those that are off need a new join string."
@@ -307,7 +314,11 @@ COMMANDS = (
         flags=api_flags(
             Flag("dir", "Folder that `caserver init` wrote.", placeholder="path"),
             Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
-            Flag("force", "Do not wait for hosts. Those that are off need a new join string.", takes=Takes.NOTHING),
+            Flag(
+                "force",
+                "Do not wait for hosts and partners. Those that are off need a new string.",
+                takes=Takes.NOTHING,
+            ),
             Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),
             Flag("timeout", "How long to wait for each step. The default is 2m.", placeholder="duration"),
         ),

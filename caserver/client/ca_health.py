@@ -15,6 +15,7 @@ _HOSTS_NAMED = 3
 _READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 
 WARNINGS = {"CallerAtLimit"}  # codes with which the CA serves all other callers as usual
+NAMED_FOR_OPERATORS = {*WARNINGS, "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
 
 # For each code of /v1/status/ready.
 REMEDIES = {
@@ -43,6 +44,8 @@ REMEDIES = {
     "AuditFailed": "make room, or correct the permissions",
     "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",
     "NamesOmitted": "remove these names, or change the CA configuration; see: caserver connect ca service list",
+    "PartnerBundleStale": "repair the way from the leader to the partner, or follow the reason; the last bundle stays",
+    "PartnerBehind": "repair the way from the partner's leader to these servers; its own doctor has the reason",
     "TokensNearLimit": "delete unused hosts and tokens",
     "BackupNearLimit": "delete unused hosts and tokens",
     "HTTPSFilesRejected": "correct the files; the server notices it",

@@ -54,9 +54,9 @@ class HttpsCA:
         """The SHA-256 of each certificate in hex."""
         return tuple(each.fingerprint(hashes.SHA256()).hex() for each in self._authorities)
 
-    def listed(self, nonce: str) -> CAList:
-        """Return the certificates, with a signature of each CA for the client that chose ``nonce``."""
-        return signed_list(self.pems, self._keyring.https_ca_keys, nonce)
+    def listed(self, nonce: str, document: bytes = b"") -> CAList:
+        """Return the certificates, with a signature of each CA for the client that chose ``nonce``, and for a document."""
+        return signed_list(self.pems, self._keyring.https_ca_keys, nonce, document)
 
     def issue(self, names: Iterable[str], now: datetime, entropy: Entropy) -> tuple[str, Secret]:
         """Return a new certificate for DNS names and IP addresses, and its key; both as PEM."""

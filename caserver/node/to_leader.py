@@ -33,6 +33,7 @@ from caserver.internode.releases import Release, both_releases
 from caserver.node.frames import decode_answer, decode_request, encode_request, is_unreadable
 from caserver.operations.ca import DROP_AFTER, ChangeConfiguration, SignForClients, SignLeaves
 from caserver.operations.cluster import ReadIndex
+from caserver.operations.jwts import SignJWT
 from caserver.operations.request import Answer, AnswerT, Request
 from caserver.operations.table import require_level_of
 from caserver.raft.ports import Leadership
@@ -46,7 +47,7 @@ _REQUEST_ID_BYTES = 16
 _REROUTE_AFTER = 0.25  # seconds without an answer after which a change of leader ends the attempt
 _BACKOFF = (0.05, 0.5)  # first and longest pause while the leader stays the same, in seconds
 
-_SIGNING = (SignForClients, SignLeaves)  # to be repeated without a trace, so they have no request ID
+_SIGNING = (SignForClients, SignLeaves, SignJWT)  # to be repeated without a trace, so they have no request ID
 
 _Route = tuple[str | None, bool, int, str]
 

@@ -10,14 +10,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from caserver.acl.permissions import Caller
-from caserver.operations import acl, ca, cluster, grants, login, pods, receipts
+from caserver.operations import acl, ca, cluster, federation, grants, jwts, login, pods, receipts
 from caserver.operations.request import Answer, Operation, Request
 from caserver.state.levels import highest_level, require_known, require_level
 from caserver.state.log import Log
 
 OPERATIONS: Mapping[type[Request[Any]], Operation[Any]] = {
     each: each.operation
-    for module in (acl, ca, cluster, grants, login, pods, receipts)
+    for module in (acl, ca, cluster, federation, grants, jwts, login, pods, receipts)
     for each in vars(module).values()
     if hasattr(each, "operation")
 }

@@ -90,6 +90,13 @@ def backend_context(
     return context
 
 
+def unverified_context() -> ssl.SSLContext:
+    """Create a context that accepts any server, for answers that have a signature of their own."""
+    context = client_context(None, None, ca_pems=(), minimum=TLS12)
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
 def endpoint_context(ca_pems: Iterable[str], spiffe_id: str) -> ssl.SSLContext:
     """Create a context for an event loop that accepts only the server with this X509-SVID, under any host name."""
 

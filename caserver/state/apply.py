@@ -24,6 +24,7 @@ from caserver.state.commands import (
     AbortChange,
     ACLCommand,
     ActivateRoot,
+    AddJWTKeys,
     Applied,
     BeginChange,
     BeginReturn,
@@ -34,10 +35,13 @@ from caserver.state.commands import (
     Initialize,
     InitializeWithDomain,
     IssueLeaves,
+    PartnerCommand,
     PruneRoots,
     RaiseLevel,
+    RaiseSequence,
     Reason,
     RecordSerials,
+    RefreshPartner,
     Refused,
     RenewService,
     Reseal,
@@ -45,12 +49,15 @@ from caserver.state.commands import (
     Result,
     SetConfiguration,
     SetIntermediate,
+    SetJWTSettings,
     SetOwnIntermediate,
     SetServiceGrant,
     TrustCommand,
 )
 from caserver.state.device_keys import with_released_keys
+from caserver.state.federation_apply import apply_partner, raise_sequence, refresh_partner
 from caserver.state.grants_apply import renew_service, set_service_grant, with_freed_templates, without_expired_names
+from caserver.state.jwt_apply import add_jwt_keys, set_jwt_settings
 from caserver.state.ledger import expired, hour_is_over, record, with_serials, without, without_roots
 from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.model import (
@@ -71,7 +78,7 @@ from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
 from caserver.state.revocation import after_return, begin_revocation
 from caserver.state.sealing import sealed_values, with_sealed_values
-from caserver.state.trust_apply import apply_trust, distrusted, pending_after, without_pending_key
+from caserver.state.trust_apply import apply_trust, distrusted, pending_after, without_other_keys
 
 Step = tuple[CAState, Result]
 
@@ -144,7 +151,7 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
     if refusal is not None or change is None or configuration is None:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
     index = state.next_index
-    state = without_pending_key(state) if change.distrusts else state
+    state = without_other_keys(state) if change.distrusts else state
     state = after_return(readmit_roots(state, change.readmits or ()), change.readmits or ())
     state = remember_chain(state, command.root, command.root.below or ())
     return replace(
@@ -528,6 +535,11 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     RenewService: renew_service,
     ExpireLeaves: expire_leaves,
     Reseal: reseal,
+    RefreshPartner: refresh_partner,
+    RaiseSequence: raise_sequence,
+    SetJWTSettings: set_jwt_settings,
+    AddJWTKeys: add_jwt_keys,
+    **dict.fromkeys(get_args(PartnerCommand), apply_partner),
     **dict.fromkeys(get_args(ACLCommand), apply_acl),
     **dict.fromkeys(get_args(TrustCommand), apply_trust),
     **dict.fromkeys(get_args(RestoreCommand), apply_restore),

@@ -15,6 +15,8 @@ from typing import ClassVar
 from caserver.internode.keyring import Sealed
 from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLMode, Policy, Token
+from caserver.state.federation import FEDERATION_LEVEL, Bundle, Partner, Remote
+from caserver.state.jwt_issuer import JWT_LEVEL, JWTSettings, SigningKey
 from caserver.state.login import AuthMethod, BindingRule, Host
 from caserver.state.model import (
     BackendFacts,
@@ -308,6 +310,88 @@ class RestoreAbort(_Command, frozen=True):
 RestoreCommand = RestoreChunk | RestoreCommit | RestoreAbort
 
 
+# Partners and JWT-SVIDs -----------------------------------------------------------------------------------------------
+# ``expect_added_at`` is ``Partner.added_at`` of the present partner, 0 for a new one.
+
+
+class _PartnerCommand(_Command, frozen=True):
+    level: ClassVar[int] = FEDERATION_LEVEL
+
+    request_id: str
+    at: int
+    expect_added_at: int
+
+
+class AddPartner(_PartnerCommand, frozen=True):
+    """Add or replace a partner."""
+
+    partner: Partner  # apply sets ``added_at``
+
+    @property
+    def trust_domain(self) -> str:
+        """That of the partner."""
+        return self.partner.trust_domain
+
+
+class SetPartnerServices(_PartnerCommand, frozen=True):
+    """Replace the services that get the bundle of a partner."""
+
+    trust_domain: str
+    services: tuple[str, ...]
+
+
+class RemovePartner(_PartnerCommand, frozen=True):
+    """Remove a partner, and remember that."""
+
+    trust_domain: str
+
+
+class RefreshPartner(_Command, frozen=True):
+    """Store the result of a fetch."""
+
+    level: ClassVar[int] = FEDERATION_LEVEL
+
+    at: int
+    trust_domain: str
+    expect_added_at: int
+    bundle: Bundle
+    remote: Remote | None
+
+
+class RaiseSequence(_Command, frozen=True):
+    """Raise the sequence number of this cluster's bundle to the time."""
+
+    level: ClassVar[int] = FEDERATION_LEVEL
+
+    at: int
+
+
+class SetJWTSettings(_Command, frozen=True):
+    """Replace the settings of JWT-SVIDs, if they are still ``former``. None turns them off."""
+
+    level: ClassVar[int] = JWT_LEVEL
+
+    request_id: str
+    at: int
+    former: JWTSettings | None
+    settings: JWTSettings | None
+
+
+class AddJWTKeys(_Command, frozen=True):
+    """Publish the first two keys, or another successor. With ``rotates``, the former successor begins to sign."""
+
+    level: ClassVar[int] = JWT_LEVEL
+
+    request_id: str
+    at: int
+    expect_index: int  # of the issuer
+    keys: tuple[SigningKey, ...]
+    rotates: bool
+
+
+PartnerCommand = AddPartner | SetPartnerServices | RemovePartner
+
+
 # Tokens and policies --------------------------------------------------------------------------------------------------
 # ``expect`` is the ModifyIndex of the token or policy that is replaced, 0 for a new one. ``apply`` sets the indexes.
 
@@ -451,6 +535,11 @@ Command = (
     | RenewService
     | ExpireLeaves
     | Reseal
+    | RefreshPartner
+    | RaiseSequence
+    | SetJWTSettings
+    | AddJWTKeys
+    | PartnerCommand
     | ACLCommand
     | TrustCommand
     | RestoreCommand

@@ -9,6 +9,7 @@ from immutables import Map
 from msgspec.structs import replace
 
 from caserver.state.acl import ACLState, Token
+from caserver.state.federation_apply import without_reports
 from caserver.state.login import Host
 from caserver.state.model import CAState, Index, Ledger
 
@@ -44,4 +45,4 @@ def decisions(state: CAState, access: int) -> Decisions:
     acl = replace(state.acl, tokens=Map(), hosts=Map(), by_hash=Map(), next_expiry=None, index=0, derived=None)
     roots = tuple(replace(root, leaf_not_after_max=0, live_by_hour=Map()) for root in state.roots)
     idle = replace(state, index=Index(0), leaves_index=Index(0), ledger=Ledger(), requests=Map(), restoring=None)
-    return replace(idle, acl=acl, roots=roots, change=None, epoch_given=0, cleanups=()), access
+    return replace(without_reports(idle), acl=acl, roots=roots, change=None, epoch_given=0, cleanups=()), access

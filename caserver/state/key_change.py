@@ -116,8 +116,11 @@ def change_fault(state: CAState, leadership: Leadership, held: Sequence[str], wa
     return ""
 
 
-def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0) -> str:
-    """Return what an operator does next in a change; empty if none is under way. ``hosts`` may lack the new CA of HTTPS."""
+def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0, partners: Sequence[str] = ()) -> str:
+    """Return what an operator does next in a change; empty if none is under way.
+
+    ``hosts`` and ``partners`` may lack the new CA of HTTPS.
+    """
     held = [report.held for report in status.nodes.values() if report is not None]
     keys = dict.fromkeys(key for each in held for key in each)
     if len(keys) < 2:  # noqa: PLR2004
@@ -134,7 +137,9 @@ def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0) -> str
         )
     if needed := [each for each in status.keys if each.key_id != target and each.needed]:
         return f"Wait a few seconds: key {needed[0].key_id} is still needed, because {needed[0].needed[0]}."
-    wait = f"wait for the hosts that may lack the new CA of HTTPS ({hosts}). Then " if hosts else ""
+    lag = [f"the hosts that may lack the new CA of HTTPS ({hosts})"] if hosts else []
+    lag += [f"the partners {', '.join(partners)} to confirm the new secret"] if partners else []
+    wait = f"wait for {', and for '.join(lag)}. Then " if lag else ""
     names = ", ".join(name for name, each in firsts.items() if len(each) > 1)
     return f"Round 3 of 3: {wait}keep only the secret of key {target} on {names}, and reload."
 

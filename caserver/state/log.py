@@ -87,6 +87,16 @@ async def commit(log: Log, command: Command) -> None:
         raise Conflict(f"{type(command).__name__}: {result.reason} {result.detail}".rstrip())
 
 
+async def commit_once(log: Log, command: Command) -> int:
+    """``submit`` the command of a request, and return the index of its first effect; Conflict if the state refuses it."""
+    result = await submit(log, command)
+    if not isinstance(result, Refused):
+        return result.index
+    if result.record is None:
+        raise Conflict(f"nothing has changed: {result.detail or result.reason}; try again")
+    return result.record.index
+
+
 def is_removed(_state: CAState, leadership: Leadership) -> bool:
     """Selector of ``Log.changed``: whether this server was removed from its cluster."""
     return leadership.is_removed

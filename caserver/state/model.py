@@ -15,6 +15,8 @@ from caserver.internode.keyring import Sealed
 from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLState
 from caserver.state.custody import Custody, Keeper
+from caserver.state.federation import BundleSequence, Federation
+from caserver.state.jwt_issuer import JWTIssuer
 from caserver.state.login import Claim
 from caserver.state.value import Value
 
@@ -331,7 +333,7 @@ class CAState(Value, frozen=True):
     sealed_hmac_key: Sealed | None = None
     configuration: Configuration | None = None
     roots: tuple[CARoot, ...] = ()  # sorted by ID, like Consul's list
-    roots_index: Index = Index(0)  # last change of the roots or the configuration (Consul has one index for both)
+    roots_index: Index = Index(0)  # last change of the roots, the configuration (as in Consul), or other bundles
     leaves_index: Index = Index(0)  # last change of the leaves in the ledger
     change: Change | None = None
     cleanups: tuple[PendingCleanup, ...] = ()
@@ -348,6 +350,9 @@ class CAState(Value, frozen=True):
     revocation: Revocation | UnsetType = UNSET
     chosen_domain: str | UnsetType = UNSET  # the trust domain, if an operator chose it; other CAs may have the same
     grants: Grants | UnsetType = UNSET
+    federation: Federation | UnsetType = UNSET
+    jwt: JWTIssuer | UnsetType = UNSET
+    sequence: BundleSequence | UnsetType = UNSET
 
     @property
     def level(self) -> int:

@@ -27,9 +27,11 @@ from caserver.state.commands import (
     Result,
 )
 from caserver.state.device_keys import predates_destruction, without_destroyed_keys
+from caserver.state.federation_apply import with_restored_federation
 from caserver.state.given_roots import spent_certificates
 from caserver.state.grants_apply import with_restored_grants
 from caserver.state.hosts import NAMES_LEVEL
+from caserver.state.jwt_apply import with_restored_issuer
 from caserver.state.lifecycle import is_idle
 from caserver.state.model import (
     BarredRoot,
@@ -157,6 +159,7 @@ def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
     if state.level >= NAMES_LEVEL:  # the tokens of the snapshot may have services that their host has lost since
         acl = with_host_services(acl, acl.hosts.values(), kept.acl.index)
     restored = with_restored_grants(state, _replaced(state, replace(kept, acl=acl), now))
+    restored = with_restored_issuer(state, with_restored_federation(state, restored, now))
     return with_removals(restored, merged_removals(state, snapshot, restored, now))
 
 

@@ -1,4 +1,4 @@
-"""Names the roots, tokens, policies, hosts and grants that a restore brings back, removes or keeps away."""
+"""Names the roots, tokens, policies, hosts, grants and partners that a restore brings back, removes or keeps away."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from caserver.state.custody import Keeper
 from caserver.state.device_keys import keys_in_use, predates_destruction
+from caserver.state.federation_apply import partners_of
 from caserver.state.grants import NO_GRANT, grants_of, omitted_claims
 from caserver.state.hosts import host_title
 from caserver.state.login import HOST_METHOD
@@ -18,12 +19,12 @@ from caserver.state.restore_apply import predates_intermediate
 from caserver.state.settings import short_duration
 from caserver.text.quoting import first_few
 
-Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant"]
+Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
 
 UNKNOWN_PAST = (
     "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "
-    "and delete tokens, hosts and used join tokens again (`caserver help restore`)"
+    "and delete tokens, hosts, partners and used join tokens again (`caserver help restore`)"
 )
 
 
@@ -90,9 +91,18 @@ def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
             names = (*host.services, *(f"{each.service}={each.name}" for each in host.claims or ()))
             described = f"{host.name or host.description} ({', '.join(names)})".lstrip()
             yield ("host", host.id), _Item(kind, host.id, described, kind)
+    yield from _service_items(state)
+
+
+def _service_items(state: CAState) -> Iterator[tuple[tuple[str, str], _Item]]:
     for name, grant in grants_of(state).services.items():
         parts = [each.name for each in grant.claims] + ([short_duration(grant.ttl)] if grant.ttl else [])
         yield ("grant", name), _Item("grant", name, ", ".join(parts), grant)
+    for each in partners_of(state):
+        yield (
+            ("partner", each.trust_domain),
+            _Item("partner", each.trust_domain, ", ".join(each.services), each.services),
+        )
 
 
 def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
@@ -133,6 +143,11 @@ def _device_warnings(before: CAState, after: CAState) -> Iterator[str]:
         yield f"these keys stay in the device for later backups, and caserver no longer destroys them: {first_few(left)}"
 
 
+def _jwt_warnings(after: CAState) -> Iterator[str]:
+    if after.jwt and after.jwt.settings and not after.jwt.keys:
+        yield "no backup brings back the keys of JWT-SVIDs, so earlier tokens end, and verifiers must fetch the new keys"
+
+
 def _warnings(
     before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
 ) -> Iterator[str]:
@@ -157,6 +172,7 @@ def _warnings(
         if root.own and root.below and root.custody.top_key is Keeper.STATE and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
     yield from _grant_warnings(before, snapshot, after)
+    yield from _jwt_warnings(after)
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"

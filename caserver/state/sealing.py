@@ -1,8 +1,8 @@
 """The sealed values of the state by stable names, for changing the sealing key and for erasing secrets.
 
 Names: ``hmac``; ``configuration/<modify index>/<key>``; ``root/<id>``; ``change/<request id>/<key>``;
-``cleanup/<root id>/<epoch>/<key>``; ``csr/<digest of the public key>``. A name gets another secret only together with a
-new ``roots_index``.
+``cleanup/<root id>/<epoch>/<key>``; ``csr/<digest of the public key>``; ``jwt/<key ID>``. A name gets another secret only
+together with a new ``roots_index``.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from caserver.internode.keyring import Sealed, sealed_key_id
 from caserver.state.codec import decode_command
 from caserver.state.commands import (
     ActivateRoot,
+    AddJWTKeys,
     BeginChange,
     Command,
     Initialize,
@@ -51,7 +52,7 @@ def sealed_values(state: CAState) -> dict[str, Sealed]:
         found["hmac"] = state.sealed_hmac_key
     if state.pending_key is not UNSET and state.pending_key.sealed_key:
         found[_name(state.pending_key)] = state.pending_key.sealed_key
-    return found
+    return found | {f"jwt/{each.public.id}": each.sealed for each in (state.jwt.keys if state.jwt else ())}
 
 
 def with_sealed_values(state: CAState, values: Mapping[str, Sealed]) -> CAState:
@@ -64,8 +65,12 @@ def with_sealed_values(state: CAState, values: Mapping[str, Sealed]) -> CAState:
     configuration, change, pending = state.configuration, state.change, state.pending_key
     if pending is not UNSET:
         pending = replace(pending, sealed_key=values.get(_name(pending), pending.sealed_key))
+    if issuer := state.jwt:
+        keys = (replace(each, sealed=values.get(f"jwt/{each.public.id}", each.sealed)) for each in issuer.keys)
+        issuer = replace(issuer, keys=tuple(keys))
     return replace(
         state,
+        jwt=issuer,
         pending_key=pending,
         sealed_hmac_key=None if state.sealed_hmac_key is None else values.get("hmac", state.sealed_hmac_key),
         configuration=None if configuration is None else replace(configuration, stored=renewed(configuration)),
@@ -91,7 +96,7 @@ def erases(before: CAState, after: CAState) -> bool:
 
 def _holders(state: CAState) -> tuple[int, ...]:
     """Return the identities of the objects that hold sealed values."""
-    parts = (state.configuration, state.change, state.cleanups, state.sealed_hmac_key, state.pending_key)
+    parts = (state.configuration, state.change, state.cleanups, state.sealed_hmac_key, state.pending_key, state.jwt)
     return tuple(map(id, (*parts, *(root.sealed_key for root in state.roots))))
 
 
@@ -119,6 +124,8 @@ def _carried(command: Command) -> tuple[Sealed, ...]:
             return () if root.sealed_key is None else (root.sealed_key,)
         case SetOwnIntermediate(sealed_key=bytes() as sealed) | SetPendingKey(key=PendingKey(sealed_key=sealed)):
             return (sealed,) if sealed else ()
+        case AddJWTKeys(keys=keys):
+            return tuple(each.sealed for each in keys)
         case Reseal(values=values):
             return tuple(value for _, value in values)
         case _:

@@ -22,6 +22,7 @@ from caserver.state.commands import (
     SetPendingKey,
     TrustCommand,
 )
+from caserver.state.jwt_apply import without_jwt_keys
 from caserver.state.model import CARoot, CAState, PendingKey, RequestRecord
 from caserver.state.removals import removals_of, with_removals
 from caserver.state.request_ids import refuse_duplicate, with_request
@@ -60,7 +61,7 @@ def set_denied(state: CAState, command: SetDenied) -> Step:
 
 
 def distrust_root(state: CAState, command: DistrustRoot) -> Step:
-    """Erase the key of a rotated-out root, also from a cleanup that does not need it. The key of a CSR lay beside it."""
+    """Erase the key of a rotated-out root, also from a cleanup that does not need it. Other keys lay beside it."""
     refusal = refuse_duplicate(state, command.request_id)
     root = state.root(command.root_id)
     if refusal is not None or root is None:
@@ -69,7 +70,7 @@ def distrust_root(state: CAState, command: DistrustRoot) -> Step:
         return state, Refused(Reason.CHANGE_IN_PROGRESS, "the root is active, or a change is in progress")
     index = state.next_index
     return replace(
-        without_pending_key(state),
+        without_other_keys(state),
         index=index,
         roots=tuple(distrusted(each, command.at) if each is root else each for each in state.roots),
         cleanups=tuple(each for each in state.cleanups if each.root_id != root.id or each.backend),
@@ -125,6 +126,11 @@ def set_csr(state: CAState, command: SetCSR) -> Step:
     requests = with_request(state, command.request_id, RequestRecord(command.at, index, "changed"))
     pending = replace(state.pending_key, csr=command.csr)
     return replace(state, index=index, pending_key=pending, requests=requests), Applied(index)
+
+
+def without_other_keys(state: CAState) -> CAState:
+    """Discard the keys that were stored beside a compromised one: those of the CSR and of JWT-SVIDs."""
+    return without_jwt_keys(without_pending_key(state))
 
 
 def without_pending_key(state: CAState) -> CAState:

@@ -47,7 +47,7 @@ _GO_ESCAPES = {
 }
 _INITIALISMS = {
     each.lower(): each
-    for each in ("ACL", "ACLs", "CSR", "CSRs", "DNS", "GRPC", "ID", "IDs", "IP", "PEM", "TTL", "UID", "UIDs", "URI")
+    for each in "ACL ACLs CA CSR CSRs DNS GRPC ID IDs IP JWT PEM TTL UID UIDs URI URL URLs".split()  # noqa: SIM905
 }
 UNMARSHAL = "Bad request: Request decode failed: "
 REF = "#/components/schemas/{name}"  # of a document in the OpenAPI document

@@ -241,6 +241,9 @@ class Keyring(Document, frozen=True):
     new_keys: Annotated[tuple[str, ...], Meta(description="Keys that have never sealed on this server.")] = ()
     hosts_behind: tuple[KeyringHost, ...] = ()
     older_roots: Annotated[tuple[str, ...], Meta(description="Trusted roots from before the current secret.")] = ()
+    partners_behind: Annotated[
+        tuple[str, ...], Meta(description="Partners that may lack the current secret's CA.")
+    ] = ()
 
     @classmethod
     def of(cls, status: KeyringStatus, history: KeyHistory) -> Keyring:

@@ -54,10 +54,12 @@ from caserver.operations.ca import (
     WithdrawRoot,
 )
 from caserver.operations.request import Failure, Request
+from caserver.pki import bundle_list
 from caserver.pki.certificates import load_certificate
 from caserver.pki.java_paths import csr_warnings
 from caserver.pki.spiffe import check_service_name
 from caserver.state.commands import SetCSR
+from caserver.state.federation_apply import bundles_version
 from caserver.state.given_roots import stored_given
 from caserver.state.grants import grants_version
 from caserver.state.levels import GRANTS_LEVEL, require_level
@@ -168,6 +170,7 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Leaf-Domains": ",".join(domains),
         **({"X-Caserver-Leaf-Subject": subject} if subject else {}),
         **({"X-Caserver-Grants": grants_version(state)} if state.grants and state.roots else {}),
+        **({bundle_list.HEADER: version} if (version := bundles_version(state)) else {}),
         "X-Caserver-Level": str(state.level),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
         **({"X-Caserver-Https-Ca": ",".join(node.https_ca.fingerprints)} if node.settings().tls else {}),

@@ -44,6 +44,7 @@ from caserver.operations.cluster import (
 )
 from caserver.state.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
 from caserver.state.log import is_removed
+from caserver.state.partner_views import lacking_authority
 
 AUDIT_ENTRIES = 20  # in an answer, by default
 _GIVEN_MAX = 300  # characters of a name or an address; valid ones are shorter
@@ -218,10 +219,12 @@ async def get_keyring(node: NodeView, call: Call) -> Reply:
     status, history = keyring_status(state, node.log.leadership), node.key_history()
     changes_ca = node.settings().auto_tls and len(status.keys) > 1
     behind = hosts_behind(state, history.since) if changes_ca else []
+    partners = lacking_authority(state, node.https_ca.fingerprints[0]) if len(status.keys) > 1 else []
     document = replace(
         Keyring.of(status, history),
         before_removal=steps_for_clients(state, len(behind)) if changes_ca else (),
-        next_step=next_step(status, history, len(behind)),
+        next_step=next_step(status, history, len(behind), partners),
+        partners_behind=tuple(partners),
         hosts_behind=tuple(KeyringHost(each.id, each.name or "", each.services) for each in behind),
         older_roots=tuple(root.id for root in history.exposed(state)),
     )

@@ -1,37 +1,44 @@
-"""``/.well-known/spiffe-bundle``: the roots as a SPIFFE bundle, for other trust domains and programs that know SPIFFE.
+"""``/.well-known/spiffe-bundle``: the roots and the keys of JWT-SVIDs as a SPIFFE bundle, for other trust domains.
 
-The format is a JWK set (RFC 7517) as in SPIFFE Trust Domain and Bundle 4 and X509-SVID 6.1.
+The format is a JWK set (RFC 7517) as in SPIFFE Trust Domain and Bundle 4, X509-SVID 6.1 and JWT-SVID 6.1.
 """
 
 from __future__ import annotations
 
 import base64
+from contextlib import suppress
 from typing import Annotated, Literal
 
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
-from msgspec import UNSET, Meta, UnsetType
+from msgspec import UNSET, Meta, UnsetType, convert
 
 from caserver.api.call import Call, NodeView, Reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import Count, Document
-from caserver.api.freshness import initialized
+from caserver.api.freshness import initialized, is_fresh
 from caserver.api.handlers.connect_ca import check_ca, roots_key, roots_now
-from caserver.pki.certificates import load_certificate
+from caserver.environment import wait_at_most
+from caserver.errors import NotInitialized
+from caserver.pki.certificates import load_certificate, public_key_der
+from caserver.pki.jws import public_jwk
+from caserver.pki.jwt_svid import key_set
+from caserver.raft.ports import Leadership
+from caserver.state import partner_views
+from caserver.state.federation_apply import sequence_of
 from caserver.state.model import CAState
 
 REFRESH_HINT = 300  # seconds; a distrusted root must disappear soon
-_CURVES = {"secp256r1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521"}  # RFC 7518 6.2.1.1; P-224 has no name
 
 _Number = Annotated[str, Meta(description="Unsigned number, base64url.")] | UnsetType
 
 
 class SpiffeKey(Document, frozen=True, rename=None):
-    """Root certificate and its key."""
+    """Root certificate with its key, or key of JWT-SVIDs."""
 
-    use: Literal["x509-svid"]
+    use: Literal["x509-svid", "jwt-svid"]
     kty: Literal["EC", "RSA"]
-    x5c: tuple[str]
+    x5c: tuple[str] | UnsetType = UNSET
+    kid: str | UnsetType = UNSET
     crv: str | UnsetType = UNSET
     x: _Number = UNSET
     y: _Number = UNSET
@@ -42,49 +49,57 @@ class SpiffeKey(Document, frozen=True, rename=None):
     def of(cls, pem: str) -> SpiffeKey | None:
         """Build the document of a root certificate; None if its key is on P-224."""
         certificate = load_certificate(pem)
-        key, x5c = certificate.public_key(), (base64.b64encode(certificate.public_bytes(Encoding.DER)).decode(),)
-        if isinstance(key, ec.EllipticCurvePublicKey) and (curve := _CURVES.get(key.curve.name)):
-            size, point = (key.key_size + 7) // 8, key.public_numbers()
-            return cls("x509-svid", "EC", x5c, crv=curve, x=_number(point.x, size), y=_number(point.y, size))
-        if isinstance(key, rsa.RSAPublicKey):
-            numbers = key.public_numbers()
-            return cls("x509-svid", "RSA", x5c, n=_number(numbers.n), e=_number(numbers.e))
+        x5c = [base64.b64encode(certificate.public_bytes(Encoding.DER)).decode()]
+        with suppress(ValueError):
+            return convert({"use": "x509-svid", "x5c": x5c, **public_jwk(public_key_der(certificate))}, cls)
         return None
 
 
 class SpiffeBundle(Document, frozen=True, rename=None):
     """SPIFFE bundle."""
 
-    spiffe_sequence: Annotated[Count, Meta(description="Rises with every change of the roots.")]
+    spiffe_sequence: Annotated[Count, Meta(description="Rises with every change of the keys, and never falls.")]
     spiffe_refresh_hint: Annotated[Count, Meta(description="Seconds after which to read it again.")]
     keys: tuple[SpiffeKey, ...]
 
     @classmethod
-    def of(cls, state: CAState) -> SpiffeBundle:
+    def of(cls, state: CAState, sequence: int) -> SpiffeBundle:
         """Build the bundle of a state."""
-        keys = tuple(filter(None, (SpiffeKey.of(root.pem) for root in state.roots)))
-        return cls(spiffe_sequence=state.roots_index, spiffe_refresh_hint=REFRESH_HINT, keys=keys)
+        roots = filter(None, (SpiffeKey.of(root.pem) for root in state.roots))
+        jwt_keys = convert(key_set(state.jwt.published if state.jwt else (), "jwt-svid"), list[SpiffeKey])
+        hint = partner_views.REFRESH_HINT if state.federation or state.jwt else REFRESH_HINT
+        return cls(spiffe_sequence=sequence, spiffe_refresh_hint=hint, keys=(*roots, *jwt_keys))
 
 
 async def get_bundle(node: NodeView, call: Call) -> Reply:
-    """Return the roots as this server knows them, as a SPIFFE bundle."""
+    """Return the roots and the keys of JWT-SVIDs as a SPIFFE bundle."""
     check_ca(node, call)
-    return _reply(node, call, await initialized(node, call))
+    if (reply := _reply(node, call, await initialized(node, call))) is None:
+        await wait_at_most(node.clock, node.settings().rpc_hold_timeout, node.log.changed(_sequence, None))
+        reply = _reply(node, call, node.log.state)
+    if reply is None:
+        raise NotInitialized("the restored CA has no sequence number yet; see /v1/status/ready for the reason")
+    return reply
 
 
 def ready_bundle(node: NodeView, call: Call) -> Reply | None:
-    """Return the reply of ``get_bundle`` if there is a root."""
+    """Return the reply of ``get_bundle`` if it would not wait.
+
+    With partners or JWT keys, a server that lags must not answer: its number would be lower, and its keys withdrawn.
+    """
     state = roots_now(node, call)
-    return None if state is None else _reply(node, call, state)
+    if state is None or ((state.federation or state.jwt) and not is_fresh(node, call.options)):
+        return None
+    return _reply(node, call, state)
 
 
-def _reply(node: NodeView, call: Call, state: CAState) -> Reply:
+def _sequence(state: CAState, _leadership: Leadership) -> int | None:
+    return sequence_of(state)
+
+
+def _reply(node: NodeView, call: Call, state: CAState) -> Reply | None:
+    if (sequence := sequence_of(state)) is None:
+        return None
     pretty = call.is_pretty(node)
-    key = ("spiffe", *roots_key(state, pretty=pretty))
-    return Reply(node.bodies.get(key, lambda: documents.render(SpiffeBundle.of(state), pretty=pretty)))
-
-
-def _number(value: int, size: int = 0) -> str:
-    """Encode an unsigned number in ``size`` bytes, or in as few as possible (RFC 7518 2)."""
-    data = value.to_bytes(size or (value.bit_length() + 7) // 8, "big")
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+    key = ("spiffe", sequence, *roots_key(state, pretty=pretty))
+    return Reply(node.bodies.get(key, lambda: documents.render(SpiffeBundle.of(state, sequence), pretty=pretty)))

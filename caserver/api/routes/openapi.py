@@ -14,7 +14,9 @@ from caserver.api.call import Call, NodeView, Reply
 from caserver.api.documents import ca as documents
 from caserver.api.documents.ca import REF, Document
 from caserver.api.route import Parameter, Route
+from caserver.authority.federation.offers import SignedOffer
 from caserver.environment import release
+from caserver.pki.bundle_list import BundleList
 from caserver.pki.ca_list import CAList
 
 Schema = dict[str, Any]
@@ -30,7 +32,7 @@ ERRORS = {
     HTTPStatus.BAD_REQUEST: "The request is invalid. The first line names an error, further lines others and the remedy.",
     HTTPStatus.UNAUTHORIZED: "ACLs are disabled.",
     HTTPStatus.FORBIDDEN: "The token, the origin of the page, or plain HTTP on a network does not allow this request.",
-    HTTPStatus.NOT_FOUND: "There is no such token, policy or cleanup.",
+    HTTPStatus.NOT_FOUND: "There is no such token, policy, partner or cleanup.",
     HTTPStatus.REQUEST_TIMEOUT: "The body did not arrive in time.",
     HTTPStatus.CONFLICT: "Another change was made at the same time; nothing was changed.",
     HTTPStatus.REQUEST_ENTITY_TOO_LARGE: "The body is too large.",
@@ -72,7 +74,7 @@ def document(routes: Iterable[Route]) -> Schema:
         path = f"{route.path}{{{route.variable}}}" if route.variable else route.path
         paths.setdefault(path, {})[route.method.lower()] = _operation(route, path)
     shapes = [each for base in Document.__subclasses__() for each in (base, *base.__subclasses__())]
-    _, schemas = msgspec.json.schema_components([*shapes, CAList], ref_template=REF)
+    _, schemas = msgspec.json.schema_components([*shapes, CAList, BundleList, SignedOffer], ref_template=REF)
     return {
         "openapi": "3.1.0",
         "info": {

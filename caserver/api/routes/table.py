@@ -73,6 +73,7 @@ from caserver.api.metrics import Metrics
 from caserver.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Handler, Parameter, Present, Route, needs
 from caserver.api.routes import openapi
 from caserver.api.routes.acl import ACL_ROUTES
+from caserver.api.routes.federation import FEDERATION_ROUTES, JWT_ROUTES
 from caserver.node.archive import ARCHIVE_MAX
 from caserver.operations import ca, cluster
 from caserver.operations.grants import ChangeGrant, RenewLeaves
@@ -437,5 +438,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route("GET", "/ui/", ui.get_file, media_answer=ui.HTML_TYPE, variable="file", aliases=("HEAD",)),
     Route("GET", "/openapi.json", openapi.serving(lambda: ROUTES), answer=dict[str, Any]),
+    *FEDERATION_ROUTES,
+    *JWT_ROUTES,
     *ACL_ROUTES,
 )

@@ -13,7 +13,7 @@ import structlog
 from immutables import Map
 from msgspec import Struct
 
-from caserver.authority.access.key_download import fetch
+from caserver.authority.download import fetch
 from caserver.environment import Clock, first, shielded, wait_at_most
 from caserver.pki.jws import VerifyingKey, keys_of_set
 from caserver.raft.ports import Leadership
@@ -33,7 +33,7 @@ Source = tuple[str, str]  # URL, and the CA certificates of its server
 
 
 class Fetch(Protocol):
-    """Gets the document behind a URL, like ``key_download.fetch``."""
+    """Gets the document behind a URL, like ``download.fetch``."""
 
     async def __call__(self, url: str, ca_pem: str, /, *, direct: bool) -> bytes:
         """Return the document; OSError or ValueError."""

@@ -112,6 +112,7 @@ class Issuance:
         log: Log,
         *,
         keys: CAKeys,
+        limiter: CSRLimiter,
         checker: Checker | None,
         clock: Clock,
         entropy: Entropy,
@@ -128,8 +129,7 @@ class Issuance:
         self._datacenter = datacenter
         self._report_failure = report_failure
         self._withheld = withheld
-        self._limiter = CSRLimiter(clock)
-        self.runaways = self._limiter.runaways
+        self._limiter = limiter
         self._recorder = SerialRecorder(log, clock)
         self._checking = asyncio.Lock()  # only one long list of CSRs is checked at a time
         self._batches = Batcher[_Request](delay=self._delay, take=self._take, work=self._issue, fail=_fail)

@@ -16,11 +16,12 @@ from caserver.acl.permissions import Caller
 from caserver.authority.ca_keys import CAKeys, open_root_key
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.returning_root import way_to_return
-from caserver.environment import Clock, epoch_seconds
+from caserver.environment import Clock, epoch_seconds, wait_at_most
 from caserver.errors import Conflict, InvalidConfig
 from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
 from caserver.pki.chain import named, will_accept
+from caserver.raft.ports import Leadership
 from caserver.state import commands
 from caserver.state.commands import Applied, DropLinks, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
@@ -32,6 +33,7 @@ from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
+from caserver.state.partner_views import CONFIRMED_WITHIN, lacking_root, withdrawal_warnings
 from caserver.state.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
 from caserver.state.revocation import revoked_roots
@@ -161,7 +163,15 @@ class FormerRoots:
 
         ``admit`` checks the caller's permission again after the wait for other tasks.
         """
+        if isinstance(request, ShortenChains) and not request.dry_run:
+            await self._await_partners()
         return await self._tasks.run(partial(self._change, caller, request, admit))
+
+    async def _await_partners(self) -> None:
+        """Give partners the time to confirm a root that is only seconds old. Without it, they reject shortened chains."""
+        if (active := self._log.state.active_root) is not None and lacking_root(self._log.state):
+            left = min(CONFIRMED_WITHIN, active.activated_at + CONFIRMED_WITHIN - epoch_seconds(self._clock))
+            await wait_at_most(self._clock, max(0, left), self._log.changed(_is_confirmed, False))
 
     async def _change(self, caller: Caller, request: RootRequest, admit: Callable[[], None]) -> Plan:
         state = self._log.state
@@ -192,6 +202,10 @@ class FormerRoots:
                 raise Conflict(f"{reason}: {detail}; try again in a moment")
 
 
+def _is_confirmed(state: CAState, _leadership: Leadership) -> bool:
+    return not lacking_root(state)
+
+
 def _decide(
     state: CAState, request: RootRequest, request_id: str, now: int
 ) -> tuple[Plan, commands.DistrustRoot | DropLinks | PruneRoots]:
@@ -209,7 +223,7 @@ def _decide(
     warnings = [
         f"this gives up the external root {each.id}: {way_to_return(state, each.pem)}" for each in gone if each.below
     ]
-    warnings += [_backup_advice(state)] if is_compromised else []
+    warnings += [*withdrawal_warnings(state), *([_backup_advice(state)] if is_compromised else [])]
     plan = Plan(Effect.STORE, index, steps=steps, warnings=tuple(warnings))
     return plan, PruneRoots(now, state.ca_epoch, tuple(each.id for each in gone), request_id)
 
@@ -253,10 +267,11 @@ def distrust_steps(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     if root is None:
         return ()
     owner = "the intermediate below the root" if root.custody.signs_here and lineage(root).given else "the root"
-    csr = ("Discard the CSR, because its key was stored in the same place.",) if state.pending_key else ()
+    others = ["Discard the CSR, because its key was stored in the same place."] if state.pending_key else []
+    others += ["Replace the keys of JWT-SVIDs, which ends all their tokens."] if state.jwt and state.jwt.keys else []
     if name := root.key_name:
-        return (f"{'Destroy' if name.made else 'Stop using'} the key {name.label} of {owner} {root.id}.", *csr)
-    return (f"Erase the key of {owner} {root.id} on all servers.", *csr)
+        return (f"{'Destroy' if name.made else 'Stop using'} the key {name.label} of {owner} {root.id}.", *others)
+    return (f"Erase the key of {owner} {root.id} on all servers.", *others)
 
 
 def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:

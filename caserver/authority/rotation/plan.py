@@ -36,6 +36,7 @@ from caserver.state.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
 from caserver.state.lineage import Lineage, lineage
 from caserver.state.links import NewChains, offered
 from caserver.state.model import CARoot, CAState, Index
+from caserver.state.partner_views import rotation_warnings
 from caserver.state.pods import NO_PODS, PodWait
 from caserver.state.reissue import reissue_time
 from caserver.state.settings import changes
@@ -116,6 +117,7 @@ def plan_change(
             *name_warnings(state, stored.effective, wanted.effective, now),
             *template_warnings(state, {*wanted.effective.leaf_domains} - {*stored.effective.leaf_domains}, now),
             *distrust_warnings(state, distrusted),
+            *(rotation_warnings(state, is_cross_signed=way.is_promised) if rotation else ()),
             *_return_warnings(state.root(intent.returns_to), wanted, now),
         ),
         steps=steps(effect, state, wanted, way, rotation, window=window, distrusted=distrusted),

@@ -34,6 +34,7 @@ from caserver.operations.ca import (
 from caserver.state.commands import BeginRevocation, Refused
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Stolen
+from caserver.state.partner_views import polling_time
 from caserver.state.pods import OLD_ROOTS, PodLeaves
 from caserver.state.reissue import renew_window
 from caserver.state.revocation import begin_revocation, revoked_roots
@@ -189,7 +190,7 @@ class Revocations:
         if not gone:
             return report
         behind, unknown = plans.stragglers(state, await self._census(state), gone)
-        left = plans.reissue_left(state, renew_window(state, self._reissued(state)), now)
+        left = plans.reissue_left(state, max(renew_window(state, self._reissued(state)), polling_time(state)), now)
         leaves = self._pod_leaves(state)
         pods = pods_ending_with(state, leaves, report.root_ids, now)
         return replace(
@@ -230,5 +231,6 @@ def _described(state: CAState, step: Step, plan: Plan | None) -> str:
     if isinstance(step, RotateRoot):
         return f"Replace the root {state.active_root.id if state.active_root else ''}.{reissue}"
     if isinstance(step, DistrustRoot):
-        return f"{'Replace the root' if reissue else 'Distrust the root'} {step.root_id}, and erase its key.{reissue}"
+        jwts = " Replace the keys of JWT-SVIDs." if state.jwt and state.jwt.settings else ""
+        return f"{'Replace the root' if reissue else 'Distrust the root'} {step.root_id}, and erase its key.{jwts}{reissue}"
     return f"Remove the root {step.root_id} from the trust bundle."

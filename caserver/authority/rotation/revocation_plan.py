@@ -15,8 +15,10 @@ from caserver.state.hosts import find_host, host_title, open_join_tokens, same_g
 from caserver.state.lifecycle import is_replaceable, unexpired
 from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
+from caserver.state.partner_views import lacking_root, revocation_warnings
 from caserver.state.removals import removals_of
 from caserver.state.revocation import latest_deletions, revoked_roots
+from caserver.state.settings import short_duration
 
 _SHOWN_MAX = 64  # characters of an unknown name
 _NAMED_MAX = 5  # services with unknown holders
@@ -143,7 +145,10 @@ def reissue_left(state: CAState, window: float, now: int) -> int:
 def stragglers(state: CAState, census: Census, gone: list[CARoot]) -> tuple[list[tuple[str, str]], str]:
     """Return service and holder of the leaves that stop working with these roots, and why there may be more."""
     root_ids = [root.id for root in gone]
-    behind = ending_with(state, census.behind, root_ids)
+    behind = [
+        *(("(all)", f"partner {each}") for each in lacking_root(state)),
+        *ending_with(state, census.behind, root_ids),
+    ]
     services = sorted(name for name, leaves in census.unknown.items() if leaves.keys() & root_ids)
     more = f" and {len(services) - _NAMED_MAX} more" if len(services) > _NAMED_MAX else ""
     named = f" (services: {', '.join(services[:_NAMED_MAX])}{more})" if services else ""
@@ -160,7 +165,11 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
             f"stolen leaves may work until {format_time(revocation.valid_until)}, because they can lead to a root that "
             "caserver has not generated; to end them earlier, see `caserver help stolen-host`"
         )
-    return [*found, *_LIMITS] if revocation and revocation.root_ids else found
+    if revocation and state.jwt and state.jwt.settings and not revocation.compromised:
+        found.append(
+            f"JWT-SVIDs that the thief already has stay valid for up to {short_duration(state.jwt.settings.ttl)}"
+        )
+    return [*found, *_LIMITS, *revocation_warnings(state)] if revocation and revocation.root_ids else found
 
 
 def other_ways(state: CAState, stolen: Stolen) -> list[str]:

@@ -14,6 +14,7 @@ from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.internode.keyring import Keyring, Sealed, sealed_key_id
 from caserver.state.commands import Reseal
 from caserver.state.configuration import secret_purpose
+from caserver.state.jwt_issuer import key_purpose
 from caserver.state.key_change import resealing_obstacle
 from caserver.state.log import Log, commit
 from caserver.state.model import CAState
@@ -78,6 +79,8 @@ def purpose_of(name: str) -> str:
             return HMAC_KEY_PURPOSE
         case "csr":
             return PENDING_KEY_PURPOSE
+        case "jwt":
+            return key_purpose(rest)
         case "root":
             return root_key_purpose(rest)
         case _:

@@ -106,7 +106,7 @@ def _check_cluster(api: API) -> list[Check]:
             remedy += "; if the token is right, the servers may have started empty: caserver help restore"
         return [Check("CA", str(exc), remedy), *ca_health.check_problems("this server", problems)]
     known = health.get("Degraded", [])  # by the leader; it alone watches the provider
-    covered = {"ServerUnreachable", *ca_health.WARNINGS.intersection(each["Code"] for each in known)}
+    covered = {"ServerUnreachable", *ca_health.NAMED_FOR_OPERATORS.intersection(each["Code"] for each in known)}
     problems = [each for each in problems if each not in known and each["Code"] not in covered]
     return [
         *ca_health.check_servers(health),

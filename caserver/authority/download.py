@@ -1,4 +1,4 @@
-"""Downloads the key set behind a `JWKSURL`, through redirects and the proxy of the environment.
+"""Downloads public keys, of an auth method or a partner, through redirects and the proxy of the environment.
 
 A redirect never leads from https to http. A proxy only carries TLS, so it cannot change the keys.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
@@ -36,10 +37,26 @@ async def fetch(
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it has a default
     environ: Mapping[str, str] = os.environ,
 ) -> bytes:
-    """Return the answer to a GET request; OSError or ValueError if there is none. ``direct``: no redirect, no proxy."""
+    """Return the key set behind a `JWKSURL`; otherwise like ``download``."""
+    context = tls.backend_context(ca_pems=[ca_pem] if ca_pem else [])
+    return await download(url, context, setting="JWKSURL", direct=direct, timeout=timeout, environ=environ)
+
+
+async def download(
+    url: str,
+    context: ssl.SSLContext,
+    *,
+    setting: str,
+    direct: bool = False,
+    timeout: float = TIMEOUT,  # noqa: ASYNC109 - it has a default
+    environ: Mapping[str, str] = os.environ,
+) -> bytes:
+    """Return the answer to a GET request; OSError or ValueError if there is none.
+
+    ``setting`` names the URL in messages. ``direct``: no redirect, no proxy.
+    """
     import aiohttp  # noqa: PLC0415 - loads slowly, and most servers have no such URL
 
-    context = tls.backend_context(ca_pems=[ca_pem] if ca_pem else [])
     session = aiohttp.ClientSession(  # without trust_env, which would also send the passwords in .netrc
         connector=aiohttp.TCPConnector(ssl=context), headers={"Accept-Encoding": "identity"}, auto_decompress=False
     )
@@ -56,8 +73,8 @@ async def fetch(
                 raise ValueError(_problem(exc, proxy)) from None
             if direct:
                 raise ValueError(f"the answer has status {response.status}, and {_AT_LOWER_LEVEL}")
-            url = redirected(url, response.headers["Location"])
-    raise ValueError(f"there are more than {REDIRECTS_MAX} redirects; set JWKSURL to the address of the keys")
+            url = redirected(url, response.headers["Location"], setting)
+    raise ValueError(f"there are more than {REDIRECTS_MAX} redirects; set {setting} to the address of the keys")
 
 
 async def _body(response: aiohttp.ClientResponse) -> bytes:
@@ -78,13 +95,13 @@ def _problem(error: Exception, proxy: str | None) -> str:
     return f"through HTTPS_PROXY: {error if isinstance(error, OSError) else type(error).__name__}"
 
 
-def redirected(url: str, location: str) -> str:
+def redirected(url: str, location: str, setting: str = "JWKSURL") -> str:
     """Return the target of a redirect from ``url``; ValueError if it is less safe."""
     with suppress(ValueError):
         target = urljoin(url, location)
         if is_safe_url(target) and urlsplit(target).scheme in {"https", urlsplit(url).scheme}:
             return target
-    raise ValueError("a redirect leads to an address without https, or with a user; set JWKSURL to a safe one")
+    raise ValueError(f"a redirect leads to an address without https, or with a user; set {setting} to a safe one")
 
 
 def proxy_for(url: str, environ: Mapping[str, str]) -> str | None:

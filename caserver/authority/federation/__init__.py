@@ -1,0 +1,1 @@
+"""Partners: adds and removes them, and keeps their bundles current."""

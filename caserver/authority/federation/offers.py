@@ -1,0 +1,145 @@
+"""The exchange between two caservers: the offer that a server makes, and the rules for taking one. Pure functions.
+
+The CAs of HTTPS sign an offer together with the asker's nonce. So it needs no verified connection and no clock, and the
+asker follows a change of the cluster secret as hosts do. Later releases may add members.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec import Meta, Struct, field
+from msgspec.structs import astuple
+
+from caserver.client.join_string import is_server
+from caserver.pki.ca_list import CAList, fingerprint
+from caserver.pki.certificates import load_certificate
+from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.spiffe_bundle import checked
+from caserver.state import partner_views
+from caserver.state.federation import Bundle, Confirmed, Partner, Remote
+from caserver.state.given_roots import stored_given
+from caserver.state.model import CAState
+from caserver.state.removals import named_roots
+
+PATH = "/v1/connect/ca/offer"
+LOST_KEPT = (
+    900  # seconds for which a root stays after a restore has lost it, while the partner's hosts replace its leaves
+)
+SERVERS_MAX = 16
+_WITHDRAWALS_MAX, _AUTHORITIES_MAX = 512, 16
+
+_Name = Annotated[str, Meta(max_length=300)]
+_Fingerprint = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", max_length=64)]
+_Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+
+
+class SignedOffer(Struct, frozen=True, rename="pascal"):
+    """The bundle of this cluster for another caserver."""
+
+    offer: Annotated[bytes, Meta(description="JSON")]
+    signers: CAList
+
+
+class _Stored(Struct, frozen=True, rename="pascal"):
+    roots: Annotated[tuple[_Fingerprint, ...], Meta(max_length=256)]
+    jwt_keys: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=64)] = field(name="JWTKeys")
+    authorities: Annotated[tuple[_Fingerprint, ...], Meta(max_length=_AUTHORITIES_MAX)]
+
+
+class _Offer(Struct, frozen=True, rename="pascal"):
+    asker: str  # trust domain
+    trust_domain: _Name
+    cluster_id: _Name = field(name="ClusterID")
+    roots: tuple[bytes, ...]
+    jwt_keys: tuple[JWTKey, ...] = field(name="JWTKeys")
+    servers: Annotated[tuple[_Name, ...], Meta(max_length=SERVERS_MAX)]
+    withdrawals: Annotated[dict[_Fingerprint, _Count], Meta(max_length=_WITHDRAWALS_MAX)]  # as in ``Remote``
+    restored_index: _Count
+    stored: _Stored | None  # of the asker's bundle
+
+
+def offer_of(state: CAState, asker: str, servers: Sequence[str]) -> bytes:
+    """Return the content of the answer to another caserver."""
+    partner = state.federation.partners.get(asker) if state.federation else None
+    counts = {partner_views.fingerprint(each.pem): 2 * each.returns for each in stored_given(state) if each.returns}
+    for name in (partner_views.fingerprint(each.pem) for each in named_roots(state)):
+        counts[name] = counts.pop(name, 0) + 1
+    offer = _Offer(
+        asker=asker,
+        trust_domain=state.trust_domain or "",
+        cluster_id=state.cluster_id or "",
+        roots=tuple(load_certificate(each.pem).public_bytes(Encoding.DER) for each in state.roots),
+        jwt_keys=state.jwt.published if state.jwt else (),
+        servers=tuple(servers[:SERVERS_MAX]),
+        withdrawals=dict([*counts.items()][-_WITHDRAWALS_MAX:]),
+        restored_index=state.restored_index,
+        stored=_stored(partner) if partner else None,
+    )
+    return msgspec.json.encode(offer)
+
+
+def _stored(partner: Partner) -> _Stored | None:
+    if partner.remote is None:  # it has the asker by another profile, so its keys need not be those of a caserver
+        return None
+    keys = tuple(each.id for each in partner.bundle.jwt_keys)
+    return _Stored(tuple(map(_fingerprint, partner.bundle.roots)), keys, partner.remote.authorities)
+
+
+def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> tuple[Bundle, Remote]:
+    """Return what to store after an answer; ValueError unless it is a good one of this partner, to this question."""
+    before = partner.remote or Remote(())
+    offer, authorities = _verified(answer, before, nonce)
+    if (offer.trust_domain, offer.asker) != (partner.trust_domain, asker):
+        raise ValueError(f"the answer is of {offer.trust_domain}, or for another cluster")
+    if before.cluster_id not in ("", offer.cluster_id):
+        raise ValueError(
+            "it is another CA with the same trust domain; if that is intended, add its string with -replace"
+        )
+    # The highest count stays, so a new cluster from an old backup brings no withdrawn root back.
+    counts = dict(before.withdrawals)
+    counts |= {name: max(count, counts.get(name, 0)) for name, count in offer.withdrawals.items()}
+    lost, lost_at = before.lost if abs(now - before.lost_at) < LOST_KEPT else (), before.lost_at
+    if offer.restored_index != before.restored_index:
+        lost, lost_at = partner.bundle.roots, now
+    roots = [each for each in (*offer.roots, *lost) if counts.get(_fingerprint(each), 0) % 2 == 0]
+    lost = tuple(each for each in roots if each not in offer.roots)
+    try:
+        contents = checked(roots, offer.jwt_keys)
+    except ValueError as exc:
+        raise ValueError(f"the bundle {exc}") from None
+    remote = Remote(
+        authorities=authorities,
+        cluster_id=offer.cluster_id,
+        servers=tuple(filter(is_server, offer.servers)),
+        withdrawals=tuple(counts.items())[-_WITHDRAWALS_MAX:],
+        restored_index=offer.restored_index,
+        lost=lost,
+        lost_at=lost_at if lost else 0,
+        confirmed=None if offer.stored is None else Confirmed(*astuple(offer.stored)),
+    )
+    return Bundle(contents.roots, contents.jwt_keys), remote
+
+
+def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[str, ...]]:
+    """Return a signed offer, and the fingerprints of the CAs that it names."""
+    try:
+        signed = msgspec.json.decode(answer, type=SignedOffer)
+        signers = signed.signers
+        if len(signers.certificates) <= _AUTHORITIES_MAX and signers.is_signed_by(
+            known.authorities, nonce, signed.offer
+        ):
+            return msgspec.json.decode(signed.offer, type=_Offer), tuple(map(fingerprint, signers.certificates))
+    except (ValueError, RecursionError):
+        raise ValueError("the answer is not that of a caserver") from None
+    raise ValueError(
+        "the answer is signed with an unknown cluster secret; if the partner has changed it, add its new string with -replace"
+    )
+
+
+def _fingerprint(der: bytes) -> str:
+    return hashlib.sha256(der).hexdigest()

@@ -1,0 +1,148 @@
+"""Keeps the bundles of partners current, on the leader. A failure leaves the last good bundle, and becomes a problem."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import structlog
+
+from caserver.acl.permissions import Caller
+from caserver.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
+from caserver.environment import Clock, Entropy, epoch_seconds, first
+from caserver.errors import CaserverError
+from caserver.operations.federation import Fetched, PartnersRead, ReadPartners
+from caserver.operations.table import Handlers
+from caserver.pki.certificates import describe, format_time
+from caserver.pki.keys import encode_pem
+from caserver.raft.ports import Leadership
+from caserver.state.commands import RefreshPartner
+from caserver.state.federation import Partner
+from caserver.state.federation_apply import partners_of
+from caserver.state.log import Log, commit
+from caserver.state.model import CAState
+from caserver.state.partner_views import arrears
+
+FAILING_FOR = 15.0  # seconds after which failed fetches are a problem; an election at the partner takes less
+BEHIND_FOR = 60.0  # seconds in which a partner should have confirmed a change
+FILE_NOTICE = 30 * 86400  # seconds before the last root in a file expires
+STALE, BEHIND = "PartnerBundleStale", "PartnerBehind"
+
+_Key = tuple[str, int]  # trust domain, and when it was added
+
+_log = structlog.get_logger("caserver.authority.federation")
+
+
+def _followed(state: CAState, _leadership: Leadership) -> list[_Key]:
+    """Select the partners that have an endpoint."""
+    return [(each.trust_domain, each.added_at) for each in partners_of(state) if each.endpoint.urls]
+
+
+def expires_at(partner: Partner) -> int | None:
+    """Return when the last root of a partner expires; None without roots."""
+    return max((describe(encode_pem("CERTIFICATE", each)).not_after for each in partner.bundle.roots), default=None)
+
+
+@dataclass
+class _Progress:
+    """The fetches from one partner in this term. The other times are monotonic."""
+
+    fetcher: Fetcher
+    fetched_at: int = 0
+    error: str = ""
+    failing_since: float | None = None
+    behind_since: float | None = None
+
+
+class Refresh:
+    """Fetches each bundle regularly while this server leads."""
+
+    def __init__(self, log: Log, *, download: Download, clock: Clock, entropy: Entropy) -> None:
+        self._log, self._download, self._clock, self._entropy = log, download, clock, entropy
+        self._progress: dict[_Key, _Progress] = {}
+        self.handlers: Handlers = {ReadPartners: self._read}
+
+    async def run(self) -> None:
+        """Follow the partners until the term ends, which cancels this."""
+        try:
+            while True:
+                keys = _followed(self._log.state, self._log.leadership)
+                self._progress = {key: self._progress.get(key) or self._begin() for key in keys}
+                await first(self._log.changed(_followed, keys), *map(self._follow, keys))
+        finally:
+            self._progress = {}
+
+    def problems(self, *, named: bool) -> tuple[tuple[str, str], ...]:
+        """Return code and reason of each problem; only operators may read ``named`` ones."""
+        state, found = self._log.state, dict[str, list[str]]()
+        for partner in partners_of(state) if self._log.leadership.is_leader else ():
+            for code, reason in ((STALE, self._staleness(partner)), (BEHIND, self._lag(state, partner))):
+                if reason:
+                    found.setdefault(code, []).append(f"{partner.trust_domain}: {reason}")
+        hidden = "see: caserver connect ca partner list"
+        return tuple((code, "; ".join(reasons) if named else hidden) for code, reasons in found.items())
+
+    def _staleness(self, partner: Partner) -> str:
+        if progress := self._progress.get((partner.trust_domain, partner.added_at)):
+            return progress.error if self._has_lasted(progress.failing_since, FAILING_FOR) else ""
+        if partner.endpoint.urls:
+            return ""
+        if partner.is_from_backup:
+            return "its file came from a backup; add the present one with -replace"
+        end = expires_at(partner)
+        is_near = end is not None and end < epoch_seconds(self._clock) + FILE_NOTICE
+        return f"the roots of its file end at {format_time(end or 0)}; add a new one with -replace" if is_near else ""
+
+    def _lag(self, state: CAState, partner: Partner) -> str:
+        progress = self._progress.get((partner.trust_domain, partner.added_at))
+        is_late = progress is not None and self._has_lasted(progress.behind_since, BEHIND_FOR)
+        return ", ".join(arrears(state, partner)) if is_late else ""
+
+    def _has_lasted(self, since: float | None, seconds: float) -> bool:
+        return since is not None and self._clock.monotonic() - since >= seconds
+
+    async def _read(self, _caller: Caller, _request: ReadPartners) -> PartnersRead:
+        await self._log.barrier()
+        fetched = {domain: Fetched(each.fetched_at, each.error) for (domain, _), each in self._progress.items()}
+        return PartnersRead(self._log.state.index, fetched)
+
+    def _begin(self) -> _Progress:
+        return _Progress(Fetcher(self._download, clock=self._clock, entropy=self._entropy))
+
+    def _partner(self, key: _Key) -> Partner | None:
+        return next((each for each in partners_of(self._log.state) if (each.trust_domain, each.added_at) == key), None)
+
+    async def _follow(self, key: _Key) -> None:
+        progress = self._progress[key]
+        while (partner := self._partner(key)) is not None:
+            began = self._clock.monotonic()
+            error = await self._attempt(partner, progress.fetcher)
+            if error != progress.error and error:
+                _log.warning("cannot fetch the bundle of a partner; the last one stays", partner=key[0], error=error)
+            elif error != progress.error:
+                _log.info("fetched the bundle of a partner again", partner=key[0])
+            partner = self._partner(key) or partner
+            progress.error, progress.fetched_at = error, progress.fetched_at if error else epoch_seconds(self._clock)
+            progress.failing_since = _since(progress.failing_since, began, lasts=bool(error))
+            progress.behind_since = _since(progress.behind_since, began, lasts=bool(arrears(self._log.state, partner)))
+            await self._clock.sleep(interval(partner))
+
+    async def _attempt(self, partner: Partner, fetcher: Fetcher) -> str:
+        """Fetch and store a bundle; return why that failed, or an empty text."""
+        try:
+            bundle, remote = await fetcher.fetch(partner, self._log.state)
+            if (bundle, remote) != (partner.bundle, partner.remote) or partner.is_from_backup:
+                at = epoch_seconds(self._clock)
+                await commit(self._log, RefreshPartner(at, partner.trust_domain, partner.added_at, bundle, remote))
+        except (FetchFailed, CaserverError) as exc:
+            return str(exc)
+        except Exception:  # noqa: BLE001 - no answer of a partner may stop this server; logged with its traceback
+            _log.exception("cannot read the bundle of a partner", partner=partner.trust_domain)
+            return "internal error, see the log of the leader"
+        if (bundle.roots, bundle.jwt_keys) != (partner.bundle.roots, partner.bundle.jwt_keys):
+            counts = {"roots": len(bundle.roots), "jwt_keys": len(bundle.jwt_keys)}
+            _log.info("the bundle of a partner has changed", partner=partner.trust_domain, **counts)
+        return ""
+
+
+def _since(before: float | None, now: float, *, lasts: bool) -> float | None:
+    return None if not lasts else now if before is None else before

@@ -1,0 +1,1 @@
+"""JWT-SVIDs: signs them, and keeps their keys."""

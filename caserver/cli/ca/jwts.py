@@ -1,0 +1,121 @@
+"""``caserver connect ca jwt`` and ``jwt-issuer``: JWT-SVIDs, and their keys."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from caserver.cli.api import API, api_flags
+from caserver.cli.flags import Command, Flag, Parsed, Takes, UsageError
+from caserver.cli.output import complain, escaped, format_flag, show, table
+
+_ISSUER = "/v1/connect/ca/jwt-issuer"
+_FAILURE = "Error changing the issuer"
+_FORMAT = format_flag("text", "json")
+_SETTINGS = {"url": "URL", "ttl": "TTL", "algorithm": "Algorithm", "rotation-period": "RotationPeriod"}
+_NONE = "none"
+
+
+def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    if len(parsed.arguments) != 1 or not parsed.arguments[0]:
+        raise UsageError("name one service")
+    if not (audiences := parsed.texts("audience")):
+        raise UsageError("name the receiver of the token with -audience")
+    body = json.dumps({"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None})
+    answer = API(parsed, environ).call("Error getting the token", "PUT", "/v1/connect/ca/jwt", body=body.encode())
+    show(parsed, answer.json(), lambda found: str(found["Token"]))
+
+
+def _enable(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    document = {name: parsed.text(flag) for flag, name in _SETTINGS.items() if flag in parsed.given}
+    if document.get("URL") == "":  # perhaps an empty variable of a script
+        raise UsageError(f"-url is empty; to remove the URL, give -url={_NONE}")
+    document |= {"URL": ""} if document.get("URL") == _NONE else {}
+    _report(parsed, API(parsed, environ).call(_FAILURE, "PUT", _ISSUER, body=json.dumps(document).encode()).json())
+
+
+def _disable(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    _report(parsed, API(parsed, environ).call(_FAILURE, "DELETE", _ISSUER).json())
+
+
+def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    query = {"force": "true"} if parsed.switch("force") else {}
+    _report(parsed, API(parsed, environ).call(_FAILURE, "PUT", f"{_ISSUER}/rotate", query=query).json())
+
+
+def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    _report(parsed, API(parsed, environ).get("Error reading the issuer", _ISSUER))
+
+
+def _report(parsed: Parsed, issuer: Any) -> None:
+    show(parsed, issuer, _text)
+    for each in escaped(issuer["Warnings"]):
+        complain(f"Warning: {each}")
+
+
+def _text(issuer: Any) -> str:
+    if not issuer["Enabled"]:
+        return "JWT-SVIDs are off."
+    settings = [
+        ("Issuer URL:", issuer["URL"] or "none, so there is no OIDC discovery"),
+        ("Tokens:", f"{issuer['Algorithm']}, valid for {issuer['TTL']}"),
+        ("Rotation:", f"every {issuer['RotationPeriod']}, next at {issuer['NextRotationAt'] or '-'}"),
+    ]
+    keys = [("Key", "Role", "Since"), *((each["ID"], each["Role"], each["Since"]) for each in issuer["Keys"])]
+    return f"{table(settings)}\n{table(keys)}"
+
+
+COMMANDS = (
+    Command(
+        words="connect ca jwt",
+        usage="[options] <service>",
+        description="Print a JWT-SVID of a service. It needs the permission of a leaf. Whoever has the token can use it "
+        "until it expires.",
+        example="caserver connect ca jwt -audience=billing web",
+        flags=api_flags(
+            Flag(
+                "audience",
+                "Receiver of the token; required. Several can pose as the service to each other.",
+                Takes.VALUES,
+                "name",
+            ),
+            Flag("ttl", "A shorter life than that of the issuer, which is 5m by default.", placeholder="duration"),
+            _FORMAT,
+        ),
+        run=_token,
+    ),
+    Command(
+        words="connect ca jwt-issuer enable",
+        description="Turn JWT-SVIDs on, or change their settings. Settings without a flag stay as they are. The signing key "
+        "is sealed on the servers; it is never in Vault or an HSM.",
+        example="caserver connect ca jwt-issuer enable -url=https://id.example.org",
+        flags=api_flags(
+            Flag("url", f"Issuer URL, under which verifiers reach OIDC discovery; or `{_NONE}`.", placeholder="url"),
+            Flag("ttl", "Life of a token: 10s to 1h; 5m at first.", placeholder="duration"),
+            Flag("algorithm", "ES256 at first. A change takes five minutes.", choices=("ES256", "RS256")),
+            Flag("rotation-period", "Time for which a key signs: 1h to 8760h; 24h at first.", placeholder="duration"),
+            _FORMAT,
+        ),
+        run=_enable,
+    ),
+    Command(
+        words="connect ca jwt-issuer disable",
+        description="Turn JWT-SVIDs off. This erases keys and settings, and so ends all tokens.",
+        flags=api_flags(_FORMAT),
+        run=_disable,
+    ),
+    Command(
+        words="connect ca jwt-issuer rotate",
+        description="Let the next key sign now. Tokens of the former key stay valid, so after a theft use "
+        "`caserver connect ca revoke -all`.",
+        flags=api_flags(Flag("force", "Rotate even if verifiers may lack the next key.", Takes.NOTHING), _FORMAT),
+        run=_rotate,
+    ),
+    Command(
+        words="connect ca jwt-issuer status",
+        description="Show the settings and the keys of JWT-SVIDs.",
+        flags=api_flags(_FORMAT),
+        run=_status,
+    ),
+)

@@ -1,0 +1,182 @@
+"""``caserver connect ca partner``: federation with other trust domains."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any
+from urllib.parse import quote
+
+from caserver.cli.api import API, api_flags
+from caserver.cli.ca.connect_ca import text_of
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.output import as_json, complain, escaped, format_flag, say, show, table
+
+_PARTNERS = "/v1/connect/ca/partners"
+_FORMAT = format_flag("text", "json")
+_NONE = "none"
+_PROFILES = ("https_web", "https_spiffe", "file")
+_TEXTS = {"trust-domain": "TrustDomain", "profile": "Profile", "url": "URL", "endpoint-id": "EndpointID"}
+_FILES = {"bundle": "Bundle", "endpoint-ca": "EndpointCA"}
+
+
+def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    # Imported here because they load slowly.
+    from msgspec.structs import replace  # noqa: PLC0415
+
+    from caserver.client.join_string import is_server  # noqa: PLC0415
+    from caserver.pki.partner_string import parse_partner  # noqa: PLC0415
+
+    servers = tuple(parsed.texts("server"))
+    if wrong := [each for each in servers if not is_server(each)]:
+        raise UsageError(f'invalid -server "{wrong[0]}": give the host and port of HTTPS, such as ca.example.com:8501')
+    text = API(parsed, environ).get("Error reading the partner string", _PARTNERS)["String"]
+    if not text:
+        raise CommandFailed(
+            "This server has no HTTPS, so no partner can reach it\nSet tls { auto = true } on every server"
+        )
+    say(str(replace(parse_partner(text), servers=servers)) if servers else text)
+
+
+def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    say(as_json(API(parsed, environ).get("Error reading the bundle", "/.well-known/spiffe-bundle")))
+
+
+def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    document: dict[str, object] = {name: parsed.text(flag) for flag, name in _TEXTS.items() if parsed.text(flag)}
+    for flag, name in _FILES.items():
+        document |= {name: text_of(parsed.text(flag), f"-{flag}", may_be_der=True)} if parsed.text(flag) else {}
+    if len(parsed.arguments) > 1 or bool(parsed.arguments) == bool(document):
+        raise UsageError("give the partner string of another caserver, or -trust-domain with -profile and its flags")
+    if document and not {"TrustDomain", "Profile"} <= document.keys():
+        raise UsageError(f"give -trust-domain, and -profile with one of {', '.join(_PROFILES)}")
+    if "service" not in parsed.given and not parsed.switch("replace"):
+        raise UsageError("name the services that get the bundle with -service")
+    for word in parsed.arguments:
+        document["String"] = text_of(word[1:], "file") if word.startswith("@") else word
+    document |= {"Services": _services(parsed), "Replace": parsed.switch("replace")}
+    answer = API(parsed, environ).call("Error adding the partner", "PUT", _PARTNERS, body=json.dumps(document).encode())
+    _report(parsed, answer.json())
+
+
+def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    if "service" not in parsed.given:
+        raise UsageError("name the services that get the bundle with -service")
+    path, body = _path(parsed), json.dumps({"Services": _services(parsed)}).encode()
+    _report(parsed, API(parsed, environ).call("Error changing the partner", "PUT", path, body=body).json())
+
+
+def _remove(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    path = _path(parsed)
+    _report(parsed, API(parsed, environ).call("Error removing the partner", "DELETE", path).json())
+
+
+def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    document = API(parsed, environ).get("Error listing the partners", _PARTNERS)
+    show(parsed, document, lambda found: _text(found["Partners"]) if found["Partners"] else "There is no partner.")
+
+
+def _services(parsed: Parsed) -> list[str] | None:
+    names = [each.strip() for text in parsed.texts("service") for each in text.split(",")]
+    if "" in names or (_NONE in names and len(names) > 1):  # perhaps an empty variable of a script
+        raise UsageError(
+            f"-service has an empty value, or {_NONE} beside others; for no service, give -service={_NONE}"
+        )
+    return [] if names == [_NONE] else names or None
+
+
+def _path(parsed: Parsed) -> str:
+    if len(parsed.arguments) != 1 or not parsed.arguments[0]:
+        raise UsageError("name one trust domain")
+    domain = parsed.arguments[0].lower().removeprefix("spiffe://")
+    return f"/v1/connect/ca/partner/{quote(domain, safe='', errors='surrogateescape')}"
+
+
+def _report(parsed: Parsed, result: Any) -> None:
+    show(parsed, result, lambda found: _text([found["Partner"]]) if "Partner" in found else "Partner removed.")
+    for each in escaped(result["Warnings"]):
+        complain(f"Warning: {each}")
+
+
+def _text(partners: Iterable[Any]) -> str:
+    rows, errors = [("Trust Domain", "Profile", "Roots", "JWT Keys", "Fetched", "Trusts Us", "Services")], ""
+    for each in partners:
+        trust = ", ".join(each["Behind"]) or {True: "yes", False: "no", None: "unknown"}[each["TrustsUs"]]
+        counts = str(len(each["Roots"])), str(len(each["JWTKeyIDs"]))
+        services = ", ".join(each["Services"]) or "-"
+        rows.append((each["TrustDomain"], each["Profile"], *counts, each["FetchedAt"] or "-", trust, services))
+        errors += f"\nThe last fetch from {each['TrustDomain']} has failed: {each['Error']}" if each["Error"] else ""
+    return table(rows) + errors
+
+
+_SERVICE = Flag("service", f"Service that gets the bundle. Name all, or `{_NONE}`.", Takes.VALUES, "name")
+
+COMMANDS = (
+    Command(
+        words="connect ca partner string",
+        description="Print the string with which another caserver adds this cluster as a partner. It has no secret.",
+        flags=api_flags(
+            Flag(
+                "server",
+                "Host and port at which the partner reaches HTTPS, in place of the servers.",
+                Takes.VALUES,
+                "address",
+            )
+        ),
+        run=_string,
+    ),
+    Command(
+        words="connect ca partner export",
+        description="Print the SPIFFE bundle of this cluster, for a partner that takes it from a file.",
+        flags=api_flags(),
+        run=_export,
+    ),
+    Command(
+        words="connect ca partner add",
+        usage="[options] [<partner string> | @<file>]",
+        description="Let some services accept the identities of another trust domain. Give the string of another caserver, "
+        "or the flags of a SPIFFE bundle endpoint or a file. Whoever can change these decides whom the services accept.",
+        example="caserver connect ca partner add -service=web @eu.partner",
+        flags=api_flags(
+            _SERVICE,
+            Flag("trust-domain", "Trust domain of a partner without a string.", Takes.ONE, "name"),
+            Flag("profile", f"Source of its bundle: {', '.join(_PROFILES)}.", Takes.ONE, choices=_PROFILES),
+            Flag("url", "URL of its bundle endpoint.", Takes.ONE, "url"),
+            Flag(
+                "bundle",
+                "Its bundle, in JSON or PEM. With https_spiffe, this verifies the first fetch.",
+                Takes.ONE,
+                "file",
+            ),
+            Flag("endpoint-id", "With https_spiffe: the SPIFFE ID of the endpoint's server.", Takes.ONE, "id"),
+            Flag(
+                "endpoint-ca", "CAs that verify the endpoint, in place of public ones or a bundle.", Takes.ONE, "file"
+            ),
+            Flag("replace", "Replace the source of a partner. Without -service, its services stay.", Takes.NOTHING),
+            _FORMAT,
+        ),
+        run=_add,
+    ),
+    Command(
+        words="connect ca partner set",
+        usage="[options] <trust domain>",
+        description="Name the services that get the bundle of a partner. They replace the former ones.",
+        example="caserver connect ca partner set -service=web -service=api eu.example.org",
+        flags=api_flags(_SERVICE, _FORMAT),
+        run=_set,
+    ),
+    Command(
+        words="connect ca partner remove",
+        usage="[options] <trust domain>",
+        description="Remove a partner, so that all services refuse its identities. A restore does not bring it back.",
+        example="caserver connect ca partner remove eu.example.org",
+        flags=api_flags(_FORMAT),
+        run=_remove,
+    ),
+    Command(
+        words="connect ca partner list",
+        description="List the partners: their services, the last fetch, and whether they have this cluster's bundle.",
+        flags=api_flags(_FORMAT),
+        run=_list,
+    ),
+)

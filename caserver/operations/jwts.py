@@ -1,0 +1,54 @@
+"""Requests for JWT-SVIDs, and about their keys."""
+
+from __future__ import annotations
+
+from caserver.acl.permissions import OPERATOR_WRITE, SERVICE_WRITE
+from caserver.operations.ca import DROP_AFTER
+from caserver.operations.request import ACL_TIMEOUT, Answer, Request, operation
+from caserver.state.jwt_issuer import JWT_LEVEL, Algorithm
+from caserver.text.fields import Secret
+
+
+class JWTSigned(Answer, frozen=True):
+    """A new token. Times are epoch seconds."""
+
+    token: Secret
+    id: str  # the claim `jti`
+    service_uri: str
+    key_id: str
+    issued_at: int
+    expires_at: int
+
+
+@operation(SERVICE_WRITE, DROP_AFTER, level=JWT_LEVEL)  # checked again for the service
+class SignJWT(Request[JWTSigned], frozen=True):
+    """Sign a JWT-SVID."""
+
+    service: str
+    audiences: tuple[str, ...]
+    ttl: int = 0  # seconds; 0: the longest
+
+
+class IssuerChanged(Answer, frozen=True):
+    """The state at ``index`` has the change."""
+
+    index: int
+    warnings: tuple[str, ...] = ()
+
+
+@operation(OPERATOR_WRITE, ACL_TIMEOUT, keep_unknown=True, level=JWT_LEVEL)
+class ChangeIssuer(Request[IssuerChanged], frozen=True):
+    """Turn JWT-SVIDs on or off. Settings that are None stay."""
+
+    enabled: bool
+    url: str | None = None
+    ttl: int | None = None
+    algorithm: Algorithm | None = None
+    rotation_period: int | None = None
+
+
+@operation(OPERATOR_WRITE, ACL_TIMEOUT, keep_unknown=True, level=JWT_LEVEL)
+class RotateJWTKey(Request[IssuerChanged], frozen=True):
+    """Let the next key sign now."""
+
+    force: bool = False  # even if verifiers may lack it

@@ -1,0 +1,152 @@
+"""Reads the bundle of another trust domain (SPIFFE Trust Domain and Bundle 4, X509-SVID 6, JWT-SVID 6).
+
+One certificate that a proxy cannot read makes it drop the whole message, with its own leaf. So such a bundle is refused here.
+"""
+
+from __future__ import annotations
+
+import base64
+import warnings
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Annotated, Any
+
+import msgspec
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec import Meta, Struct
+
+from caserver.errors import InvalidConfig
+from caserver.pki import jws
+from caserver.pki.certificates import extension, load_certificate, public_key_der, read_all
+from caserver.pki.chain import named
+from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.keys import encode_pem, public_key_fault
+from caserver.pki.name_constraints import form_problems, is_readable
+from caserver.pki.paths import oid_problems
+from caserver.pki.spiffe import foreign_domain_problem
+from caserver.text import pem, untrusted_json
+
+BUNDLE_MAX = 64 << 10  # bytes of all roots and keys as DER
+_KEY_ID_MAX = 256  # characters
+_TYPES = ("EC", "RSA")
+
+
+class Contents(Struct, frozen=True):
+    """The usable parts of a bundle."""
+
+    roots: tuple[bytes, ...]  # DER, sorted
+    jwt_keys: tuple[JWTKey, ...]
+    sequence: int | None = None
+    refresh_hint: int | None = None
+
+
+class _Document(Struct, frozen=True):
+    keys: list[dict[str, Any]] | None  # Go writes null for none
+    spiffe_sequence: Annotated[int, Meta(ge=0)] | None = None
+    spiffe_refresh_hint: Annotated[int, Meta(ge=0)] | None = None
+
+
+def read_file(text: str) -> Contents:
+    """Read a bundle, or roots in PEM; ValueError says what is wrong."""
+    if text.lstrip().startswith("{"):
+        return read_bundle(text)
+    if not pem.blocks(text):
+        raise ValueError("is neither a SPIFFE bundle in JSON nor certificates in PEM")
+    return checked([each.public_bytes(Encoding.DER) for each in read_all(text)], ())
+
+
+def read_bundle(text: str) -> Contents:
+    """Read a bundle in JSON; ValueError says what is wrong. Entries of unknown type or use are ignored."""
+    try:
+        document = msgspec.convert(untrusted_json.decode(text), _Document)
+    except ValueError as exc:
+        raise ValueError(f"is not a SPIFFE bundle: {str(exc)[:200]}") from None
+    entries = [each for each in document.keys or () if each.get("kty") in _TYPES]
+    if any("d" in each for each in entries):
+        raise ValueError("has a private key; tell its owner")
+    roots = [_root(each["x5c"]) for each in entries if each.get("use") == "x509-svid" and each.get("x5c")]
+    found = checked(roots, [_jwt_key(each) for each in entries if each.get("use") == "jwt-svid"])
+    return Contents(found.roots, found.jwt_keys, document.spiffe_sequence, document.spiffe_refresh_hint)
+
+
+def checked(roots: Iterable[bytes], jwt_keys: Iterable[JWTKey]) -> Contents:
+    """Return roots and keys in their stored order; ValueError if they are too many, or if programs would refuse one."""
+    found = Contents(tuple(sorted(set(roots))), tuple(sorted(set(jwt_keys), key=lambda each: each.id)))
+    size = sum(map(len, found.roots)) + sum(len(each.id) + len(each.der) for each in found.jwt_keys)
+    if size > BUNDLE_MAX:
+        raise ValueError(f"has {size} bytes of roots and keys; the limit is {BUNDLE_MAX >> 10} KiB")
+    if len({each.id for each in found.jwt_keys}) < len(found.jwt_keys):
+        raise ValueError("has two JWT keys with the same ID")
+    for der in found.roots:
+        _check_root(der)
+    for key in found.jwt_keys:
+        _check_key(key)
+    return found
+
+
+def _root(chain: object) -> bytes:
+    with suppress(ValueError):
+        if isinstance(chain, list) and isinstance(chain[0], str):  # further certificates must be ignored
+            return base64.b64decode(chain[0], validate=True)
+    raise ValueError("has a root whose x5c is not a list of certificates in base64")
+
+
+def _jwt_key(entry: Mapping[str, Any]) -> JWTKey:
+    key_id, der = entry.get("kid"), jws.der_of_jwk(entry)
+    if der is None or not isinstance(key_id, str):
+        raise ValueError(
+            "has a JWT key without kid, or one that is not P-256, P-384, P-521 or RSA of 2048 bits or more"
+        )
+    return JWTKey(key_id, der)
+
+
+def _check_key(key: JWTKey) -> None:
+    if not (0 < len(key.id) <= _KEY_ID_MAX and key.id.isprintable() and key.id.strip()):
+        raise ValueError(f"has a JWT key whose kid is not 1 to {_KEY_ID_MAX} printable characters")
+    try:
+        jws.key_of_der(key.der)
+        jws.public_jwk(key.der)
+    except ValueError:
+        raise ValueError("has a JWT key that is not P-256, P-384, P-521 or RSA of 2048 bits or more") from None
+
+
+def _check_root(der: bytes) -> None:
+    try:
+        root = load_certificate(encode_pem("CERTIFICATE", der))
+        problem = next(_problems(root), None)
+    except (InvalidConfig, ValueError, UnsupportedAlgorithm):
+        raise ValueError("has a root that is not a readable certificate") from None
+    if problem:
+        raise ValueError(f"has a root that programs would refuse: {named(root)} {problem}")
+
+
+def _problems(root: x509.Certificate) -> Iterator[str]:
+    """Yield the reasons why a certificate is no CA, or why Go or BoringSSL could not even read it."""
+    constraints, limits = extension(root, x509.BasicConstraints), extension(root, x509.NameConstraints)
+    if constraints is None or not constraints.ca:
+        yield "is not a CA"
+    if fault := public_key_fault(root.public_key()):
+        yield f"has an unusable key: {fault}"
+    if public_key_der(root) not in root.tbs_certificate_bytes:
+        yield "has its key in an unusual form, such as a compressed point"
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # about the number that is checked here
+        is_negative = root.serial_number < 0
+    if is_negative:
+        yield "has a negative serial number"
+    yield from oid_problems(root)
+    if limits is not None and not is_readable(limits):
+        yield from form_problems(limits, critical=False)
+    if not all(map(_is_readable_name, extension(root, x509.SubjectAlternativeName) or ())):
+        yield "has a malformed alternative name"
+
+
+def _is_readable_name(name: x509.GeneralName) -> bool:
+    if not isinstance(name, x509.UniformResourceIdentifier):
+        return not isinstance(name.value, str) or name.value.isascii()
+    scheme, _, rest = name.value.partition("://")
+    host, _, path = rest.partition("/")
+    is_plain = path.isascii() and path.isprintable() and "%" not in path
+    return scheme.isascii() and scheme.isalpha() and is_plain and foreign_domain_problem(host.lower()) is None
