@@ -83,6 +83,8 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
         ("acl binding-rule list", {}),
         ("connect ca get-config", {}),
         ("connect ca service list", {}),
+        ("connect ca partner list", {}),
+        ("connect ca jwt-issuer status", {}),
         ("connect ca status", {}),
         ("connect ca roots", {}),
         ("connect ca doctor", {}),
@@ -110,7 +112,7 @@ COMMANDS = (
     Command(
         words="operator review",
         description="Show everything that an intruder may have changed: servers, tokens, policies, hosts, auth methods, binding "
-        "rules, the CA configuration, grants, denials, roots and health. The exit code is 1 if a part cannot be read.",
+        "rules, the CA configuration, grants, partners, the issuer of JWT-SVIDs, denials, roots and health. The exit code is 1 if a part cannot be read.",
         example="caserver operator review",
         flags=api_flags(),
         run=_review,

@@ -143,7 +143,14 @@ def _device_warnings(before: CAState, after: CAState) -> Iterator[str]:
         yield f"these keys stay in the device for later backups, and caserver no longer destroys them: {first_few(left)}"
 
 
-def _jwt_warnings(after: CAState) -> Iterator[str]:
+def _bundle_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
+    saved = {each.trust_domain: (each.added_at, each.services) for each in partners_of(snapshot)}
+    if kept := [
+        each.trust_domain
+        for each in partners_of(after)
+        if saved.get(each.trust_domain) != (each.added_at, each.services)
+    ]:
+        yield f"the cluster keeps its present partners, so these differ from the snapshot: {first_few(kept)}"
     if after.jwt and after.jwt.settings and not after.jwt.keys:
         yield "no backup brings back the keys of JWT-SVIDs, so earlier tokens end, and verifiers must fetch the new keys"
 
@@ -172,7 +179,7 @@ def _warnings(
         if root.own and root.below and root.custody.top_key is Keeper.STATE and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
     yield from _grant_warnings(before, snapshot, after)
-    yield from _jwt_warnings(after)
+    yield from _bundle_warnings(snapshot, after)
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"

@@ -68,10 +68,18 @@ groups:
           summary: "{{ $labels.instance }} has not written its backup."
           runbook_url: caserver/docs/reference/snapshots.md#automatic-backups
 
+      - alert: CaserverPartnerOutOfStep
+        expr: max by (code) (caserver_degraded{job="caserver", code=~"PartnerBundleStale|PartnerBehind"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader reports {{ $labels.code }}. One side may miss a rotation or a withdrawal."
+          runbook_url: caserver/docs/reference/partners.md#sources-of-a-bundle
+
       # Every code that no rule above covers, also those of later releases.
       - alert: CaserverDegraded
         expr: >-
-          caserver_degraded{job="caserver", code!~"RootDistrusted|BackupOverdue"} == 1
+          caserver_degraded{job="caserver", code!~"RootDistrusted|BackupOverdue|PartnerBundleStale|PartnerBehind"} == 1
           unless on (code) ALERTS{alertname="CaserverSigningAtRisk"}
           unless (caserver_degraded{code="NoLeader"} and on () ALERTS{alertname="CaserverNoLeader"})
         for: 5m

@@ -25,7 +25,6 @@ from caserver.state.partner_views import arrears
 FAILING_FOR = 15.0  # seconds after which failed fetches are a problem; an election at the partner takes less
 BEHIND_FOR = 60.0  # seconds in which a partner should have confirmed a change
 FILE_NOTICE = 30 * 86400  # seconds before the last root in a file expires
-STALE, BEHIND = "PartnerBundleStale", "PartnerBehind"
 
 _Key = tuple[str, int]  # trust domain, and when it was added
 
@@ -75,11 +74,12 @@ class Refresh:
         """Return code and reason of each problem; only operators may read ``named`` ones."""
         state, found = self._log.state, dict[str, list[str]]()
         for partner in partners_of(state) if self._log.leadership.is_leader else ():
-            for code, reason in ((STALE, self._staleness(partner)), (BEHIND, self._lag(state, partner))):
+            reasons = ("PartnerBundleStale", self._staleness(partner)), ("PartnerBehind", self._lag(state, partner))
+            for code, reason in reasons:
                 if reason:
                     found.setdefault(code, []).append(f"{partner.trust_domain}: {reason}")
         hidden = "see: caserver connect ca partner list"
-        return tuple((code, "; ".join(reasons) if named else hidden) for code, reasons in found.items())
+        return tuple((code, "; ".join(each) if named else hidden) for code, each in found.items())
 
     def _staleness(self, partner: Partner) -> str:
         if progress := self._progress.get((partner.trust_domain, partner.added_at)):

@@ -29,6 +29,8 @@ def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _enable(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = {name: parsed.text(flag) for flag, name in _SETTINGS.items() if flag in parsed.given}
+    if document.get("Algorithm", "ES256") not in ("ES256", "RS256"):
+        raise UsageError(f'invalid value "{document["Algorithm"]}" for -algorithm: use ES256 or RS256')
     if document.get("URL") == "":  # perhaps an empty variable of a script
         raise UsageError(f"-url is empty; to remove the URL, give -url={_NONE}")
     document |= {"URL": ""} if document.get("URL") == _NONE else {}
@@ -93,7 +95,7 @@ COMMANDS = (
         flags=api_flags(
             Flag("url", f"Issuer URL, under which verifiers reach OIDC discovery; or `{_NONE}`.", placeholder="url"),
             Flag("ttl", "Life of a token: 10s to 1h; 5m at first.", placeholder="duration"),
-            Flag("algorithm", "ES256 at first. A change takes five minutes.", choices=("ES256", "RS256")),
+            Flag("algorithm", "ES256 at first, or RS256. A change takes five minutes.", placeholder="name"),
             Flag("rotation-period", "Time for which a key signs: 1h to 8760h; 24h at first.", placeholder="duration"),
             _FORMAT,
         ),

@@ -48,7 +48,7 @@ def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
         document |= {name: text_of(parsed.text(flag), f"-{flag}", may_be_der=True)} if parsed.text(flag) else {}
     if len(parsed.arguments) > 1 or bool(parsed.arguments) == bool(document):
         raise UsageError("give the partner string of another caserver, or -trust-domain with -profile and its flags")
-    if document and not {"TrustDomain", "Profile"} <= document.keys():
+    if document and not ("TrustDomain" in document and document.get("Profile") in _PROFILES):
         raise UsageError(f"give -trust-domain, and -profile with one of {', '.join(_PROFILES)}")
     if "service" not in parsed.given and not parsed.switch("replace"):
         raise UsageError("name the services that get the bundle with -service")
@@ -140,7 +140,7 @@ COMMANDS = (
         flags=api_flags(
             _SERVICE,
             Flag("trust-domain", "Trust domain of a partner without a string.", Takes.ONE, "name"),
-            Flag("profile", f"Source of its bundle: {', '.join(_PROFILES)}.", Takes.ONE, choices=_PROFILES),
+            Flag("profile", f"Source of its bundle: {', '.join(_PROFILES)}.", Takes.ONE, "name"),
             Flag("url", "URL of its bundle endpoint.", Takes.ONE, "url"),
             Flag(
                 "bundle",

@@ -63,6 +63,8 @@ SITUATIONS = {
         "SigningAtRisk",
     ),
     "two codes": ({code("ClockSkew"): 1, code("AuditFailed"): 1}, "SigningAtRisk Degraded"),
+    "partner down": ({code("PartnerBundleStale"): 1}, "PartnerOutOfStep"),
+    "partner behind": ({code("PartnerBehind"): 1}, "PartnerOutOfStep"),
     "unknown code": ({code("SomethingNew"): 1}, "Degraded"),
     "two months left": ({EXPIRING: 60 * DAY}, ""),
     "a week left": ({EXPIRING: 7 * DAY}, "ReplaceSoon"),

@@ -63,7 +63,7 @@ from caserver.state.model import (
 )
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.state.sealing import sealed_values
-from tests.testkit.builders import acl_states
+from tests.testkit.builders import acl_states, partner_states
 
 T = TypeVar("T")
 NOW = 1_800_000_000  # an instant on the hour
@@ -274,6 +274,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(ExpireLeaves, instants),
     st.builds(Reseal, instants, indexes, tuples(st.tuples(texts, seals))),
     *acl_states.COMMANDS,
+    *partner_states.COMMANDS,
     st.builds(RestoreChunk, request_ids, instants, st.integers(-1, 3), texts, tuples(texts)),
     st.builds(RestoreCommit, request_ids, instants, st.integers(-1, 3), texts),
     st.builds(RestoreAbort, request_ids, instants),

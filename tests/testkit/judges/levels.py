@@ -34,7 +34,7 @@ from caserver.state.given_roots import given_roots
 from caserver.state.lifecycle import unexpired
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState, KeyName, PendingKey, RootID, Stolen
-from tests.testkit.builders import acl_states, states
+from tests.testkit.builders import acl_states, partner_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
 RELEASED = 2  # levels up to this one are never recorded again
@@ -138,7 +138,9 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
     """Draw one command, or those of a whole rotation or restore."""
     at, name = data.draw(st.integers(states.NOW, states.NOW + states.DAY)), f"request {state.index}"
     chance = random.Random(f"{at} {name} {len(earlier)}")  # Hypothesis would prefer the first case
-    match chance.randrange(28):
+    match chance.randrange(33):
+        case number if number >= 28:
+            return [partner_states.fitting(state, name, at, chance)]
         case number if number >= 22:
             endings = [[each] for each in _endings(state, name, at)]
             return chance.choice(endings if number < 24 else _with_device(state, earlier, name, at, chance))

@@ -9,12 +9,13 @@ from msgspec.structs import astuple, replace
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
-from caserver.operations import acl, ca, cluster, grants, login, receipts
+from caserver.operations import acl, ca, cluster, federation, grants, jwts, login, receipts
 from caserver.operations.ca import SignLeaves
 from caserver.operations.pods import PodKey, SignForPods
 from caserver.operations.request import Answer, Failure, Request
 from caserver.operations.table import OPERATIONS
 from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
+from caserver.state.federation import Endpoint
 from caserver.state.login import Claim
 from caserver.state.model import ServiceGrant, Stolen
 from caserver.state.pods import Pod, PodReceipt, Signer
@@ -126,6 +127,12 @@ REQUESTS: list[Request[Any]] = [
     login.RemoveHost("h1"),
     grants.ChangeGrant("db", grants.Names(("db.example.org",), None, shared=True), 900),
     grants.RenewLeaves("db"),
+    federation.Federate("eu.example", Endpoint("caserver", ("https://ca:8501",)), None, ("aa",), replace=True),
+    federation.ChangePartner("eu.example", ("web",)),
+    federation.ReadPartners(),
+    jwts.SignJWT("web", ("db",), 60),
+    jwts.ChangeIssuer(enabled=True, algorithm="RS256"),
+    jwts.RotateJWTKey(force=True),
 ]
 ANSWERS: list[Answer] = [
     ca.RevocationReport(("host h1",), ("aa",), (), ("open",), None, behind=(("web", "host h2"),)),
@@ -153,6 +160,10 @@ ANSWERS: list[Answer] = [
     login.HostWritten(acl_states.host()),
     ca.CSRMade("pem"),
     ca.Removed(5),
+    federation.PartnerChanged(5, ("warning",)),
+    federation.PartnersRead(5, {"eu.example": federation.Fetched(7, "no answer")}),
+    jwts.JWTSigned(Secret(HUSH), "id", "spiffe://a/b", "k1", 1, 2),
+    jwts.IssuerChanged(5),
     grants.GrantChanged(5, ServiceGrant((Claim("db", "::1"),), 900), ("effect",), ()),
 ]
 

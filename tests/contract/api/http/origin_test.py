@@ -105,7 +105,7 @@ def test_only_a_page_of_this_origin_may_write(headers: dict[str, str], refused: 
 
 
 def test_the_routes_with_secrets_and_changes_are_known() -> None:
-    asking = {"/v1/agent/connect/authorize", "/v1/connect/ca/grants"}  # reads with their query in the body
+    asking = {"/v1/agent/connect/authorize", "/v1/connect/ca/grants", "/v1/connect/ca/bundles"}  # reads with a body
     changing = {route.path for route in ROUTES if route.method != "GET"} - asking
 
     acls = {route.path for route in ROUTES if route.path.startswith("/v1/acl/")}

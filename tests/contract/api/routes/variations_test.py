@@ -31,7 +31,7 @@ BLOCKING = (ROOTS, AGENT_ROOTS, LEAF)
 READ = tuple(
     route.path + {"/v1/agent/connect/ca/leaf/": "web", "/v1/health/node/": "n1"}.get(route.path, "")
     for route in ROUTES
-    if route.method == "GET" and not route.path.startswith(("/v1/snapshot", "/v1/acl", "/ui/"))
+    if route.method == "GET" and not route.path.startswith(("/v1/snapshot", "/v1/acl", "/ui/", "/.well-known/openid"))
 )
 
 
