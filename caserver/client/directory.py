@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
 
@@ -18,7 +18,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from caserver.client.files import read_regular
+from caserver.client.foreign_files import foreign_files
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
+from caserver.client.model.bundles import Bundles, Partner
 from caserver.client.model.chains import Anchors
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Held, Service, chosen
@@ -41,10 +43,10 @@ _log = logging.getLogger("caserver.client")
 
 
 class _File(Generic[_Content]):
-    """A file in a volume of its own, or directly in the directory. It is parsed only when its content changes."""
+    """A file in the first of some places that exists. It is parsed only when its content changes."""
 
-    def __init__(self, directory: Path, volume: str, name: str, parse: Callable[[str], _Content]) -> None:
-        self._places, self._parse = (directory / volume / name, directory / name), parse
+    def __init__(self, places: Sequence[Path], parse: Callable[[str], _Content]) -> None:
+        self._places, self._parse = places, parse
         self._raw: bytes | None = None
         self.path = self._places[0]
         self.content: _Content | None = None  # the last good one
@@ -56,7 +58,7 @@ class _File(Generic[_Content]):
             raw = self._bytes()
         except OSError as exc:
             cause = f"cannot read {self.path} ({exc.strerror})"
-            missing = "there is neither {} nor {}".format(*self._places)
+            missing = "there is neither {} nor {}".format(*self._places) if self._places[1:] else cause
             self._raw, self.problem = None, missing if isinstance(exc, FileNotFoundError) else cause
             return
         if raw != self._raw:
@@ -69,7 +71,7 @@ class _File(Generic[_Content]):
                 self.problem = f"cannot use {self.path}: {exc}"
 
     def _bytes(self) -> bytes:
-        self.path = self._places[0] if os.path.lexists(self._places[0]) else self._places[1]
+        self.path = self._places[0] if os.path.lexists(self._places[0]) else self._places[-1]
         try:
             return read_regular(Path(os.path.realpath(self.path)))
         except FileNotFoundError:  # the kubelet deletes a version right after it has changed the link
@@ -88,8 +90,10 @@ class Directory:
         """Read the files, and start the thread that reads them every ``interval`` seconds."""
         self._name, self._trust_domain = service, trust_domain
         self._interval, self._clock = interval, runtime.clock
-        self._leaf = _File(path.absolute(), "leaf", "combined.pem", self._own_leaf)
-        self._roots = _File(path.absolute(), "roots", "roots.pem", _read_roots)
+        self._path = path = path.absolute()
+        self._leaf = _File((path / "leaf/combined.pem", path / "combined.pem"), self._own_leaf)
+        self._roots = _File((path / "roots/roots.pem", path / "roots.pem"), _read_roots)
+        self._foreign: dict[str, _File[tuple[bytes, ...]]] = {}  # by trust domain
         self._service = Service()
         self._changed = runtime.condition()  # guards everything below
         self.identities = Identities()  # the newest snapshot
@@ -125,12 +129,12 @@ class Directory:
                 self._publish(self.identities, f"unexpected error: {exc!r}")
 
     def _look(self) -> None:
-        """Read both files, and publish the roots with the leaf that works best."""
+        """Read the files, and publish the roots with the leaf that works best."""
         former = self._leaf.content
         self._leaf.read()
         self._roots.read()
         leaf, roots, bundle = self._leaf.content, self._roots.content, self.identities.bundle
-        problems = [self._leaf.problem, self._roots.problem]
+        problems = [self._leaf.problem, self._roots.problem, *self._read_foreign()]
         if leaf is not None and leaf is not former:
             self._service = replace(self._service, waiting=Held.of(leaf, Stamp()))
         if leaf is not None and roots is not None:
@@ -150,8 +154,24 @@ class Directory:
             ]
             if used is not None:
                 self._trust_domain = bundle.trust_domain
-                identities = Identities(identities.version, bundle, {self._name: used.presented})
+                leaves, bundles = {self._name: used.presented}, self._bundles()
+                identities = Identities(identities.version, bundle, leaves, bundles=bundles)
         self._publish(identities, "; ".join(filter(None, problems)))
+
+    def _read_foreign(self) -> list[str]:
+        """Read the roots of partners, and return the problems. A partner ends with its file."""
+        try:
+            paths = foreign_files(self._path)
+        except OSError as exc:
+            return [f"cannot read {exc.filename} ({exc.strerror})"]
+        self._foreign = {name: self._foreign.get(name) or _File([each], _read_any) for name, each in paths.items()}
+        for file in self._foreign.values():
+            file.read()
+        return [each.problem for each in self._foreign.values()]
+
+    def _bundles(self) -> Bundles:
+        found = {name: each.content for name, each in self._foreign.items() if name != self._trust_domain}
+        return Bundles(partners={name: Partner((self._name,), roots) for name, roots in found.items() if roots})
 
     def _fault(self, held: Held | None, subject: str, now: Now) -> str:
         """Return why peers would refuse a leaf; empty if they would not."""
@@ -203,6 +223,11 @@ def _read_roots(text: str) -> tuple[bytes, ...]:
         if constraints is None or not constraints.ca:
             raise ValueError(f"certificate {number} is no CA")
     return tuple(sorted(each.public_bytes(Encoding.DER) for each in roots))
+
+
+def _read_any(text: str) -> tuple[bytes, ...]:
+    """Return the certificates in DER. A partner decides which ones are its roots."""
+    return tuple(sorted(load_certificate(each).public_bytes(Encoding.DER) for each in pem.certificates(text)))
 
 
 def _is_foreign(bundle: TrustBundle, leaf: Leaf) -> bool:

@@ -1,29 +1,34 @@
-"""Keep the trust bundle and the leaves of some services current, in two background threads.
+"""Keep the trust bundle and the leaves of some services current, in background threads.
 
-One thread waits for changes of the roots, the other one has leaves signed when they are due. Private keys are made here and
-never sent. Every decision is made in ``model``; this file has only threads, requests and the log.
+One thread waits for changes of the roots, and one has leaves signed when they are due. A third one fetches the bundles of
+partners and the keys of JWT-SVIDs, if the CA has any. Private keys are made here and never sent. Every decision is made in
+``model``; this file has only threads, requests and the log.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
+from math import inf
 from urllib.parse import urlencode
 
 import msgspec
 from msgspec import Struct, field
 
 from caserver.backoff import Backoff
+from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities, Leaf, read_leaf
 from caserver.client.model.answer import Shown, read_shown
+from caserver.client.model.bundles import refusal
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import names_of
 from caserver.client.model.step import (
     Event,
     Failed,
+    Fetched,
     Granted,
     Refused,
     Signed,
@@ -47,10 +52,12 @@ _TICK = 2.0  # seconds between two checks of clock and token
 _JUMP = 5.0  # seconds by which the wall clock must jump to count as a suspension
 # Subjects of problems that concern all services; no service has a slash.
 _BUNDLE, _TOKEN, _GRANTS = "/the trust bundle", "/a token", "/the grants"
+_PARTNERS = "/the bundles of partners and JWT-SVIDs"
 _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
 _RETRY = (1.0, 5.0)  # seconds until the first and the last repetition of a failed question for the roots
+_REFUSED_RETRY = (2.0, 60.0)  # the same for bundles, while the token lacks a permission
 
 _log = logging.getLogger("caserver.client")
 
@@ -100,6 +107,10 @@ class Feed:
         self._untimely = False  # a clock rejects a leaf, and the log has said so
         self._asked_grants: Shown | None = None  # the last answer after which they were asked for
         self._granted_to: Secret | None = None  # the token of that question, or of the first order
+        self._follows_bundles = False  # that thread has started
+        self._refused = frozenset[str]()  # services for which the last answer may lack new partners
+        self._is_permitted = False  # one of them has got a leaf since the last question
+        self._ignored: dict[str, str] = {}  # partners that the log has named, with the reason
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
         self._changed = servers.runtime.condition()  # guards everything above
@@ -120,7 +131,10 @@ class Feed:
             self._changed.wait_for(
                 lambda: (
                     any(self._problems.values())
-                    or (self._memory.shown and not (self._memory.lacks_grants or self._due()))
+                    or (
+                        self._memory.shown
+                        and not (self._memory.lacks_grants or self._memory.lacks_bundles or self._due())
+                    )
                 ),
                 timeout,
             )
@@ -134,7 +148,8 @@ class Feed:
         """Return why the last attempt to get a leaf for this service failed, or why it is invalid; empty if all is well."""
         with self._changed:
             failure = next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN, _GRANTS))), "")
-            return failure or time_problem(self._memory, service, self._now()) or root_problem(self._memory, service)
+            invalid = time_problem(self._memory, service, self._now()) or root_problem(self._memory, service)
+            return failure or invalid or self._problems.get(_PARTNERS, "")
 
     def close(self) -> None:
         """End the threads. The identities stay as they are."""
@@ -144,7 +159,7 @@ class Feed:
         self._servers.close()
 
     def _keep(self, work: Callable[[], None]) -> None:
-        """Run one of the two threads. An unexpected error must not end the supply."""
+        """Run one of the threads. An unexpected error must not end the supply."""
         while not self._closed:
             try:
                 work()
@@ -185,7 +200,68 @@ class Feed:
             self._note({_BUNDLE: ""})
             if self._memory.has_lost_root and not had_lost_root:
                 _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
+            if shown.bundles and not self._follows_bundles:
+                self._follows_bundles = True
+                self._servers.runtime.start_thread(partial(self._keep, self._follow_bundles), THREADS)
         return shown.index
+
+    # -- bundles of partners, and keys of JWT-SVIDs
+
+    def _follow_bundles(self) -> None:
+        failures, refusals = Backoff(*_RETRY, self._entropy), Backoff(*_REFUSED_RETRY, self._entropy)
+        while not self._closed:
+            try:
+                token = token_of(self._servers)
+                self._fetch_bundles(has_token=token is not None)
+            except Exception as exc:  # each one must end the wait of the first leaves
+                self._note({_PARTNERS: str(exc) or type(exc).__name__})
+                if not isinstance(exc, ClientError):
+                    raise
+                self._pause(failures.next())
+            else:
+                self._note({_PARTNERS: ""})
+                failures.reset()
+                if not self._refused:
+                    refusals.reset()
+                self._await_bundles(refusals.next() if self._refused else inf, token)
+
+    def _fetch_bundles(self, *, has_token: bool) -> None:
+        memory, self._is_permitted = self._memory, False
+        if memory.shown is None or not memory.shown.bundles:
+            self._refused = frozenset()
+            return
+        domain, held = memory.shown.trust_domain, memory.shown_ca.bundles
+        answer = fetch_bundles(self._servers, domain, [*memory.services], held, has_token=has_token)
+        with self._changed:
+            self._refused = frozenset(answer.refused)
+            self._advance(Fetched(answer, memory.shown))
+        removed, logged = self._memory.shown_ca.bundles.removed, self._ignored
+        self._ignored = {each.trust_domain: why for each in answer.partners if (why := refusal(each, domain, removed))}
+        for partner, why in sorted(self._ignored.items() - logged.items()):
+            _log.warning("ignored the bundle of the partner %r: %s", partner, why)
+
+    def _await_bundles(self, seconds: float, token: Secret | None) -> None:
+        """Wait until the bundles have changed. A wait with an end also ends when there is another token."""
+        end = self._clock.monotonic() + seconds
+        while (left := end - self._clock.monotonic()) > 0:
+            with self._changed:
+                timeout = None if left == inf else min(left, _TICK)
+                if self._changed.wait_for(
+                    lambda: self._closed or self._memory.lacks_bundles or self._is_permitted, timeout
+                ):
+                    return
+            if token_of(self._servers) != token:
+                return
+
+    def _catch_up_on_partners(self, services: Collection[str]) -> None:
+        """Ask again if services with new leaves were refused before, so that their files are complete."""
+        with self._changed:
+            if not self._refused.isdisjoint(services):
+                self._is_permitted = True
+                self._changed.notify_all()
+                self._changed.wait_for(
+                    lambda: self._closed or self._problems.get(_PARTNERS) or self._refused.isdisjoint(services), _TICK
+                )
 
     # -- leaves
 
@@ -206,8 +282,12 @@ class Feed:
             self._await_work()
 
     def _shown(self) -> Shown | None:
-        """Return the last roots, unless the servers have failed since."""
-        return None if self._problems.get(_BUNDLE) else self._memory.shown
+        """Return the last roots, unless the servers have failed since.
+
+        The first attempt for the bundles must have ended, too, so that the first files are complete.
+        """
+        is_early = self._memory.shown_ca.bundles_version is None and not self._problems.get(_PARTNERS)
+        return None if is_early or self._problems.get(_BUNDLE) else self._memory.shown
 
     def _due(self) -> list[str]:
         """Return the services that need a leaf now, the most urgent first."""
@@ -300,6 +380,7 @@ class Feed:
             except ValueError as exc:
                 problems[service] = str(exc)
                 self._servers.note_refusal(result.error)
+        self._catch_up_on_partners(new)
         with self._changed:
             # After a rotation, a leaf may arrive before its root.
             self._changed.wait_for(lambda: self._closed or all(map(self._accepts, new.values())), _ROOTS_TIME)
@@ -321,7 +402,7 @@ class Feed:
             self._advance(Failed({each: self._entropy.uniform(0.0, 1.0) for each in problems}, retry_after, is_outage))
             self._note(problems)
 
-    # -- both threads
+    # -- all threads
 
     def _advance(self, event: Event) -> None:
         """Take one step of the model, and publish its identities."""
@@ -343,7 +424,7 @@ class Feed:
                 self._changed.notify_all()
         if changed and not self._closed:
             first, problem = next(iter(changed.items()))
-            what = first[1:] if first in (_BUNDLE, _TOKEN, _GRANTS) else f"certificates for {_listed([*changed])}"
+            what = first[1:] if first.startswith("/") else f"certificates for {_listed([*changed])}"
             _log.warning("cannot get %s: %s", what, problem) if problem else _log.info("got %s again", what)
 
     def _pause(self, seconds: float) -> None:

@@ -14,17 +14,18 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, Self
+from weakref import WeakKeyDictionary
 
 from caserver.client.client import ClientError
 from caserver.client.directory import Directory
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
+from caserver.client.peers import Peers, whole_id
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state, write_state
 from caserver.environment import Clock, SystemClock
-from caserver.errors import InvalidCSR
 from caserver.pki import tls
-from caserver.pki.spiffe import NAMESPACE, parse_service_uri
+from caserver.pki.spiffe import NAMESPACE  # noqa: F401 - release 0.2.0 offered this name here
 
 FIRST_WITHIN = 60.0  # seconds until the first certificate
 CATCH_UP_WITHIN = 3.0  # seconds that a start from the state file waits for the servers
@@ -106,11 +107,14 @@ class Identity:
     def context(self, *, peers: str | Collection[str] = (), any_service: bool = False) -> ssl.SSLContext:
         """Return a TLS context that accepts only these services, or any service of the trust domain.
 
-        It always uses the newest certificates. ALPN protocols can be set on it; its other settings have no effect.
+        A peer is the name of a service, or a whole SPIFFE ID, also that of a partner's workload.
+        The context always uses the newest certificates. ALPN protocols can be set on it; its other settings have no effect.
         """
         names = frozenset([peers] if isinstance(peers, str) else peers)
         if bool(names) == any_service:
             raise ValueError('name the services that may be the peer: peers=["api"]; or use any_service=True')
+        if wrong := sorted(each for each in names if "://" in each and whole_id(each) is None):
+            raise ValueError(f'"{wrong[0]}" is not the SPIFFE ID of a workload; write spiffe://TRUST-DOMAIN/PATH')
         return PeerContext(self._service, self._newest, None if any_service else names, SystemClock())
 
     def close(self) -> None:
@@ -175,9 +179,9 @@ class PeerContext(ssl.SSLContext):
     def __init__(
         self, service: str, newest: Callable[[], Identities], peers: frozenset[str] | None, clock: Clock
     ) -> None:
-        """``newest`` returns the identities; ``peers`` are the accepted services, None accepts all of the trust domain."""
+        """``newest`` returns the identities; ``peers`` are services and SPIFFE IDs, None accepts all of the trust domain."""
         self._service, self._newest, self._peers, self._clock = service, newest, peers, clock
-        self._trust_domain = ""  # known when the first context is made
+        self._checks = WeakKeyDictionary[ssl.SSLContext, Peers]()  # for each context that is still in use
         self._alpn: tuple[str, ...] = ()
         self._made: dict[bool, tuple[tuple[int, float], ssl.SSLContext]] = {}  # by side
         self._socket_class: type[_Socket] = type("PeerSocket", (_Socket,), {"owner": self})
@@ -219,25 +223,12 @@ class PeerContext(ssl.SSLContext):
 
     def check(self, connection: ssl.SSLSocket | ssl.SSLObject) -> None:
         """Raise SSLCertVerificationError if the peer is none of the accepted services."""
-        fault = self._fault(tls.peer_uri(connection))
+        fault = self._checks[connection.context].fault(connection)
         if fault is None:
             return
         if connection.server_side:  # an event loop hides the error
             _log.warning("refused a client: %s", fault)
         raise ssl.SSLCertVerificationError(fault)
-
-    def _fault(self, uri: str | None) -> str | None:
-        if uri is None:
-            return "the certificate of the peer has no SPIFFE ID"
-        try:
-            peer = parse_service_uri(uri)
-        except InvalidCSR as exc:
-            return exc.detail
-        if (peer.trust_domain, peer.namespace) != (self._trust_domain, NAMESPACE):
-            return f"{peer.uri} belongs to another trust domain"
-        if self._peers is None or peer.service in self._peers:
-            return None
-        return f"{self._service} expects {' or '.join(sorted(self._peers))}, but the peer is {peer.uri}"
 
     def _current(self, *, server_side: bool) -> ssl.SSLContext:
         """Return the context with the newest certificates."""
@@ -253,9 +244,11 @@ class PeerContext(ssl.SSLContext):
         leaf, bundle = identities.leaves.get(self._service), identities.bundle
         if leaf is None or bundle is None:
             raise ssl.SSLError(f"there is no certificate for service {self._service} any more")
-        self._trust_domain = bundle.trust_domain
+        peers = Peers(leaf, bundle, identities.foreign(self._service), self._peers)
+        roots = [each.pem for each in peers.bundles.values()]
         make = tls.server_context if server_side else tls.client_context
-        context = make(leaf.chain_pem, leaf.key, ca_pems=[bundle.pem], minimum=tls.TLS12)  # Envoy's clients use 1.2
+        context = make(leaf.chain_pem, leaf.key, ca_pems=roots, minimum=tls.TLS12)  # Envoy's clients use 1.2
+        self._checks[context] = peers
         context.sslsocket_class, context.sslobject_class = self._socket_class, self._object_class
         if server_side:
             context.num_tickets = 0  # no sessions with TLS 1.3

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
+from caserver.client.model.bundles import Bundles
 from caserver.client.model.trust import Trust
 from caserver.errors import CaserverError
 from caserver.pki import diagnosis, keys
@@ -55,6 +56,9 @@ class TrustBundle(Struct, frozen=True):
         return is_accepted(leaf, diagnosis.TrustBundle(self.trust_domain, roots))
 
 
+Foreign = tuple[TrustBundle, ...]  # the roots of partners, sorted by trust domain; none is empty
+
+
 class Identities(Struct, frozen=True):
     """Everything that is known at one moment; each change makes a new value with a higher version."""
 
@@ -64,6 +68,16 @@ class Identities(Struct, frozen=True):
     trust: Trust | None = None  # None until the first leaf
     untouched: frozenset[str] = frozenset()  # services whose files may be newer than ``bundle``, until a server answers
     unused: Mapping[str, Leaf] = {}  # of services without ``leaves``: expired, unless the clock is wrong
+    bundles: Bundles = Bundles()  # keys of JWT-SVIDs, and partners
+
+    def foreign(self, *services: str) -> Foreign:
+        """Return the roots of the partners that name one of these services."""
+        return foreign_of(self.bundles, services)
+
+
+def foreign_of(bundles: Bundles, services: Collection[str]) -> Foreign:
+    """Return the roots of the partners that name one of these services."""
+    return tuple(TrustBundle(domain, each.roots) for domain, each in bundles.of(services).items() if each.roots)
 
 
 def is_accepted(leaf: Leaf, bundle: diagnosis.TrustBundle) -> bool:

@@ -18,6 +18,7 @@ from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Protocol, runtime_checkable
+from weakref import WeakSet
 
 from caserver.client.authorities import Authorities
 from caserver.client.client import (
@@ -170,6 +171,7 @@ class Servers:
         self._wait = _WAIT
         self._timeout = _FIRST_ANSWER_TIME if len(self.addresses) > 1 else _ANSWER_TIME
         self._calling: dict[Client, str | None] = {}  # with the server whose failure ends the call
+        self._unawaited = WeakSet[Client]()
         self._call_ended = runtime.condition()
         self._kept, self._closed = Kept(), False
         for each in self.addresses:
@@ -266,16 +268,20 @@ class Servers:
         body: bytes | None = None,
         timeout: float | None = None,
         anonymous: bool = False,
+        is_awaited: bool = True,
     ) -> Answer:
         """Send a request to one server, and after a failure to the next; ClientError of the last one if all fail.
 
-        Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds.
+        Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds. Unless
+        ``is_awaited``, the next blocking query opens a second connection, and does not wait for that of this call.
         """
         token = None if anonymous else self.log_in()
         for _ in self.addresses:
             at = self._usable()
             try:
                 client = self._client(at, token, timeout or self._timeout)
+                if not is_awaited:
+                    self._unawaited.add(client)
                 return self._call_one(client, at, method, path, query=None, body=body)
             except ClientError as exc:
                 if not anonymous and is_unknown_token(exc):
@@ -299,7 +305,8 @@ class Servers:
 
     def _is_idle(self) -> bool:
         """Whether no call is in progress whose connection a blocking query could use next."""
-        return self._checked is None or self._checked not in tuple(self._calling.values())
+        busy = [at for client, at in tuple(self._calling.items()) if client not in self._unawaited]
+        return self._checked is None or self._checked not in busy
 
     def _usable(self) -> str:
         """Return the server for the next call."""

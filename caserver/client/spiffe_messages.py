@@ -7,17 +7,22 @@ numbers and type URLs are sent. Fields that caserver does not use are left out; 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, EncodeError
 from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.struct_pb2 import Struct
 
 from caserver.errors import InvalidRequest
 
 SVID_PATH = "/SpiffeWorkloadAPI/FetchX509SVID"
 BUNDLES_PATH = "/SpiffeWorkloadAPI/FetchX509Bundles"
+JWT_SVID_PATH = "/SpiffeWorkloadAPI/FetchJWTSVID"
+JWT_BUNDLES_PATH = "/SpiffeWorkloadAPI/FetchJWTBundles"
+VALIDATE_PATH = "/SpiffeWorkloadAPI/ValidateJWTSVID"
 SECURITY_HEADER = (
     "workload.spiffe.io",
     "true",
@@ -31,7 +36,7 @@ _PACKAGE = "caserver.workload"
 # Message: its fields as "number type"; "*" means repeated. A map is a repeated message of key and value.
 _MESSAGES = {
     "X509SVIDRequest": {},
-    "X509SVIDResponse": {"svids": "1 *X509SVID"},
+    "X509SVIDResponse": {"svids": "1 *X509SVID", "federated_bundles": "3 *Bundle"},
     "X509SVID": {
         "spiffe_id": "1 string",
         "x509_svid": "2 bytes",
@@ -41,6 +46,12 @@ _MESSAGES = {
     },
     "X509BundlesResponse": {"bundles": "2 *Bundle"},
     "Bundle": {"key": "1 string", "value": "2 bytes"},
+    "JWTSVIDRequest": {"audience": "1 *string", "spiffe_id": "2 string"},
+    "JWTSVIDResponse": {"svids": "1 *JWTSVID"},
+    "JWTSVID": {"spiffe_id": "1 string", "svid": "2 string", "hint": "3 string"},
+    "JWTBundlesResponse": {"bundles": "1 *Bundle"},
+    "ValidateJWTSVIDRequest": {"audience": "1 string", "svid": "2 string"},
+    "ValidateJWTSVIDResponse": {"spiffe_id": "1 string", "claims": "2 bytes"},  # see ``encoded_struct``
     "DiscoveryRequest": {
         "version_info": "1 string",
         "node": "2 Node",
@@ -103,15 +114,35 @@ def _class(name: str) -> Any:
 X509SVIDRequest = _class("X509SVIDRequest")
 X509SVIDResponse = _class("X509SVIDResponse")
 X509BundlesResponse = _class("X509BundlesResponse")
+JWTSVIDRequest = _class("JWTSVIDRequest")
+JWTSVIDResponse = _class("JWTSVIDResponse")
+JWTBundlesResponse = _class("JWTBundlesResponse")
+ValidateJWTSVIDRequest = _class("ValidateJWTSVIDRequest")
+ValidateJWTSVIDResponse = _class("ValidateJWTSVIDResponse")
 DiscoveryRequest = _class("DiscoveryRequest")
 DiscoveryResponse = _class("DiscoveryResponse")
 Secret = _class("Secret")
 SpiffeValidator = _class("SpiffeValidator")
 
 
+def read_request(kind: Any, data: bytes) -> Any:
+    """Parse a message of one of the classes above; InvalidRequest if it is malformed."""
+    try:
+        return kind.FromString(data)
+    except (DecodeError, UnicodeDecodeError):
+        raise InvalidRequest(f"the request is not a {kind.DESCRIPTOR.name}") from None
+
+
 def read_discovery_request(data: bytes) -> Any:
     """Parse a request of Envoy; InvalidRequest if it is malformed."""
+    return read_request(DiscoveryRequest, data)
+
+
+def encoded_struct(members: Mapping[str, Any]) -> bytes:
+    """Return a JSON object as a google.protobuf.Struct; ValueError if that cannot hold it."""
+    message = Struct()
     try:
-        return DiscoveryRequest.FromString(data)
-    except DecodeError:
-        raise InvalidRequest("the request is not a DiscoveryRequest") from None
+        message.update(members)
+        return bytes(message.SerializeToString())
+    except (EncodeError, OverflowError) as exc:
+        raise ValueError(str(exc)) from None

@@ -7,9 +7,11 @@ import logging
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from caserver.client.files import read_regular, replacing
 from caserver.client.leaf import Identities
+from caserver.client.model.bundles import Bundles
 from caserver.text.fields import Secret
 
 _log = logging.getLogger("caserver.client")
@@ -29,7 +31,9 @@ def read_state(path: Path) -> Identities:
 def write_state(path: Path, identities: Identities) -> None:
     """Save identities with their keys, unless the file has them; OSError if that fails."""
     leaves = {**identities.unused, **identities.leaves}
-    stored = {"version": 0, "bundle": identities.bundle, "leaves": leaves, "trust": identities.trust}
+    stored: dict[str, object] = {"version": 0, "bundle": identities.bundle, "leaves": leaves, "trust": identities.trust}
+    if (bundles := replace(identities.bundles, untouched=frozenset())) != Bundles():
+        stored["bundles"] = bundles
     data = msgspec.json.encode(stored, enc_hook=Secret.reveal)
     with contextlib.suppress(OSError):
         if read_regular(path, own=True) == data:

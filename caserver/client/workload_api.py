@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -15,6 +16,7 @@ from grpclib.exceptions import GRPCError
 from caserver.backoff import Backoff
 from caserver.client.client import ClientError
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
+from caserver.client.model.bundles import Bundles, Partner
 from caserver.client.runtime import SteadyCondition
 from caserver.client.spiffe_messages import (
     BUNDLES_PATH,
@@ -32,6 +34,7 @@ from caserver.text.fields import Secret
 
 _RETRY = (0.1, 5.0)  # seconds until the first and the last repetition of a failed call
 
+_ADDRESS = re.compile(r"unix:(?://|(?!//))(/.*)", re.DOTALL)  # without an authority (Workload Endpoint 4)
 _DER_LONG = 0x80  # the length is in so many more bytes as this byte is greater
 
 _log = logging.getLogger("caserver.client")
@@ -45,9 +48,9 @@ class WorkloadAPI:
 
     def __init__(self, address: str, trust_domain: str = "") -> None:
         """Start the thread. ``address`` is the value of SPIFFE_ENDPOINT_SOCKET; ClientError if it is invalid."""
-        self._path, self._trust_domain = address.removeprefix(SCHEME), trust_domain
-        if not address.startswith(SCHEME) or not self._path.startswith("/"):
-            raise ClientError(f'the socket of the workload agent is "{address}"; write it as unix:///absolute/path')
+        if (found := _ADDRESS.fullmatch(address)) is None:
+            raise ClientError(f'the socket of the workload agent is "{address}"; write it as {SCHEME}/absolute/path')
+        self._path, self._trust_domain = found[1], trust_domain
         self.identities = Identities()  # the newest snapshot
         self._problem = ""
         self._changed = SteadyCondition()  # guards everything above
@@ -119,10 +122,11 @@ class WorkloadAPI:
         call = UnaryStreamMethod[Any, Any](channel, BUNDLES_PATH, X509SVIDRequest, X509BundlesResponse)
         async with call.open(metadata=[SECURITY_HEADER]) as stream:
             await stream.send_message(X509SVIDRequest(), end=True)  # both requests are empty
-            former = self.identities.bundle
-            for each in (await anext(stream)).bundles:
+            former, bundles = self.identities.bundle, (await anext(stream)).bundles
+            for each in bundles:
                 if former is not None and each.key == signing_uri(former.trust_domain):
-                    self._publish(TrustBundle(former.trust_domain, tuple(_split(each.value))), self.identities.leaves)
+                    bundle = TrustBundle(former.trust_domain, tuple(_split(each.value)))
+                    self._publish(bundle, self.identities.leaves, bundles)
             await stream.cancel()
 
     def _receive(self, message: Any) -> None:
@@ -137,13 +141,20 @@ class WorkloadAPI:
                 f'it has the trust domain {bundle.trust_domain}, but trust_domain is "{self._trust_domain}"'
             )
         self._problem = ""
-        self._publish(bundle, leaves)
+        self._publish(bundle, leaves, message.federated_bundles)
 
-    def _publish(self, bundle: TrustBundle, leaves: Mapping[str, Leaf]) -> None:
+    def _publish(self, bundle: TrustBundle, leaves: Mapping[str, Leaf], foreign: Iterable[Any]) -> None:
+        """Publish new identities. The Workload API does not say which service of a caller a partner names."""
+        partners = {
+            each.key.removeprefix(signing_uri("")): Partner(tuple(leaves), tuple(_split(each.value)))
+            for each in foreign
+            if each.key != signing_uri(bundle.trust_domain)
+        }
+        bundles, before = Bundles(partners=partners), self.identities
         with self._changed:
-            if (bundle, leaves) == (self.identities.bundle, self.identities.leaves):
+            if (bundle, leaves, bundles) == (before.bundle, before.leaves, before.bundles):
                 return
-            self.identities = Identities(self.identities.version + 1, bundle, leaves)
+            self.identities = Identities(before.version + 1, bundle, leaves, bundles=bundles)
             self._changed.notify_all()
 
 

@@ -47,6 +47,11 @@ def server_context(
     return context
 
 
+def refusing_context() -> ssl.SSLContext:
+    """Create a context for a listener that has no certificate yet; each handshake fails."""
+    return _with_minimum(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), TLS13)
+
+
 def client_context(
     cert_chain_pem: str | None,
     key_pem: Secret | None,
@@ -156,6 +161,13 @@ def peer_uri(connection: ssl.SSLObject | ssl.SSLSocket) -> str | None:
     except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return None
     return uris[0] if len(uris) == 1 else None
+
+
+def verified_root(connection: ssl.SSLObject | ssl.SSLSocket) -> bytes | None:
+    """Return the trust anchor (DER) at which the chain of the peer ended; None for a resumed session."""
+    # Python 3.13 offers this as ``get_verified_chain``.
+    found = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]  # noqa: SLF001
+    return ssl.PEM_cert_to_DER_cert(found[-1].public_bytes()) if found else None
 
 
 def presented_chain(connection: ssl.SSLSocket) -> str:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from caserver.client.client import ClientError
 from caserver.client.leaf import TrustBundle
 from caserver.client.model.answer import DEV, Root, Shown
+from caserver.client.model.bundles import Bundles
 from caserver.client.model.clocks import Now
 
 REMOVED_MAX = 256  # barred roots that a client remembers, as many as a cluster names; the same for removed ones
@@ -74,6 +75,8 @@ class KnownCA(Struct, frozen=True):
     index: int = 0  # at which the listed roots were first seen; 0 if no server has shown them
     restored: int | None = None  # as in ``Shown``
     returns: Mapping[str, int] = {}  # as in ``Shown``; the highest counts so far
+    bundles: Bundles = Bundles()
+    bundles_version: str | None = None  # the ``Shown.bundles`` for which they were fetched; None after a start
 
     @property
     def trusted(self) -> frozenset[str]:

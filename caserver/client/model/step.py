@@ -11,15 +11,17 @@ from msgspec.structs import replace
 from caserver.client.leaf import Identities, Leaf, TrustBundle
 from caserver.client.model import leaves
 from caserver.client.model.answer import Shown, Signing
+from caserver.client.model.bundles import Bundles, learned
 from caserver.client.model.chains import Anchors
 from caserver.client.model.clocks import SKEW, Now, ServerClock
 from caserver.client.model.leaves import Held, Service
 from caserver.client.model.roots import STEP, KnownCA, ca_of, followed, handed_over
 from caserver.client.model.stored import from_trust, revised, to_trust
 from caserver.client.model.trust import Stamp
+from caserver.pki.bundle_list import BundleList
 from caserver.pki.certificates import format_time
 
-_NO_ROOTS = TrustBundle("", ())
+_NO_ROOTS, _NO_CA = TrustBundle("", ()), KnownCA("")
 
 
 class Signed(Struct, frozen=True):
@@ -37,6 +39,13 @@ class Granted(Struct, frozen=True):
     asked: str  # ``Shown.grants`` at the time of the question
 
 
+class Fetched(Struct, frozen=True):
+    """A server has sent the bundles beside the roots."""
+
+    answer: BundleList
+    asked: Shown  # the roots at the time of the question
+
+
 class Failed(Struct, frozen=True):
     """An order has failed."""
 
@@ -49,7 +58,7 @@ class Refused(Struct, frozen=True):
     """A server has shown roots that must not be used. The other clients refuse them, too, so this one is not late."""
 
 
-Event = Shown | Signed | Granted | Failed | Refused | None  # None: only time has passed
+Event = Shown | Signed | Granted | Fetched | Failed | Refused | None  # None: only time has passed
 
 
 class Memory(Struct, frozen=True):
@@ -74,10 +83,19 @@ class Memory(Struct, frozen=True):
         return self.shown is not None and self.shown.grants != self.grants
 
     @property
+    def shown_ca(self) -> KnownCA:
+        """The CA of the servers; an empty one if none is known."""
+        return self.next_ca or self.ca or _NO_CA
+
+    @property
+    def lacks_bundles(self) -> bool:
+        """Whether the servers may have other bundles than this client."""
+        return self.shown is not None and self.shown.bundles != self.shown_ca.bundles_version
+
+    @property
     def listed(self) -> TrustBundle:
         """The roots to which a new leaf must lead."""
-        ca = self.next_ca or self.ca
-        return _NO_ROOTS if ca is None else ca.listed
+        return self.shown_ca.listed
 
     @property
     def has_lost_root(self) -> bool:
@@ -101,7 +119,7 @@ def begin(
     memory = Memory(
         services={name: Service(waiting=held.get(name), order_by=-inf if renew else inf) for name in services},
         wanted=wanted,
-        ca=from_trust(found.trust, found.bundle, now) if found.trust else None,
+        ca=_stored_ca(found, now),
         started_at=None if found.version else now.monotonic,
         identities=found,
     )
@@ -118,6 +136,8 @@ def step(memory: Memory, event: Event, now: Now) -> Memory:
             memory = _signed(memory, event, now)
         case Granted():
             memory = _granted(memory, event, now)
+        case Fetched():
+            memory = _fetched(memory, event)
         case Failed():
             changed = {
                 name: leaves.failed(memory.services[name], now, chance, event.retry_after, is_outage=event.is_outage)
@@ -160,6 +180,7 @@ def _answered(memory: Memory, shown: Shown, now: Now) -> Memory:
     before, clock = ca_of(shown, memory.ca, memory.wanted), memory.clock.answered(shown.time, now)
     jump = memory.clock.jump(shown.time, now)
     ca = followed(before, shown, now, is_late=is_starting or jump > STEP)
+    ca = _with_bundles(ca, memory.next_ca if before is not memory.ca else None, shown)
     if ca.lost is not None:
         used = (each.used.issued for each in memory.services.values() if each.used)
         is_needed = any(each.not_after > min(now.wall, clock.at(now)) and not ca.listed.accepts(each) for each in used)
@@ -188,13 +209,32 @@ def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
     return replace(memory, services=services, grants=event.asked)
 
 
+def _with_bundles(ca: KnownCA, next_ca: KnownCA | None, shown: Shown) -> KnownCA:
+    """Return the CA with its bundles. Until its first leaf, each answer makes a CA anew; ``next_ca`` is the last one."""
+    if next_ca is not None and next_ca.is_shown(shown):
+        ca = replace(ca, bundles=next_ca.bundles, bundles_version=next_ca.bundles_version)
+    return ca if shown.bundles else replace(ca, bundles=Bundles(removed=ca.bundles.removed), bundles_version="")
+
+
+def _fetched(memory: Memory, event: Fetched) -> Memory:
+    ca = memory.shown_ca
+    if not (memory.shown and memory.shown.bundles and ca.is_shown(event.asked)):  # the servers have changed since
+        return memory
+    ca = replace(ca, bundles=learned(ca.bundles, event.answer), bundles_version=event.asked.bundles)
+    return replace(memory, next_ca=ca) if memory.next_ca else replace(memory, ca=ca)
+
+
+def _stored_ca(found: Identities, now: Now) -> KnownCA | None:
+    return replace(from_trust(found.trust, found.bundle, now), bundles=found.bundles) if found.trust else None
+
+
 def _resumed(memory: Memory, shown: Shown, now: Now) -> Memory:
     """Read a stored handover again at the first answer, by the clock that is nearer to it. The other one may be wrong."""
     trust = memory.identities.trust
     if memory.shown is not None or trust is None or (saved := trust.handover) is None:
         return memory
     time = min(now.wall, shown.time, key=lambda each: abs(each - saved.move_at))
-    return replace(memory, ca=from_trust(trust, memory.identities.bundle, Now(now.monotonic, time)))
+    return replace(memory, ca=_stored_ca(memory.identities, Now(now.monotonic, time)))
 
 
 def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
@@ -216,8 +256,9 @@ def _decided(memory: Memory, now: Now) -> Memory:
     """Derive trust bundle, leaves and due times."""
     ca, time, identities = memory.ca or memory.next_ca, memory.clock.at(now), memory.identities
     if ca is not None and memory.shown is not None and not (memory.ca and memory.next_ca):  # a server has confirmed it
-        trust = revised(to_trust(memory.ca, memory.clock.ahead(now)), identities.trust) if memory.ca else None
-        identities = Identities(identities.version, ca.bundle, identities.leaves, trust)
+        news = () if ca.bundles.partners == identities.bundles.partners else (ca.bundles.partners,)
+        trust = revised(to_trust(memory.ca, memory.clock.ahead(now)), identities.trust, *news) if memory.ca else None
+        identities = Identities(identities.version, ca.bundle, identities.leaves, trust, bundles=ca.bundles)
     offered = memory.shown.intermediates if memory.shown else None
     anchors = Anchors(identities.bundle or _NO_ROOTS, memory.listed, offered)
     services = {name: leaves.chosen(each, anchors, now, time) for name, each in memory.services.items()}

@@ -11,8 +11,9 @@ from statistics import mode
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.leaf import Foreign, Identities, Leaf, TrustBundle, foreign_of
 from caserver.client.model.answer import fingerprint
+from caserver.client.model.bundles import Bundles, narrowed
 from caserver.client.model.clocks import Now
 from caserver.client.model.roots import STEP, Barred, KnownCA, Listed, Lost, Record, Removed
 from caserver.client.model.trust import Handover, Trust
@@ -27,6 +28,7 @@ class Files(Struct, frozen=True):
     bundle: TrustBundle
     is_unchanged: bool  # since the agent wrote them, as far as it can tell
     revision: str  # of ``Trust`` at that time; empty if it is unknown
+    foreign: Foreign = ()
 
     def may_be_newer(self, trust: Trust) -> bool:
         """Return whether the agent may have written the files after it stored ``trust``."""
@@ -53,12 +55,15 @@ def to_trust(ca: KnownCA, offset: float) -> Trust:
     )
 
 
-def revised(trust: Trust, before: Trust | None) -> Trust:
-    """Return ``trust`` with its revisions. A counter would begin again in an agent that runs without the state file."""
+def revised(trust: Trust, before: Trust | None, *news: object) -> Trust:
+    """Return ``trust`` with its revisions. A counter would begin again in an agent that runs without the state file.
+
+    ``news`` are other changes that reach the files of services.
+    """
     before = before or Trust("")
-    if before.revisions and trust.roots == before.roots:
+    if before.revisions and trust.roots == before.roots and not news:
         return replace(trust, revisions=before.revisions)
-    history = before.revision, trust.index, trust.restored, trust.withdrawn, sorted(trust.roots)
+    history = before.revision, trust.index, trust.restored, trust.withdrawn, sorted(trust.roots), *news
     name = fingerprint(repr(history).encode())[:16]
     return replace(trust, revisions=(*before.revisions, name)[-_REVISIONS_MAX:])
 
@@ -83,13 +88,14 @@ def recalled(running: Identities, saved: Identities, services: Mapping[str, File
     if trust is None:
         return running
     files = {name: each for name, each in files.items() if each.leaf.trust_domain == trust.trust_domain}
+    bundles = _recalled_bundles(running, saved, trust, files)
     found = {**running.unused, **saved.leaves, **{name: each.leaf for name, each in files.items()}, **running.leaves}
     leaves = {name: leaf for name, leaf in found.items() if leaf.trust_domain == trust.trust_domain}
     if not trust.index:  # no server has shown roots, so a service gets only those that it has already
-        bundles = {files[name].bundle if name in files else None for name in services}
-        return Identities(running.version, bundles.pop() if len(bundles) == 1 else None, leaves, trust)
+        own = {files[name].bundle if name in files else None for name in services}
+        return Identities(running.version, own.pop() if len(own) == 1 else None, leaves, trust, bundles=bundles)
     if running.trust and running.bundle:
-        return Identities(running.version, running.bundle, leaves, trust, running.untouched)
+        return Identities(running.version, running.bundle, leaves, trust, running.untouched, bundles=bundles)
     # A full disk may have left the state file behind. A root that newer files lack may be withdrawn.
     newer = {name: {*each.bundle.roots} for name, each in files.items() if each.may_be_newer(trust)}
     left = trust.roots.intersection(*(map(fingerprint, each) for each in newer.values()))
@@ -100,7 +106,17 @@ def recalled(running: Identities, saved: Identities, services: Mapping[str, File
     roots = tuple(der for der in dict.fromkeys(given) if fingerprint(der) in left)
     untouched = frozenset(name for name, each in newer.items() if each != {*roots})
     bundle = TrustBundle(trust.trust_domain, roots) if roots else None
-    return Identities(running.version, bundle, leaves, trust, untouched)
+    return Identities(running.version, bundle, leaves, trust, untouched, bundles=bundles)
+
+
+def _recalled_bundles(running: Identities, saved: Identities, trust: Trust, files: Mapping[str, Files]) -> Bundles:
+    """Return the bundles to begin with. Foreign files that may be newer stay, and never add a root to them."""
+    bundles = running.bundles if running.trust else saved.bundles
+    newer = {name: each.foreign for name, each in files.items() if not trust.index or each.may_be_newer(trust)}
+    for name, foreign in () if running.trust else newer.items():
+        bundles = narrowed(bundles, name, {each.trust_domain: each.roots for each in foreign})
+    untouched = frozenset(name for name, foreign in newer.items() if foreign != foreign_of(bundles, [name]))
+    return replace(bundles, untouched=untouched)
 
 
 def _guessed(files: Mapping[str, Files]) -> Trust | None:

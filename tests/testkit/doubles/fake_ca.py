@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -64,6 +64,7 @@ class FakeCA:
         self.domains: tuple[str, ...] = ()  # of the DNS names of leaves
         self.revisions: dict[str, str] = {}  # of the grants, by service
         self.refusals: dict[str, Refusal] = {}  # by path
+        self.routes: dict[str, Callable[[bytes, str], bytes | Refusal]] = {GRANTS: self._grants}  # get body and token
         self.signs_for: dict[str, str] = {}  # service -> the one whose leaf it gets
         self.denied: dict[str, str] = {}  # service -> error
         self.asked: list[tuple[str, str, str]] = []  # method, path with query, token
@@ -135,6 +136,9 @@ class FakeCA:
     def grant_of(self, service: str) -> dict[str, str]:
         return {"Service": service, "Revision": self.revisions.get(service, "")}
 
+    def _grants(self, body: bytes, _token: str) -> bytes:
+        return json.dumps([*map(self.grant_of, json.loads(body)["Services"])]).encode()
+
     def sign(self, csrs: list[str]) -> list[dict[str, Any]]:
         named = [read_csr(csr, trust_domain=self.trust_domain, datacenter=DATACENTER) for csr in csrs]
         self.orders.append([each.service_id.service for each in named])
@@ -188,8 +192,9 @@ def serving(ca: FakeCA, tls: ssl.SSLContext | None = None) -> Iterator[str]:
                     self.close_connection |= stopping.is_set()
                     if not stopping.is_set():
                         self._send(200, json.dumps(ca.roots_document()).encode())
-                elif parts.path == GRANTS:
-                    self._send(200, json.dumps([*map(ca.grant_of, json.loads(body)["Services"])]).encode())
+                elif route := ca.routes.get(parts.path):
+                    result = route(body, self.headers.get("X-Consul-Token", ""))
+                    self._send(*((200, result) if isinstance(result, bytes) else (result.status, result.text.encode())))
                 else:
                     self._send(200, json.dumps(ca.sign(json.loads(body)["CSRs"])).encode())
 

@@ -9,6 +9,8 @@ from ssl import PEM_cert_to_DER_cert
 from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.model.bundles import Bundles, Partner
+from caserver.pki.jwt_svid import JWTKey
 from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.keys import key_pem
@@ -51,6 +53,10 @@ class Host:
         self._roots.append(mesh.root(new, start=self._now))
         self._crossed = [mesh.crossed(self._roots[-1], old=self._roots[-2], old_key=old, start=self._now)]
         self.trust()
+
+    def federate(self, partners: dict[str, Partner], *jwt_keys: JWTKey) -> None:
+        """Publish these partners, and our keys of JWT-SVIDs."""
+        self.publish(replace(self.identities, bundles=Bundles(jwt_keys, partners)))
 
     def publish(self, identities: Identities) -> None:
         """Publish ``identities`` as the next version."""

@@ -1,0 +1,81 @@
+"""A client's memory of the bundles beside its roots: the keys of JWT-SVIDs, and the bundles of partners.
+
+It is also the form of the state file. A partner that was removed stays away, even if an old backup brings it back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.pki.bundle_list import BundleList, ForeignBundle
+from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.spiffe import foreign_domain_problem
+
+REMOVED_MAX = 256  # removed partners that a client remembers
+
+
+class Partner(Struct, frozen=True):
+    """The bundle of another trust domain, and the services of this client that may have it."""
+
+    services: tuple[str, ...]
+    roots: tuple[bytes, ...]  # DER, sorted
+    jwt_keys: tuple[JWTKey, ...] = ()
+    added_at: int = 0  # epoch seconds
+
+
+class Bundles(Struct, frozen=True, omit_defaults=True):
+    """The bundles that one CA offers beside its roots."""
+
+    jwt_keys: tuple[JWTKey, ...] = ()  # of our trust domain
+    partners: Mapping[str, Partner] = {}  # by trust domain
+    removed: Mapping[str, int] = {}  # trust domain -> epoch seconds of its last removal
+    untouched: frozenset[str] = frozenset()  # services whose foreign files may be newer, until a server answers
+
+    def of(self, services: Collection[str]) -> dict[str, Partner]:
+        """Return the partners that name one of these services, sorted by trust domain."""
+        found = sorted(self.partners.items())
+        return {domain: each for domain, each in found if any(name in services for name in each.services)}
+
+
+def learned(held: Bundles, answer: BundleList) -> Bundles:
+    """Return the bundles after an answer of the servers."""
+    removed = dict(held.removed)
+    for domain, at in answer.removed.items():
+        removed[domain] = max(at, removed.get(domain, at))
+    partners = {
+        each.trust_domain: _partner(each, held.partners.get(each.trust_domain))
+        for each in answer.partners
+        if not refusal(each, answer.trust_domain, removed)
+    }
+    latest = sorted(removed.items(), key=lambda each: (each[1], each[0]))[-REMOVED_MAX:]
+    return Bundles(answer.jwt_keys, partners, dict(latest))
+
+
+def refusal(offered: ForeignBundle, ours: str, removed: Mapping[str, int]) -> str:
+    """Return why the bundle of a partner must not be used; empty if it may. ``ours`` is our trust domain."""
+    domain = offered.trust_domain
+    if domain == ours.lower():
+        return "it has our own trust domain"
+    if problem := foreign_domain_problem(domain):
+        return f"its trust domain {problem}"
+    if domain in removed and offered.added_at <= removed[domain]:
+        return "it was removed, and a backup has brought it back; remove it again, and add it if you want it"
+    return ""
+
+
+def _partner(offered: ForeignBundle, held: Partner | None) -> Partner:
+    if held is not None and offered.is_from_backup and held.added_at >= offered.added_at:
+        return replace(held, services=offered.services)  # the backup may have roots that are withdrawn by now
+    return Partner(offered.services, tuple(sorted({*offered.roots})), offered.jwt_keys, offered.added_at)
+
+
+def narrowed(held: Bundles, service: str, found: Mapping[str, Collection[bytes]]) -> Bundles:
+    """Return the bundles without the roots that newer files of a service lack. ``found`` are theirs, by trust domain."""
+    changed = {
+        domain: replace(each, roots=tuple(der for der in each.roots if der in found.get(domain, ())))
+        for domain, each in held.of([service]).items()
+    }
+    return replace(held, partners={**held.partners, **changed})

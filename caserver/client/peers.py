@@ -1,0 +1,125 @@
+"""Which peers a TLS context accepts.
+
+OpenSSL has one store for the roots of all trust domains. So a check after the handshake ties each peer to the roots of its
+own domain, and a partner cannot speak for us or for another partner (X509-SVID 5.1, Federation 4.2).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import ssl
+from collections.abc import Iterator
+
+from cryptography import x509
+
+from caserver.client.leaf import Foreign, Leaf, TrustBundle
+from caserver.errors import InvalidCSR
+from caserver.pki import tls
+from caserver.pki.certificates import extension
+from caserver.pki.spiffe import NAMESPACE, domain_of, parse_service_uri, signing_uri
+from caserver.pki.x509_svid import svid_id
+
+_Name = tuple[frozenset[tuple[str, str]], bytes | None]  # by which OpenSSL finds an issuer: subject and key ID
+
+_log = logging.getLogger("caserver.client")
+
+
+def whole_id(text: str) -> str | None:
+    """Return a SPIFFE ID with scheme and trust domain in lower case; None if the text is not the ID of a workload."""
+    domain = domain_of(text)
+    return domain and f"{signing_uri(domain)}/{text.split('/', 3)[3]}"
+
+
+class Peers:
+    """The roots of one context of OpenSSL, and the check of its peers."""
+
+    def __init__(self, leaf: Leaf, bundle: TrustBundle, foreign: Foreign, names: frozenset[str] | None) -> None:
+        """``names`` are services of our trust domain and whole SPIFFE IDs; None accepts each service of that domain."""
+        self._service, self._domain, self._names = leaf.service, bundle.trust_domain, names
+        self._ids = {found for each in names or () if (found := whole_id(each))}
+        self._partners = {domain_of(each) for each in self._ids} - {self._domain}
+        wanted = (_without_namesakes(each, leaf, bundle) for each in foreign if each.trust_domain in self._partners)
+        self.bundles = {each.trust_domain: each for each in (bundle, *wanted) if each.roots}
+        self._accepted: set[bytes] = set()  # hashes of leaves; they end with the context, as its sessions do
+
+    def fault(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str | None:
+        """Return why the peer of a completed handshake is refused."""
+        der = connection.getpeercert(binary_form=True) or b""
+        if fault := self._name_fault(tls.peer_uri(connection)):
+            return fault
+        try:
+            uri = svid_id(der)
+        except ValueError as exc:
+            return str(exc)
+        bundle = self.bundles.get(domain_of(uri) or "")
+        if bundle is None:
+            return f"{self._service} has no roots for the trust domain of {uri}"
+        if len(self.bundles) == 1:  # OpenSSL knows no other roots
+            return None
+        # A resumed session has no chain, and a peer that this check has refused can resume, too.
+        root, name = tls.verified_root(connection), hashlib.sha256(der).digest()
+        if root not in bundle.roots and (root is not None or name not in self._accepted):
+            return f"the certificate of {uri} leads to no root of its trust domain"
+        self._accepted.add(name)
+        return None
+
+    def _name_fault(self, uri: str | None) -> str | None:
+        if uri is None:
+            return "the certificate of the peer has no SPIFFE ID"
+        if whole_id(uri) in self._ids:
+            return None
+        if domain_of(uri) in self._partners:
+            return self._unexpected(uri)
+        try:
+            peer = parse_service_uri(uri)
+        except InvalidCSR as exc:
+            return exc.detail
+        if (peer.trust_domain, peer.namespace) != (self._domain, NAMESPACE):
+            return f"{peer.uri} belongs to another trust domain"
+        return None if self._names is None or peer.service in self._names else self._unexpected(peer.uri)
+
+    def _unexpected(self, uri: str) -> str:
+        return f"{self._service} expects {' or '.join(sorted(self._names or ()))}, but the peer is {uri}"
+
+
+def _without_namesakes(foreign: TrustBundle, leaf: Leaf, ours: TrustBundle) -> TrustBundle:
+    """Leave out the roots that OpenSSL could take for one of our CAs. It tries only the first issuer with a fitting name."""
+    names = {*_our_names(leaf, ours)}
+    kept = tuple(der for der in foreign.roots if der in ours.roots or _is_distinct(der, names))
+    if kept != foreign.roots:
+        _log.warning("ignored a root of %s: it is unreadable, or has the name of one of our CAs", foreign.trust_domain)
+    return TrustBundle(foreign.trust_domain, kept)
+
+
+def _is_distinct(der: bytes, names: set[_Name]) -> bool:
+    try:
+        subject, key_id = _subject(x509.load_der_x509_certificate(der))
+        tls.client_context(None, None, ca_pems=[TrustBundle("", (der,)).pem])  # OpenSSL may refuse more
+    except (
+        ValueError,
+        TypeError,
+        ssl.SSLError,
+        x509.InvalidVersion,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+    ):
+        return False
+    return not any(subject == name and (None in (key_id, other) or key_id == other) for name, other in names)
+
+
+def _our_names(leaf: Leaf, ours: TrustBundle) -> Iterator[_Name]:
+    yield from map(_subject, map(x509.load_der_x509_certificate, ours.roots))
+    for each in map(x509.load_der_x509_certificate, leaf.chain):
+        authority = extension(each, x509.AuthorityKeyIdentifier)
+        yield _folded(each.issuer), authority.key_identifier if authority else None
+
+
+def _subject(certificate: x509.Certificate) -> _Name:
+    key_id = extension(certificate, x509.SubjectKeyIdentifier)
+    return _folded(certificate.subject), key_id.digest if key_id else None
+
+
+def _folded(name: x509.Name) -> frozenset[tuple[str, str]]:
+    """Return a name without case and spaces, which OpenSSL partly ignores."""
+    return frozenset((each.oid.dotted_string, "".join(str(each.value).lower().split())) for each in name)

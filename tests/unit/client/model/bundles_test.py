@@ -1,0 +1,47 @@
+"""What a client keeps of the bundles that servers offer."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.client.model.bundles import REMOVED_MAX, Bundles, learned
+from caserver.pki.bundle_list import BundleList
+from tests.testkit.doubles.partners import Domain
+
+OLD, NEW = Domain("a.example"), Domain("a.example", "ec-521")
+
+
+def answer(*partners, removed=None):
+    return BundleList("1", "ours.example", (), partners, removed or {}, ())
+
+
+@pytest.mark.parametrize(("added_at", "is_taken"), [(100, False), (200, False), (201, True)])
+def test_a_removed_partner_returns_only_if_it_was_added_later(added_at, is_taken):
+    held = learned(Bundles(), answer(removed={"a.example": 200}))
+
+    after = learned(held, answer(OLD.offer("web", added_at=added_at), removed={"a.example": 50}))
+
+    assert (bool(after.partners), after.removed) == (is_taken, {"a.example": 200})
+
+
+@pytest.mark.parametrize(
+    ("added_at", "is_from_backup", "kept"), [(99, True, NEW), (100, True, NEW), (101, True, OLD), (100, False, OLD)]
+)
+def test_a_copy_from_a_backup_does_not_replace_the_roots_of_the_host(added_at, is_from_backup, kept):
+    held = learned(Bundles(), answer(NEW.offer("web")))
+
+    after = learned(held, answer(OLD.offer("db", added_at=added_at, is_from_backup=is_from_backup)))
+
+    assert (after.partners["a.example"].roots, after.partners["a.example"].services) == ((kept.root,), ("db",))
+
+
+@pytest.mark.parametrize("name", ["ours.example", "OURS.example", "../roots", "", "a" * 252])
+def test_a_partner_with_our_name_or_an_unusable_one_is_ignored(name):
+    assert learned(Bundles(), answer(replace(OLD.offer("web"), trust_domain=name))) == Bundles()
+
+
+def test_the_oldest_removals_are_forgotten():
+    held = learned(Bundles(), answer(removed={f"d{at}": at for at in range(REMOVED_MAX + 2)}))
+
+    assert sorted(held.removed.values()) == [*range(2, REMOVED_MAX + 2)]
