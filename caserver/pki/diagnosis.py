@@ -218,6 +218,10 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
             f"here it is {bundle.trust_domain}"
         )
         return Check("leaf", problem, "get a leaf of this CA; to ask the other one, use -http-addr", now)
+    usage = extension(leaf, x509.KeyUsage)
+    if usage is not None and (usage.key_cert_sign or usage.crl_sign):
+        problem = f"the leaf of {service.service} may sign certificates or CRLs, so SPIFFE libraries reject it"
+        return Check("leaf", problem, f"get a leaf of this CA: {_GET_LEAF} {last_argument(service.service)}", now)
     names = f", with the names {', '.join(found)}" if (found := host_names(leaf)) else ""
     return Check("leaf", f"service {service.service} in datacenter {service.datacenter}{names}")
 
