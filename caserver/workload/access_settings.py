@@ -87,12 +87,17 @@ def read_trust_domain(top: Fields) -> str:
 
 def read_metrics(top: Fields) -> tuple[str, int] | None:
     """Return host and port of the pages for Prometheus and probes."""
-    text = top.text("metrics_addr")
+    return read_address(top, "metrics_addr", "127.0.0.1:8510")
+
+
+def read_address(fields: Fields, key: str, example: str) -> tuple[str, int] | None:
+    """Return host and port of a listener; None if they are missing or have a fault."""
+    text = fields.text(key)
     if not text:
         return None
     found = _PORT.fullmatch(text)
     if found is None or not 0 < int(found["port"]) < 1 << 16:
-        top.fault("metrics_addr", f'"{text}" is not an address with a port', 'write it as "127.0.0.1:8510"')
+        fields.fault(key, f'"{text}" is not an address with a port', f'write it as "{example}"')
         return None
     return found["ip"] or found["host"], int(found["port"])
 

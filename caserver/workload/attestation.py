@@ -12,7 +12,8 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.leaf import Foreign, Identities, Leaf, TrustBundle, foreign_of
+from caserver.client.model.bundles import Bundles
 from caserver.errors import PermissionDenied, Unavailable
 from caserver.net.unix_socket import UnixSocket
 
@@ -55,6 +56,13 @@ class Granted(Struct, frozen=True):
     version: int
     bundle: TrustBundle
     leaves: tuple[Leaf, ...]  # by name of the service; the first one is the default identity
+    services: tuple[str, ...] = ()  # in the same order, also those without a leaf
+    bundles: Bundles = Bundles()  # only with the partners that name one of them
+
+    @property
+    def foreign(self) -> Foreign:
+        """The roots of those partners."""
+        return foreign_of(self.bundles, self.services)
 
 
 class Caller(Struct, frozen=True):
@@ -70,15 +78,16 @@ class Caller(Struct, frozen=True):
         The default identity must have arrived. Otherwise another service would take its place for a while. Without
         ``needs_leaf``, the roots of a known CA are enough: the caller may have a leaf from before a restart of the agent.
         """
-        services = sorted(self.services(self.user))
+        services = tuple(sorted(self.services(self.user)))
         if not services:
             raise PermissionDenied(
                 f"no identity for user {self.user}; name the user in a workload block of the workload agent"
             )
         known = self.source.identities
+        bundles = Bundles(known.bundles.jwt_keys, known.bundles.of(services))
         if known.bundle and known.trust and not needs_leaf and services[0] not in known.leaves:
-            return Granted(known.version, known.bundle, ())
+            return Granted(known.version, known.bundle, (), services, bundles)
         if known.bundle is None or services[0] not in known.leaves:
             raise Unavailable(f"the workload agent has no certificate for {services[0]} yet")
         leaves = tuple(known.leaves[each] for each in services if each in known.leaves)
-        return Granted(known.version, known.bundle, leaves)
+        return Granted(known.version, known.bundle, leaves, services, bundles)

@@ -12,7 +12,7 @@ from pathlib import Path
 import structlog
 from msgspec import Struct
 
-from caserver.client.leaf import Identities, Leaf, TrustBundle
+from caserver.client.leaf import Foreign, Identities, Leaf, TrustBundle
 from caserver.client.model.answer import fingerprint
 from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.certificates import format_time
@@ -24,6 +24,7 @@ from caserver.workload.files import (
     is_applied,
     keystore_password,
     read_files,
+    read_foreign,
     roots_change,
     set_applied,
     write_files,
@@ -45,6 +46,12 @@ class Held(Struct, frozen=True):
     bundle: TrustBundle | None = None  # None unless the agent has delivered it
     is_sound: bool = False  # the roots accept the leaf, and none of them is withdrawn
     error: str = ""  # why the files are not as they should be
+    foreign: Foreign = ()
+
+    @property
+    def roots(self) -> tuple[TrustBundle | None, Foreign]:
+        """The roots of all trust domains."""
+        return self.bundle, self.foreign
 
 
 class Delivery:
@@ -132,13 +139,16 @@ class Delivery:
         if leaf is None or bundle is None or workload.service in identities.untouched:
             return await self._workers.run(_found, workload, identities, "")
         revision = identities.trust.revision if identities.trust else ""
-        if directory is not None and (error := await self._write(workload, directory, leaf, bundle, revision)):
+        foreign = identities.foreign(workload.service)
+        if workload.service in identities.bundles.untouched:
+            foreign = await self._workers.run(read_foreign, workload)
+        if directory is not None and (error := await self._write(workload, directory, leaf, bundle, foreign, revision)):
             return await self._failed(workload, identities, error)
-        if (before.leaf, before.bundle) == (leaf, bundle):
+        if (before.leaf, *before.roots) == (leaf, bundle, foreign):
             return before
         is_sound = bundle.accepts(leaf)
         _log_change(workload, before, leaf, is_sound=is_sound)
-        return Held(leaf, bundle, is_sound)
+        return Held(leaf, bundle, is_sound, foreign=foreign)
 
     async def _failed(self, workload: Workload, identities: Identities, error: str) -> Held:
         if error != self.held(workload).error:
@@ -160,17 +170,19 @@ class Delivery:
         self._warnings[service] = warning
         return ""
 
-    async def _write(self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str) -> str:
+    async def _write(
+        self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, foreign: Foreign, revision: str
+    ) -> str:
         """Write the files if they are new or damaged; return why that failed, or an empty text."""
         before = self.held(workload)
-        is_same = (before.leaf, before.bundle) == (leaf, bundle)
+        is_same = (before.leaf, *before.roots) == (leaf, bundle, foreign)
         is_known = is_same and self._revisions.get(workload.service) == revision
-        if is_known and await self._workers.run(are_written, workload, directory, leaf, bundle):
+        if is_known and await self._workers.run(are_written, workload, directory, leaf, bundle, foreign):
             return ""
         try:
             is_first = before.leaf is None and await self._workers.run(read_files, workload) is None
-            version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision)
-            written = Held(leaf, bundle, bundle.accepts(leaf))
+            version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision, foreign)
+            written = Held(leaf, bundle, bundle.accepts(leaf), foreign=foreign)
             self._order_commands(workload, directory, version, written, is_first=is_first)
         except (OSError, ValueError) as exc:
             return str(exc)
@@ -191,7 +203,7 @@ class Delivery:
             self._commands.restart(
                 workload.roots_command, done, service=workload.service, change=change, delay=max(wait, delay)
             )
-            if before.leaf == written.leaf and before.bundle not in (None, written.bundle):
+            if before.leaf == written.leaf and before.bundle is not None and before.roots != written.roots:
                 return  # only the roots are new
         if workload.command and not is_applied(directory, version):
             done = partial(set_applied, directory, version)
@@ -211,8 +223,8 @@ def _until_restart(workload: Workload, change: str, now: float) -> float:
 
 def _found(workload: Workload, identities: Identities, error: str) -> Held:
     """Judge files that the agent cannot bring up to date."""
-    found = read_files(workload)
-    if found is None or workload.directory is None or not are_written(workload, workload.directory, *found):
+    found, directory = read_files(workload), workload.directory
+    if found is None or directory is None or not are_written(workload, directory, *found, read_foreign(workload)):
         return Held(error=error)
     leaf, bundle = found
     is_trusted = identities.trust is None or identities.trust.roots.issuperset(map(fingerprint, bundle.roots))

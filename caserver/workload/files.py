@@ -4,6 +4,7 @@ Each version has a directory of its own, which only a repair changes. The link `
 exchanges it. The other names are links through ``current``:
 
     DIR/cert.pem -> current/cert.pem
+    DIR/federated -> current/federated    (only with partners; it has TRUST-DOMAIN.pem for each)
     DIR/current -> .caserver-0a1b2c
 
 A reader of two files may see two versions, unless it resolves ``current`` once or reads ``combined.pem``.
@@ -18,7 +19,7 @@ import contextlib
 import hashlib
 import os
 import shutil
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 
@@ -26,7 +27,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, pkcs12
 
 from caserver.client.files import read_regular
-from caserver.client.leaf import Leaf, TrustBundle, read_leaf
+from caserver.client.foreign_files import FEDERATED, foreign_files
+from caserver.client.leaf import Foreign, Leaf, TrustBundle, read_leaf
 from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
 from caserver.text.fields import Secret
@@ -35,8 +37,8 @@ from caserver.workload.settings import Workload
 
 CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"
 KEYSTORE, TRUSTSTORE = "keystore.p12", "truststore.p12"
-_NAMES = (CERT, KEY, ROOTS, COMBINED, KEYSTORE, TRUSTSTORE)
-_PUBLIC = frozenset({CERT, ROOTS, TRUSTSTORE})
+_NAMES = (CERT, KEY, ROOTS, COMBINED, KEYSTORE, TRUSTSTORE, FEDERATED)
+_PUBLIC = frozenset({CERT, ROOTS, TRUSTSTORE, FEDERATED})
 _PUBLIC_MODE = 0o644
 _CURRENT = "current"
 _PREFIX = ".caserver-"  # of the names of versions
@@ -65,11 +67,21 @@ def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
     return leaf, TrustBundle(leaf.trust_domain, tuple(each.public_bytes(Encoding.DER) for each in roots))
 
 
-def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> bool:
+def read_foreign(workload: Workload) -> Foreign:
+    """Return the roots of partners in the files of a service, without those of damaged files."""
+    try:
+        paths = {} if workload.directory is None else foreign_files(workload.directory / _CURRENT)
+    except OSError:
+        return ()
+    found = (TrustBundle(domain, tuple(sorted(_written_roots(path)))) for domain, path in paths.items())
+    return tuple(each for each in found if each.roots)
+
+
+def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle, foreign: Foreign = ()) -> bool:
     """Whether an identity from the files is the one that their version is named after. A service could forge that name."""
     try:
-        texts, password = _content(workload, leaf, bundle)
-        version = Path(_version(workload, password, texts.values()))
+        texts, password = _content(workload, leaf, bundle, foreign)
+        version = Path(_version(workload, password, texts))
         return workload.directory is not None and (workload.directory / _CURRENT).readlink() == version
     except OSError:
         return False
@@ -83,29 +95,32 @@ def written_revision(workload: Workload) -> str:
         return ""
 
 
-def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle) -> bool:
+def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, foreign: Foreign = ()) -> bool:
     """Whether a service finds this identity in each of its files."""
     try:
-        texts, password = _content(workload, leaf, bundle)
-        linked = all((directory / name).readlink() == Path(_CURRENT, name) for name in (_NAMES if password else texts))
+        texts, password = _content(workload, leaf, bundle, foreign)
+        linked = all((directory / name).readlink() == Path(_CURRENT, name) for name in _linked(texts, password))
     except OSError:
         return False
     return linked and _holds(directory / _CURRENT, texts, password)
 
 
-def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str = "") -> str:
+def write_files(
+    workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str = "", foreign: Foreign = ()
+) -> str:
     """Write the files unless they are there, and return the name of their version.
 
     OSError if the files cannot be written, or the password not be used.
     """
-    texts, password = _content(workload, leaf, bundle)
-    version = _version(workload, password, texts.values())
+    texts, password = _content(workload, leaf, bundle, foreign)
+    version, linked = _version(workload, password, texts), _linked(texts, password)
     with opened(directory) as top:
         if (former := _target(top, _CURRENT)) != version or not _holds(directory / version, texts, password):
             keystores = {} if password is None else _keystores(leaf, bundle, password)
             shutil.rmtree(_DRAFT, ignore_errors=True, dir_fd=top)
             _write_version(top, _DRAFT, workload, texts | keystores)
-            if (former or workload.roots_command) and _written_roots(directory) != set(bundle.roots):
+            written = _written_roots(directory / _CURRENT / ROOTS), read_foreign(workload)
+            if (former or workload.roots_command) and written != (set(bundle.roots), foreign):
                 first = _roots_change(top).partition(" ")[0][: len(version)] or version
                 _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
             _link(top, _REVISION, revision or "-")  # after a crash, the files must not look older than they are
@@ -122,7 +137,7 @@ def write_files(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
             with contextlib.suppress(OSError):  # the files are right
                 _link(top, _REVISION, revision)
         for name in _NAMES:
-            is_wanted, is_there = name in texts or password is not None, _target(top, name) == f"{_CURRENT}/{name}"
+            is_wanted, is_there = name in linked, _target(top, name) == f"{_CURRENT}/{name}"
             if is_wanted and not is_there:
                 _link(top, name, f"{_CURRENT}/{name}")
             elif is_there and not is_wanted:
@@ -158,27 +173,41 @@ def _roots_change(top: int) -> str:
     return "" if change == _target(top, _ROOTS_APPLIED) else change
 
 
-def _written_roots(directory: Path) -> set[bytes]:
+def _written_roots(file: Path) -> set[bytes]:
     try:
-        roots = read_all(read_regular(directory / _CURRENT / ROOTS).decode("ascii"))
+        roots = read_all(read_regular(file).decode("ascii"))
     except (OSError, ValueError):
         return set()
     return {each.public_bytes(Encoding.DER) for each in roots}
 
 
-def _version(workload: Workload, password: bytes | None, texts: Iterable[bytes]) -> str:
+def _version(workload: Workload, password: bytes | None, texts: Mapping[str, bytes]) -> str:
     """Return the name of the version with this content, owner and mode. It hides the password, because it depends on the key."""
-    content = repr((workload.user, workload.group, workload.key_mode, password, *texts))
+    content = repr(
+        (workload.user, workload.group, workload.key_mode, password, *texts.values(), *_foreign_names(texts))
+    )
     return _PREFIX + hashlib.sha256(content.encode()).hexdigest()[:16]
 
 
-def _content(workload: Workload, leaf: Leaf, bundle: TrustBundle) -> tuple[dict[str, bytes], bytes | None]:
+def _foreign_names(texts: Mapping[str, bytes]) -> list[str]:
+    return [name for name in texts if name.startswith(f"{FEDERATED}/")]
+
+
+def _linked(texts: Mapping[str, bytes], password: bytes | None) -> set[str]:
+    """Return the names that lead through ``current``."""
+    return {name.partition("/")[0] for name in texts} | ({KEYSTORE, TRUSTSTORE} if password is not None else set())
+
+
+def _content(
+    workload: Workload, leaf: Leaf, bundle: TrustBundle, foreign: Foreign
+) -> tuple[dict[str, bytes], bytes | None]:
     """Return the PEM files by name, and the password of the keystores."""
     texts = {
         CERT: leaf.chain_pem,
         KEY: leaf.key.reveal(),
         ROOTS: bundle.pem,
         COMBINED: leaf.key.reveal() + leaf.chain_pem,
+        **{f"{FEDERATED}/{each.trust_domain}.pem": each.pem for each in foreign},
     }
     return {name: text.encode() for name, text in texts.items()}, keystore_password(workload)[0]
 
@@ -190,11 +219,12 @@ def keystore_password(workload: Workload) -> tuple[bytes | None, str]:
 
 
 def _holds(version: Path, texts: Mapping[str, bytes], password: bytes | None) -> bool:
-    """Whether the directory of a version has all its files, undamaged."""
+    """Whether the directory of a version has all its files, undamaged, and none of a further partner."""
     try:
         for name in () if password is None else (KEYSTORE, TRUSTSTORE):
             _check_keystore(read_regular(version / name), password)
-        return all(read_regular(version / name) == text for name, text in texts.items())
+        is_exact = len(foreign_files(version)) <= len(_foreign_names(texts))
+        return is_exact and all(read_regular(version / name) == text for name, text in texts.items())
     except (OSError, ValueError):
         return False
 
@@ -205,7 +235,7 @@ def _check_keystore(data: bytes, password: bytes) -> None:
 
 
 def _mode(name: str, workload: Workload) -> int:
-    return _PUBLIC_MODE if name in _PUBLIC else workload.key_mode
+    return _PUBLIC_MODE if name.partition("/")[0] in _PUBLIC else workload.key_mode
 
 
 def _keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, bytes]:
@@ -225,14 +255,15 @@ def _keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, by
 
 def _write_version(top: int, name: str, workload: Workload, texts: Mapping[str, bytes]) -> None:
     """Create the directory of a version."""
-    os.mkdir(name, 0o755, dir_fd=top)
     with contextlib.ExitStack() as stack:
-        version = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=top)
-        stack.callback(os.close, version)
-        written = [version]
+        folders = {"": stack.enter_context(_created(top, name))}
+        if _foreign_names(texts):
+            folders[FEDERATED] = stack.enter_context(_created(folders[""], FEDERATED))
+        written = [*folders.values()]
         for each, text in texts.items():
+            folder, _, last = each.rpartition("/")
             # Nobody else can open the key before it has its owner.
-            new = os.open(each, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=version)
+            new = os.open(last, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folders[folder])
             file = stack.enter_context(os.fdopen(new, "wb"))
             if workload.user is not None or workload.group is not None:
                 os.fchown(new, _or_unchanged(workload.user), _or_unchanged(workload.group))
@@ -242,6 +273,17 @@ def _write_version(top: int, name: str, workload: Workload, texts: Mapping[str, 
             written.append(new)
         for descriptor in written:  # the first call does most of the work for all
             os.fsync(descriptor)
+
+
+@contextlib.contextmanager
+def _created(parent: int, name: str) -> Iterator[int]:
+    """Create a directory, and open it."""
+    os.mkdir(name, 0o755, dir_fd=parent)
+    descriptor = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 def _or_unchanged(identity: int | None) -> int:

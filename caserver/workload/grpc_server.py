@@ -22,14 +22,16 @@ from h2.config import H2Configuration
 from h2.events import DataReceived, StreamEnded, UnknownFrameReceived
 from h2.exceptions import ProtocolError
 
-from caserver.client.spiffe_messages import BUNDLES_PATH, SVID_PATH
+from caserver.client.spiffe_messages import BUNDLES_PATH, JWT_BUNDLES_PATH, JWT_SVID_PATH, SVID_PATH, VALIDATE_PATH
 from caserver.errors import CaserverError, InvalidRequest, PermissionDenied, Unavailable
 from caserver.net.listening import Limits, Listening
 from caserver.net.throttle import Throttle
 from caserver.net.unix_socket import user_of
 from caserver.workload.attestation import Caller, ServedSocket, Source
+from caserver.workload.jwt_api import jwt_bundles, jwt_svids, validate
+from caserver.workload.jwt_cache import Tokens
 from caserver.workload.sds import fetch_secrets, stream_secrets
-from caserver.workload.spiffe_api import follow, x509_bundles, x509_svids
+from caserver.workload.spiffe_api import Unimplemented, follow, x509_bundles, x509_svids
 
 CALLS_MAX = 200  # open calls of one user at one socket, and as many connections
 REQUESTS_MAX = 128 << 10  # bytes of one call that wait to be read; each request of Envoy has 60 KiB
@@ -40,6 +42,7 @@ _SDS = "/envoy.service.secret.v3.SecretDiscoveryService/"
 _METHODS: Mapping[str, Callable[[Caller, Mapping[str, str], AsyncIterator[bytes]], _Answers]] = {
     SVID_PATH: lambda caller, metadata, _: follow(caller, metadata, x509_svids),
     BUNDLES_PATH: lambda caller, metadata, _: follow(caller, metadata, x509_bundles),
+    JWT_BUNDLES_PATH: lambda caller, metadata, _: follow(caller, metadata, jwt_bundles),
     _SDS + "StreamSecrets": lambda caller, _, requests: stream_secrets(caller, requests),
     _SDS + "FetchSecrets": lambda caller, _, requests: fetch_secrets(caller, requests),
 }
@@ -53,24 +56,23 @@ _PREFIX = struct.Struct(">?I")  # of each message: whether it is compressed, and
 _log = structlog.get_logger("caserver.workload")
 
 
-class _Unimplemented(CaserverError):
-    """The agent does not offer this method."""
-
-
 _STATUSES: Mapping[type[CaserverError], Status] = {
     InvalidRequest: Status.INVALID_ARGUMENT,
     PermissionDenied: Status.PERMISSION_DENIED,
     Unavailable: Status.UNAVAILABLE,
-    _Unimplemented: Status.UNIMPLEMENTED,
+    Unimplemented: Status.UNIMPLEMENTED,
 }
 
 
 class Server:
     """One socket with its connections; ``serve`` opens it."""
 
-    def __init__(self, source: Source, served: ServedSocket) -> None:
+    def __init__(self, source: Source, served: ServedSocket, tokens: Tokens | None) -> None:
         self.source, self.services, self.where = source, served.services, served.where
         self.listening = Listening(served.where, connection=partial(_Connection, self), limits=_LIMITS, tls=None)
+        self.methods = dict(_METHODS)
+        if tokens is not None:
+            self.methods |= {JWT_SVID_PATH: partial(jwt_svids, tokens), VALIDATE_PATH: partial(validate, tokens.clock)}
         self.connections = set[_Connection]()
         self._throttle = Throttle()
 
@@ -93,9 +95,9 @@ class Server:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def serve(source: Source, served: ServedSocket) -> Server:
-    """Serve the Workload API and SDS on a socket; OSError if it cannot be used."""
-    server = Server(source, served)
+async def serve(source: Source, served: ServedSocket, tokens: Tokens | None = None) -> Server:
+    """Serve the Workload API and SDS on a socket; OSError if it cannot be used. JWT-SVIDs need ``tokens``."""
+    server = Server(source, served, tokens)
     await server.listening.start()
     return server
 
@@ -241,7 +243,7 @@ class _Connection(H2Protocol, AbstractHandler):
     def _answers(self, headers: Mapping[str, str], call: _Call) -> _Answers:
         if self._server.count_calls(self.caller.user) > CALLS_MAX:
             raise Unavailable(f"user {self.caller.user} has {CALLS_MAX} open calls; end some of them")
-        method = _METHODS.get(headers[":path"])
+        method = self._server.methods.get(headers[":path"])
         if method is None:
-            raise _Unimplemented(f"the workload agent does not offer {headers[':path'][:100]}")
+            raise Unimplemented(f"the workload agent does not offer {headers[':path'][:100]}")
         return method(self.caller, headers, call.requests())

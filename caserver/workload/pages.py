@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
+from ssl import SSLContext
 from typing import Any
 
 from aiohttp import web
@@ -14,11 +15,12 @@ from aiohttp.http import HttpProcessingError, RawRequestMessage
 from caserver.net.listening import Limits, Listening
 from caserver.net.web_server import WebServer
 
-_LIMITS = Limits(connections=50, per_client=0)  # no request stops the opening timer, so it limits the whole connection
+LIMITS = Limits(connections=50, per_client=0)  # no request stops the opening timer, so it limits the whole connection
 _REQUEST_MAX = 8 << 10  # bytes
-_HEADERS = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8", "Server": "caserver"}
+TEXT = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}
 
 Pages = Mapping[str, Callable[[], str | None]]  # path -> its text now; None: status 503
+Reply = tuple[HTTPStatus, Mapping[str, str], bytes]  # with headers and body
 
 _log = logging.getLogger("caserver.workload.http")
 # aiohttp logs each malformed request, so any client could fill the log.
@@ -29,13 +31,25 @@ _OPTIONS: dict[str, Any] = {"logger": _log, "access_log": None, "auto_decompress
 async def serve_pages(address: tuple[str, int], pages: Pages) -> Listening:
     """Serve pages until the listener is closed; OSError if the address cannot be used."""
 
+    async def reply(_method: str, path: str) -> Reply:
+        status, text = _page(pages, path)
+        return status, TEXT, text.encode()
+
+    return await serve_replies(address, reply)
+
+
+async def serve_replies(
+    address: tuple[str, int], reply: Callable[[str, str], Awaitable[Reply]], tls: SSLContext | None = None
+) -> Listening:
+    """Answer one request on each connection; ``reply`` gets method and path. OSError if the address cannot be used."""
+
     async def answer(request: web.BaseRequest) -> web.Response:
-        status, text = _page(pages, request.path)
-        response = web.Response(status=status, body=text.encode(), headers=_HEADERS)
+        status, headers, body = await reply(request.method, request.path)
+        response = web.Response(status=status, body=body, headers={**headers, "Server": "caserver"})
         response.force_close()
         return response
 
-    server = _Server(answer, address, limits=_LIMITS, tls=None, request_factory=_request)
+    server = _Server(answer, address, limits=LIMITS, tls=tls, request_factory=_request)
     await server.listening.start()
     return server.listening
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
@@ -52,11 +52,13 @@ from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Command, Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
 from caserver.workload.restart import recall, recall_in_time, remember
-from caserver.workload.settings import Settings
+from caserver.workload.settings import Settings, Workload
 
 if TYPE_CHECKING:
     from caserver.net.listening import Listening
+    from caserver.workload.bundle_endpoint import BundleEndpoints
     from caserver.workload.grpc_server import Server
+    from caserver.workload.jwt_cache import Tokens
 
 EXIT_FAILED = 1
 READY_WITHIN = 30.0  # seconds after which other units may start although a service has no leaf yet
@@ -203,6 +205,8 @@ class Agent:
         self._owners: dict[str, int] = {}  # of the services at the shared socket; changed in place
         self._servers: dict[_Key, Server] = {}
         self._metrics: tuple[tuple[str, int], Listening] | None = None
+        self._tokens: Tokens | None = None  # from the first socket on
+        self._endpoints: BundleEndpoints | None = None  # from the first ``bundle_endpoint`` on
         self._feed: Feed | None = None
         self._access: tuple[Access, Credentials] | None = None
         self._authorities, self._saved_authorities = Authorities(), tuple[str, ...]()
@@ -214,6 +218,20 @@ class Agent:
     def identities(self) -> Identities:
         """The identities that the sockets serve."""
         return self._newest.identities
+
+    @property
+    def tokens(self) -> Tokens:
+        """The JWT-SVIDs that the sockets serve. They outlast a reload."""
+        if self._tokens is None:
+            from caserver.workload.jwt_cache import PATH, Tokens  # noqa: PLC0415 - as in ``_serve``
+
+            self._tokens = Tokens(
+                self._newest,
+                lambda body: self._ca.call("PUT", PATH, body=body, is_awaited=False),
+                clock=self._clock,
+                workers=self._workers,
+            )
+        return self._tokens
 
     def stop(self) -> None:
         """Let ``run`` return."""
@@ -374,6 +392,7 @@ class Agent:
         self._start_feed(settings, await recall_in_time(settings, before, self._clock, self._workers))
         await self._serve(dict(_sockets(settings, self._owners)))
         await self._serve_metrics(settings.metrics)
+        await self._serve_workloads(settings.workloads)
 
     def _start_feed(self, settings: Settings, start_with: Identities, *, renew: bool = False) -> None:
         """Follow the identities of all services; ``start_with`` are those of an earlier time."""
@@ -418,7 +437,24 @@ class Agent:
             from caserver.workload.grpc_server import serve  # noqa: PLC0415
 
             key[0].path.parent.mkdir(parents=True, exist_ok=True)
-            self._servers[key] = await serve(self._newest, wanted[key])
+            self._servers[key] = await serve(self._newest, wanted[key], self.tokens)
+
+    async def _serve_workloads(self, workloads: Sequence[Workload]) -> None:
+        """Open and close the bundle endpoints, and forget the tokens of other services."""
+        if self._tokens is not None:
+            self._tokens.keep({each.service for each in workloads})
+        wanted = {(each.bundle_endpoint, each.service) for each in workloads if each.bundle_endpoint}
+        if wanted and self._endpoints is None:
+            from caserver.workload.bundle_endpoint import PATH, BundleEndpoints  # noqa: PLC0415 - loads aiohttp
+
+            self._endpoints = BundleEndpoints(
+                self._newest,
+                lambda: self._ca.call("GET", PATH, anonymous=True, is_awaited=False),
+                clock=self._clock,
+                workers=self._workers,
+            )
+        if self._endpoints is not None:
+            await self._endpoints.serve(wanted)
 
     async def _serve_metrics(self, address: tuple[str, int] | None) -> None:
         if self._metrics is not None and self._metrics[0] != address:
@@ -451,6 +487,7 @@ class Agent:
             self._feed.close()
         await self._serve({})
         await self._serve_metrics(None)
+        await self._serve_workloads(())
 
 
 def _sockets(settings: Settings, owners: Mapping[str, int]) -> Iterator[tuple[_Key, ServedSocket]]:

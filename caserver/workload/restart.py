@@ -1,6 +1,7 @@
 """Reads the identities for a restart from the files of the services and the state file, and writes that file.
 
-The default state file is in a directory that services can see, and perhaps change. So it holds no keys and no roots.
+The default state file is in a directory that services can see, and perhaps change. So it holds no private keys, and
+only the fingerprints of our roots. A file of another user is not read.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from caserver.client.model.stored import Files, recalled
 from caserver.client.state_file import read_state, write_state
 from caserver.environment import Clock, Workers, within
 from caserver.workload.delivery import HANGS_AFTER
-from caserver.workload.files import is_unchanged, opened, read_files, written_revision
+from caserver.workload.files import is_unchanged, opened, read_files, read_foreign, written_revision
 from caserver.workload.settings import Settings, Workload
 
 
@@ -23,8 +24,8 @@ def recall(settings: Settings, running: Identities) -> Identities:
 
 
 def _files(workload: Workload) -> Files | None:
-    found = read_files(workload)
-    return found and Files(*found, is_unchanged(workload, *found), written_revision(workload))
+    found, foreign = read_files(workload), read_foreign(workload)
+    return found and Files(*found, is_unchanged(workload, *found, foreign), written_revision(workload), foreign)
 
 
 async def recall_in_time(settings: Settings, running: Identities, clock: Clock, workers: Workers) -> Identities:
@@ -49,4 +50,4 @@ def remember(settings: Settings, identities: Identities) -> None:
 
 
 def _kept(settings: Settings, identities: Identities) -> Identities:
-    return identities if settings.state_file else Identities(trust=identities.trust)
+    return identities if settings.state_file else Identities(trust=identities.trust, bundles=identities.bundles)

@@ -7,12 +7,15 @@ Neither is answered: the same secret after a NACK would cause the next NACK.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from datetime import UTC, datetime
+from functools import cache
 from typing import Any
 
 import structlog
+from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.client.leaf import Leaf
+from caserver.client.leaf import Leaf, TrustBundle
 from caserver.client.spiffe_messages import (
     SECRET_TYPE,
     SPIFFE_VALIDATOR_TYPE,
@@ -21,14 +24,18 @@ from caserver.client.spiffe_messages import (
     SpiffeValidator,
     read_discovery_request,
 )
+from caserver.environment import SystemEntropy
 from caserver.errors import InvalidRequest, Unavailable
-from caserver.pki.spiffe import signing_uri
+from caserver.pki.certificates import load_certificate, make_root
+from caserver.pki.spiffe import foreign_domain_problem, signing_uri
 from caserver.workload.attestation import Caller, Granted
 
 DEFAULT = "default"  # the default identity of the caller
 ROOTS = "ROOTCA"
 ALL_ROOTS = "ALL"  # of all trust domains, so always for Envoy's SPIFFE validator
 _PLAIN_ROOTS = "disable_spiffe_cert_validation"  # in the metadata of the node: roots for Envoy's ordinary validator
+NAMES_MAX = 256  # secrets on one stream
+_SCHEME = signing_uri("")
 _SHOWN_MAX = 200  # characters of a text from the client
 
 _log = structlog.get_logger("caserver.workload")
@@ -58,6 +65,8 @@ class Subscription:
             self._is_refused = True
             _log.warning("Envoy refused a secret", user=self._user, error=request.error_detail.message[:_SHOWN_MAX])
         names = frozenset(filter(None, request.resource_names))
+        if len(names) > NAMES_MAX:
+            raise InvalidRequest(f"the request names {len(names)} secrets; the limit is {NAMES_MAX}")
         if names == self._names:
             return False
         self._names, self._sent = names, None
@@ -67,7 +76,7 @@ class Subscription:
         """Return the wanted secrets, or None if the client has them; InvalidRequest for an unknown name."""
         names = sorted(self._names or ()) or [*(each.spiffe_id for each in granted.leaves), _roots_name(granted)]
         if not granted.leaves:
-            names = [name for name in names if name in (ROOTS, ALL_ROOTS, _roots_name(granted))]
+            names = [name for name in names if _names_roots(name, granted)]
         if not names:
             raise Unavailable("the workload agent has no certificate for the caller yet")
         secrets = [self._secret(name, granted) for name in names]
@@ -83,8 +92,8 @@ class Subscription:
         )
 
     def _secret(self, name: str, granted: Granted) -> Any:
-        if name in (ROOTS, ALL_ROOTS, _roots_name(granted)):
-            return _roots(name, granted, is_plain=self._wants_plain_roots and name != ALL_ROOTS)
+        if _names_roots(name, granted):
+            return _roots(name, granted, wants_plain=self._wants_plain_roots)
         for leaf in granted.leaves:
             if name in (leaf.spiffe_id, DEFAULT):
                 return _certificate(name, leaf)
@@ -144,11 +153,42 @@ def _certificate(name: str, leaf: Leaf) -> Any:
     )
 
 
-def _roots(name: str, granted: Granted, *, is_plain: bool) -> Any:
-    roots = {"inline_bytes": granted.bundle.pem.encode()}
-    if is_plain:
-        return Secret(name=name, validation_context={"trusted_ca": roots})
-    validator = SpiffeValidator(trust_domains=[{"name": granted.bundle.trust_domain, "trust_bundle": roots}])
-    typed = {"type_url": SPIFFE_VALIDATOR_TYPE, "value": validator.SerializeToString()}
+def _names_roots(name: str, granted: Granted) -> bool:
+    """Whether a name stands for roots. Any trust domain counts, because Envoy keeps its last secret after an error."""
+    domain = name.removeprefix(_SCHEME)
+    is_foreign = name.startswith(_SCHEME) and foreign_domain_problem(domain) is None
+    return is_foreign or name in (ROOTS, ALL_ROOTS, _roots_name(granted))
+
+
+def _roots(name: str, granted: Granted, *, wants_plain: bool) -> Any:
+    """Return a validation context. Foreign roots need the SPIFFE validator, which ties each peer to its trust domain."""
+    if name == ALL_ROOTS:
+        return _for_validator(name, [granted.bundle, *granted.foreign])
+    if name not in (ROOTS, _roots_name(granted)):
+        domain = name.removeprefix(_SCHEME)
+        found = [each for each in granted.foreign if each.trust_domain == domain]
+        return _for_validator(name, found or [TrustBundle(domain, (_root_without_key(),))])
+    if wants_plain:
+        return Secret(name=name, validation_context={"trusted_ca": {"inline_bytes": granted.bundle.pem.encode()}})
+    return _for_validator(name, [granted.bundle])
+
+
+def _for_validator(name: str, bundles: Iterable[TrustBundle]) -> Any:
+    domains = [{"name": each.trust_domain, "trust_bundle": {"inline_bytes": each.pem.encode()}} for each in bundles]
+    typed = {"type_url": SPIFFE_VALIDATOR_TYPE, "value": SpiffeValidator(trust_domains=domains).SerializeToString()}
     extension = {"name": "envoy.tls.cert_validator.spiffe", "typed_config": typed}
     return Secret(name=name, validation_context={"custom_validator_config": extension})
+
+
+@cache
+def _root_without_key() -> bytes:
+    """Return a root that accepts nobody, because its key is thrown away. Envoy refuses a trust domain without roots."""
+    key, begins, ends = (
+        SystemEntropy().private_key("ec", 256),
+        datetime(2020, 1, 1, tzinfo=UTC),
+        datetime(9999, 1, 1, tzinfo=UTC),
+    )
+    root = make_root(
+        key, trust_domain="nobody.invalid", common_name="nobody", serial=1, not_before=begins, not_after=ends
+    )
+    return load_certificate(root).public_bytes(Encoding.DER)

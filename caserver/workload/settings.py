@@ -27,6 +27,7 @@ from caserver.workload.access_settings import (
     KEYS,
     absolute_path,
     read_access,
+    read_address,
     read_metrics,
     read_seconds,
     read_trust_domain,
@@ -55,6 +56,7 @@ class Workload(Struct, frozen=True):
     roots_command: tuple[str, ...] = ()  # in place of ``command`` after a change of the roots
     roots_spread: float = 0.0  # seconds that it waits at most
     roots_offset: float | None = None  # its time in each period of that length; None: at random
+    bundle_endpoint: tuple[str, int] | None = None  # host and port at which its leaf serves the SPIFFE bundle
 
     @property
     def own_socket(self) -> UnixSocket | None:
@@ -174,6 +176,7 @@ def _workload(service: str, fields: Fields) -> Workload:
         roots_command=_command(fields, "exec_roots"),
         roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
         roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
+        bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
     )
     _check_spread(workload, fields)
     try:
@@ -229,13 +232,23 @@ def _socket(fields: Fields) -> Path | None:
 def _check_together(top: Fields, settings: Settings) -> None:
     """Check what concerns several workloads, or a workload and the shared socket."""
     taken: dict[Path, str] = {} if settings.socket is None else {settings.socket: "socket"}
+    listeners = {settings.metrics: "metrics_addr"}
+    has_state = (
+        settings.state_file or settings.socket or any(each.directory or each.socket for each in settings.workloads)
+    )
     for each in settings.workloads:
         where = f"workload.{each.service}"
         for key, path in (("socket", each.socket), ("directory", each.directory)):
             first = where if path is None else taken.setdefault(path, f"{where}.{key}")
             if path is not None and first != f"{where}.{key}":
                 top.faults.append(Fault(f"{where}.{key}", f"{path} is also {first}", "give each its own path"))
-        if each.socket is None and each.directory is None and (each.user is None or settings.socket is None):
+        if each.bundle_endpoint is not None:
+            key = f"{where}.bundle_endpoint"
+            if (first := listeners.setdefault(each.bundle_endpoint, key)) != key:
+                top.faults.append(Fault(key, f"this address is also {first}", "give each its own port"))
+            if not has_state:
+                top.faults.append(Fault(key, "the agent has no place for its state", "set state_file, or directory"))
+        elif each.socket is None and each.directory is None and (each.user is None or settings.socket is None):
             problem = "nobody gets this identity"
             remedy = "set directory (-out) for files, socket for a socket of its own, or user for the shared socket"
             top.faults.append(Fault(where, problem, remedy))

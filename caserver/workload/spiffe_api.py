@@ -9,23 +9,32 @@ import binascii
 from collections.abc import AsyncGenerator, Callable, Mapping
 from typing import Any
 
-from caserver.client.leaf import Leaf
+from caserver.client.leaf import Leaf, TrustBundle
 from caserver.client.spiffe_messages import SECURITY_HEADER, X509BundlesResponse, X509SVIDResponse
-from caserver.errors import InvalidRequest
+from caserver.errors import CaserverError, InvalidRequest
 from caserver.pki.spiffe import signing_uri
 from caserver.workload.attestation import Caller, Granted
+
+
+class Unimplemented(CaserverError):
+    """The agent does not offer this method, or its servers do not."""
+
+
+def check_header(metadata: Mapping[str, str]) -> None:
+    """Raise InvalidRequest if a call lacks the security header."""
+    name, value = SECURITY_HEADER
+    if metadata.get(name) != value:
+        raise InvalidRequest(f"the metadata {name}: {value} is missing")
 
 
 async def follow(
     caller: Caller, metadata: Mapping[str, str], answer: Callable[[Granted], Any]
 ) -> AsyncGenerator[Any, None]:
     """Yield the answer now, and again after each change; end with PermissionDenied when the caller has lost its identity."""
-    name, value = SECURITY_HEADER
-    if metadata.get(name) != value:
-        raise InvalidRequest(f"the metadata {name}: {value} is missing")
+    check_header(metadata)
     last = None
     while True:
-        granted = caller.granted(needs_leaf=answer is not x509_bundles)
+        granted = caller.granted(needs_leaf=answer is x509_svids)
         message = answer(granted)
         if message != last:  # clients build new TLS contexts for each message
             yield message
@@ -34,7 +43,7 @@ async def follow(
 
 
 def x509_svids(granted: Granted) -> Any:
-    """Return the certificates of the caller with their keys."""
+    """Return the certificates of the caller with their keys, and the roots of its partners."""
     bundle = b"".join(granted.bundle.roots)
     return X509SVIDResponse(
         svids=[
@@ -46,14 +55,18 @@ def x509_svids(granted: Granted) -> Any:
                 "hint": leaf.service,
             }
             for leaf in granted.leaves
-        ]
+        ],
+        federated_bundles=[*map(_entry, granted.foreign)],
     )
 
 
 def x509_bundles(granted: Granted) -> Any:
-    """Return the trust bundle."""
-    bundle = granted.bundle
-    return X509BundlesResponse(bundles=[{"key": signing_uri(bundle.trust_domain), "value": b"".join(bundle.roots)}])
+    """Return the trust bundle, and the roots of the caller's partners."""
+    return X509BundlesResponse(bundles=[*map(_entry, (granted.bundle, *granted.foreign))])
+
+
+def _entry(bundle: TrustBundle) -> dict[str, object]:
+    return {"key": signing_uri(bundle.trust_domain), "value": b"".join(bundle.roots)}
 
 
 def _key_der(leaf: Leaf) -> bytes:

@@ -172,7 +172,7 @@ async def test_errors_have_the_statuses_that_clients_expect(path: Path) -> None:
         with RawClient(path) as client:
             assert await refusal(client, metadata={}) == INVALID_ARGUMENT
             assert await refusal(client) == UNAVAILABLE
-            assert await refusal(client, "/SpiffeWorkloadAPI/FetchJWTBundles") == UNIMPLEMENTED
+            assert await refusal(client, "/SpiffeWorkloadAPI/FetchWITBundles") == UNIMPLEMENTED
             assert await refusal(client, SECRETS.replace("Stream", "Delta")) == UNIMPLEMENTED
 
 

@@ -115,10 +115,15 @@ async def test_roots_are_for_the_spiffe_validator_unless_the_node_wants_them_pla
     assert source.inline_bytes.decode() == host.identities.bundle.pem
 
 
-@pytest.mark.parametrize("name", [OTHER, "web", "spiffe://other.consul"])
+@pytest.mark.parametrize("name", [OTHER, "web", "spiffe://other.consul/web", "spiffe://"])
 async def test_the_secret_of_another_service_is_refused(name: str) -> None:
     with pytest.raises(InvalidRequest, match=name):
         await once(Host("web", "api", "other"), request("default", name))
+
+
+async def test_a_request_for_too_many_secrets_is_refused() -> None:
+    with pytest.raises(InvalidRequest, match="the limit is 256"):
+        await once(Host("web", "api"), request(*(f"spiffe://{number}.example" for number in range(257))))
 
 
 async def test_a_malformed_request_is_refused() -> None:
