@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -170,19 +171,27 @@ async def running(
     releases: dict[str, Release] | None = None,
     seed: int = 1,
     start: datetime = START,
+    clock: ManualClock | None = None,
+    keyring: Keyring = KEYRING,
+    flags: dict[str, object] | None = None,
+    **parts: Any,
 ) -> AsyncIterator[World]:
     """Run the server ``node`` in a cluster with this leader. With Connect enabled, its CA is initialized.
 
-    ``certificate`` is the validity of the HTTPS certificates. With it, all servers run.
+    ``certificate`` is the validity of the HTTPS certificates. With it, all servers run. ``flags`` are further settings,
+    and ``parts`` further arguments of the assembly.
     """
-    clock, entropy, hop, reset, reloads = ManualClock(start), SeededEntropy(seed), LocalHop(), FakeReset(), Reloads()
+    clock = clock or ManualClock(start)
+    entropy, hop, reset, reloads = SeededEntropy(seed), LocalHop(), FakeReset(), Reloads()
     leader_log = FakeLog(leader)
     log = leader_log if leader_log.node == node else leader_log.elsewhere(node)
     others = [leader_log.elsewhere(name) for name in PEERS if certificate and name not in {node, leader}]
     tasks = []
     rafts: dict[str, ChangingRaft] = {}
     logs = {leader_log, log, *others}
-    settings = {each.node: replace(_settings(each.node, dev=dev, enabled=enabled), acl=acl) for each in logs}
+    settings = {
+        each.node: replace(_settings(each.node, flags or {}, dev=dev, enabled=enabled), acl=acl) for each in logs
+    }
     for each in logs:
         each.links = {} if dev else {name: True for name in PEERS if name != each.node}
         each.releases = releases or {}
@@ -193,7 +202,7 @@ async def running(
             raft=raft,
             hop=hop,
             config=replace(settings[each.node], data_dir=None),  # the API shows the directory, but nothing is stored
-            keyring=KEYRING,
+            keyring=keyring,
             clock=clock,
             entropy=entropy,
             workers=WithoutHandshakes(),
@@ -201,6 +210,7 @@ async def running(
             reset=reset,
             reload=reloads.reload,
             certificate=lambda: certificate,
+            **parts,
         )
         names = ("authority", "leaf cache", "leader watch") if each is log else ("authority",)
         tasks += [asyncio.ensure_future(own.background[name]()) for name in names]
@@ -218,7 +228,7 @@ async def running(
         await world.server.close()
 
 
-def _settings(node: str, *, dev: bool, enabled: bool) -> AgentConfig:
+def _settings(node: str, others: dict[str, object], *, dev: bool, enabled: bool) -> AgentConfig:
     flags: dict[str, object] = {
         "dev": dev,
         "node_name": node,
@@ -231,7 +241,7 @@ def _settings(node: str, *, dev: bool, enabled: bool) -> AgentConfig:
             for name, (host, port) in PEERS.items()
         }
         flags |= {"data_dir": "c6/d1", "peer": peers, "cluster_secret": base64.b64encode(bytes(range(32))).decode()}
-    return AgentConfig.load([], flags=flags, environ={}, hostname=node)
+    return AgentConfig.load([], flags=flags | others, environ={}, hostname=node)
 
 
 async def _initialized(log: FakeLog, clock: ManualClock, *, enabled: bool) -> None:

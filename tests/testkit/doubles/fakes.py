@@ -268,6 +268,7 @@ class FakeLog:
         self.releases: dict[str, Release] = {}  # overrides for single servers
         self.addresses: dict[str, ServerAddress] = {}
         self.is_removed = False
+        self.fresh_until = float("inf")  # end of the lease
         self.unproven = False  # a leader without a quorum: barriers fail
 
     def elsewhere(self, node: str, *, tripwire: Tripwire | None = None) -> FakeLog:
@@ -289,6 +290,7 @@ class FakeLog:
             leader=shared.leader,
             term=shared.term,
             is_leader=shared.leader == self.node,
+            fresh_until=self.fresh_until,
             clock_offset=self.clock_offset,
             clock_outvoted=self.clock_offset if self.outvoted else 0.0,
             majority_clock=self.majority_clock,

@@ -138,9 +138,13 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
     """Draw one command, or those of a whole rotation or restore."""
     at, name = data.draw(st.integers(states.NOW, states.NOW + states.DAY)), f"request {state.index}"
     chance = random.Random(f"{at} {name} {len(earlier)}")  # Hypothesis would prefer the first case
-    match chance.randrange(33):
-        case number if number >= 28:
-            return [partner_states.fitting(state, name, at, chance)]
+    if chance.randrange(6) == 0:
+        return [partner_states.fitting(state, name, at, chance)]
+    return _ca_commands(data, state, earlier, name, at, chance)
+
+
+def _ca_commands(data, state, earlier, name, at, chance):
+    match chance.randrange(28):
         case number if number >= 22:
             endings = [[each] for each in _endings(state, name, at)]
             return chance.choice(endings if number < 24 else _with_device(state, earlier, name, at, chance))

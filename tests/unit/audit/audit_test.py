@@ -29,14 +29,16 @@ from caserver.errors import CommitFailed, Unavailable
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
 from caserver.operations.cluster import LeadershipMoved
+from caserver.operations.jwts import JWTSigned, SignJWT
 from caserver.operations.request import Answer, Request
 from caserver.state.acl import ACLMode, ACLState
 from caserver.state.apply import apply
-from caserver.state.commands import BeginChange, Command, DeleteToken, SetACLMode, SetAuthMethod, SetDenied
+from caserver.state.commands import AddPartner, BeginChange, Command, DeleteToken, SetACLMode, SetAuthMethod, SetDenied
 from caserver.state.model import CAState
 from caserver.text.fields import Secret
 from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import auth_method
+from tests.testkit.builders.partner_states import partner
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import key_pem
@@ -116,6 +118,29 @@ async def test_issued_leaves_and_leadership_transfers_are_written(tmp_path: Path
     assert {**first, **origin, **certificate, "event": "leaf issued"} == first
     assert {**third, **origin, "event": "change", "operation": "TransferLeadership", "leader": "ca3"} == third
     assert found.trail.seq == 4
+
+
+async def test_a_jwt_is_written_without_its_text_and_dropped_without_a_required_line(tmp_path: Path) -> None:
+    signed, request = JWTSigned(Secret("hush.hush"), "j1", "spiffe://x/web", "k1", 0, 300), SignJWT("web", ("db",))
+    async with running_trail(tmp_path, required=True) as found:
+        execute = found.audit.of_leader(answering(signed))
+        await execute(CALLER, request)
+        (line,) = await found.lines()
+        found.file.error = OSError(errno.ENOSPC, "No space left on device")
+        with pytest.raises(CommitFailed, match="the token was dropped"):
+            await execute(CALLER, request)
+
+    assert line.items() >= {"event": "jwt issued", "service": "web", "audiences": ["db"], "id": "j1"}.items()
+    assert (line["address"], leaks(json.dumps(line), "hush.hush")) == ("10.0.0.5:4711", [])
+
+
+async def test_a_new_partner_shows_its_source_services_and_roots() -> None:
+    before = CAState(raised_to=HIGHEST_LEVEL)
+    command = AddPartner("r-1", 5, 0, partner())
+
+    line = described(command, before, apply(before, command)[0], KEYRING)
+    assert (line["partner"], line["changed"]["services"]) == ("eu.example", [None, ("web",)])
+    assert line["changed"].keys() >= {"urls", "roots"}
 
 
 async def test_leaves_for_keys_of_a_server_are_written_with_their_clients(tmp_path: Path) -> None:

@@ -1,0 +1,267 @@
+"""Partners from standard bundle endpoints and files, and the sequence number of our own bundle."""
+
+import asyncio
+import base64
+import json
+import ssl
+from contextlib import asynccontextmanager
+
+import pytest
+import pytest_asyncio
+
+from caserver.authority.download import SET_MAX
+from caserver.authority.federation.endpoints import FETCH_MAX, FETCH_MIN
+from caserver.authority.federation.refresh import FAILING_FOR
+from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.pki import tls
+from caserver.state.federation import PARTNERS_MAX
+from caserver.state.model import CAState
+from caserver.state.restore_apply import restored_state
+from tests.contract.acl_world import get, guarded
+from tests.contract.partners import Side, internet
+from tests.contract.revoking import read
+from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.doubles.partners import Domain
+
+BUNDLE = "/.well-known/spiffe-bundle"
+EU, NEXT, OTHER = Domain("eu.example"), Domain("eu.example", "ec-521"), Domain("other.example", "rsa-2048")
+SERVER = "spiffe://eu.example/spire/server"
+WEB = {"TrustDomain": "eu.example", "Profile": "https_web", "URL": "https://eu.test/bundle?key=hush"}
+
+
+def document(*domains, **members):
+    keys = [{"use": "x509-svid", "kty": "EC", "x5c": [base64.b64encode(each.root).decode()]} for each in domains]
+    return json.dumps({"keys": keys, **members})
+
+
+@pytest_asyncio.fixture
+async def net():
+    async with internet() as found:
+        yield found
+
+
+def serve(net, text):
+    asked = []
+
+    async def answer(url):
+        asked.append(net.clock.monotonic())
+        return text.encode()
+
+    net.hosts["eu.test"] = answer
+    return asked
+
+
+@pytest.mark.parametrize(("hint", "seconds"), [(None, FETCH_MAX), (1, FETCH_MIN), (40, 40), (10**6, FETCH_MAX)])
+async def test_an_endpoint_is_fetched_by_its_hint_within_bounds(net, hint, seconds):
+    us, asked = await net.cluster("us"), serve(net, document(EU, spiffe_refresh_hint=hint))
+    read(await us.add(**WEB))
+
+    await net.clock.advance(seconds + 1)
+
+    assert asked[-1] - asked[-2] == seconds
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (document(NEXT, spiffe_sequence=6), "has fallen from 7 to 6"),
+        ("<html>\x1b[31m", "is not a SPIFFE bundle"),
+        ('{"roots": []}', "is not a SPIFFE bundle"),
+        ('{"keys": [{"use": "x509-svid", "kty": "EC", "x5c": ["AAAA"]}]}', "not a readable certificate"),
+    ],
+)
+async def test_a_bad_answer_leaves_the_last_good_bundle(net, text, reason):
+    us = await net.cluster("us")
+    serve(net, document(EU, spiffe_sequence=7, spiffe_refresh_hint=10))
+    read(await us.add(**WEB))
+
+    serve(net, text)
+    await net.clock.advance(FAILING_FOR + 2 * FETCH_MIN)
+    problem = (await us.problems())["PartnerBundleStale"]
+    assert (us.foreign_roots, reason in problem, "hush" in problem) == ({EU.root}, True, False)
+
+    serve(net, document(NEXT, spiffe_sequence=8))
+    await net.clock.advance(FETCH_MIN)
+    assert (us.foreign_roots, await us.problems()) == ({NEXT.root}, {})
+
+
+async def test_a_bundle_without_keys_ends_all_trust(net):
+    us = await net.cluster("us")
+    serve(net, document(EU))
+    read(await us.add(**WEB))
+
+    serve(net, document())
+    await net.clock.advance(FETCH_MAX)
+
+    assert us.foreign_roots == set()
+
+
+async def test_revoke_gives_other_programs_the_time_of_a_refresh_hint(net):
+    us = await net.cluster("us")
+    serve(net, document(EU))
+    read(await us.add(**WEB))
+    await us.host("web-1")
+
+    report = read(await us.ask({"service": "web"}))
+
+    assert report["ReissueSeconds"] > read(await get(us.world, BUNDLE))["spiffe_refresh_hint"] == 60
+    assert any("eu.example confirm nothing" in each for each in report["Warnings"])
+
+
+@asynccontextmanager
+async def endpoint(context, text):
+    """Serve a bundle over real TLS; ``/moved`` redirects to it, and ``/plain`` to HTTP."""
+
+    async def answer(reader, writer):
+        try:
+            path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+            target = {"/moved": "/bundle", "/plain": "http://127.0.0.1:1/"}.get(path)
+            head = f"302 Found\r\nLocation: {target}" if target else "200 OK"
+            writer.write(f"HTTP/1.1 {head}\r\nContent-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}".encode())
+        except (OSError, asyncio.IncompleteReadError):
+            pass  # the client has refused the certificate
+        finally:
+            writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0, ssl=context) as server, guarded() as world:
+        yield Side(world), f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+@pytest.mark.parametrize(
+    ("leaf", "first", "refusal"),
+    [
+        (EU.leaf(SERVER), EU, ""),
+        (EU.leaf("spiffe://eu.example/web"), EU, "the server is spiffe://eu.example/web"),
+        (EU.leaf(SERVER, is_ca=True), EU, "that of a CA"),
+        (OTHER.leaf(SERVER), EU, "certificate verify failed"),
+        (EU.leaf(SERVER), NEXT, "certificate verify failed"),
+    ],
+)
+async def test_https_spiffe_accepts_only_the_named_server_under_the_bundle(leaf, first, refusal):
+    context = tls.server_context(leaf.chain_pem, leaf.key, require_client=False)
+    async with endpoint(context, document(EU, NEXT, spiffe_sequence=1)) as (us, url):
+        members = {"Profile": "https_spiffe", "EndpointID": SERVER, "Bundle": document(first, spiffe_sequence=5)}
+
+        answer = await us.add(TrustDomain="eu.example", URL=f"{url}/moved", **members)
+
+        assert (answer.status, refusal in answer.text) == (400 if refusal else 200, True), answer.text
+        assert refusal or us.foreign_roots == {EU.root, NEXT.root}
+
+
+async def test_https_spiffe_verifies_an_endpoint_of_a_third_domain_with_the_bundle_of_that_domain():
+    leaf = OTHER.leaf("spiffe://other.example/server")
+    async with endpoint(tls.server_context(leaf.chain_pem, leaf.key, require_client=False), document(EU)) as (us, url):
+        wanted = {"TrustDomain": "eu.example", "Profile": "https_spiffe", "URL": url, "EndpointID": leaf.spiffe_id}
+        assert "no root of other.example" in (await us.add(**wanted)).text
+        read(await us.add(**wanted, EndpointCA=OTHER.bundle.pem))
+
+        read(await us.add(TrustDomain="other.example", Profile="file", Bundle=OTHER.bundle.pem, Services=[]))
+        read(await us.add(**wanted, Replace=True))
+
+
+@pytest.mark.parametrize(
+    ("host", "path", "size", "refusal"),
+    [
+        ("127.0.0.1", "/moved", 0, ""),
+        ("other.test", "/", 0, "certificate verify failed"),
+        ("127.0.0.1", "/plain", 0, "without https"),
+        ("127.0.0.1", "/", SET_MAX, "more than 256 KiB"),
+    ],
+)
+async def test_https_web_verifies_the_host_name_and_has_limits(tmp_path, host, path, size, refusal):
+    authority, context = WebCA(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    pair = authority.issue("server", hosts=(host,))
+    context.load_cert_chain(pair.cert, pair.key)
+    async with endpoint(context, document(EU) + " " * size) as (us, url):
+        assert "certificate verify failed" in (await us.add(**WEB | {"URL": url + path})).text
+
+        answer = await us.add(**WEB | {"URL": url + path}, EndpointCA=authority.file.read_text())
+
+        assert (answer.status, refusal in answer.text) == (400 if refusal else 200, True), answer.text
+
+
+async def test_parameters_must_fit_the_profile(net):
+    us = await net.cluster("us")
+    mistakes = {
+        "begins with https://": [WEB | {"URL": "http://127.0.0.1/"}, WEB | {"URL": "https://user@eu.test/"}],
+        "needs a URL": [WEB | {"URL": ""}],
+        "takes no URL": [WEB | {"Profile": "file"}],
+        "needs the SPIFFE ID": [WEB | {"Profile": "https_spiffe"}, WEB | {"EndpointID": SERVER}],
+        "give a bundle": [WEB | {"Profile": "https_spiffe", "EndpointID": SERVER}, WEB | {"Bundle": document(EU)}],
+        "certificates in PEM": [WEB | {"EndpointCA": "x"}],
+        "single dots": [WEB | {"TrustDomain": each} for each in ("../x", ".", "a b", "eu.example/web")],
+        "no partner may speak": [WEB | {"TrustDomain": f"spiffe://{us.domain.upper()}"}],
+        "with its Profile": [WEB | {"Profile": None}, WEB | {"Profile": "caserver"}],
+    }
+    for text, documents in mistakes.items():
+        for each in documents:
+            answer = await us.add(**each)
+            assert (answer.status, text in answer.text) == (400, True), answer.text
+
+
+async def test_the_number_of_partners_has_a_limit(net):
+    us = await net.cluster("us")
+    file = {"Profile": "file", "Bundle": EU.bundle.pem}
+    for number in range(PARTNERS_MAX):
+        read(await us.add(TrustDomain=f"p{number}.example", **file))
+
+    assert "which is the limit" in (await us.add(TrustDomain="more.example", **file)).text
+    read(await us.add(TrustDomain="p0.example", Replace=True, **file))
+
+
+async def test_a_file_is_reported_when_its_roots_end_soon_or_it_comes_from_a_backup(net):
+    us, eu = await net.cluster("us"), await net.cluster("eu")
+    read(await us.add(TrustDomain=eu.domain, Profile="file", Bundle=(await get(eu.world, BUNDLE)).text))
+    assert (us.foreign_roots, await us.problems()) == (eu.roots, {})
+
+    new = await net.cluster("us", number=9)
+    await new.restore(await us.backup())
+    assert "came from a backup" in (await new.problems())["PartnerBundleStale"]
+    net.clock.jump(eu.state.active_root.not_after - net.clock.now().timestamp() - 29 * 86400)
+    assert "the roots of its file end" in (await us.problems())["PartnerBundleStale"]
+
+
+async def sequence(side):
+    return read(await get(side.world, BUNDLE))["spiffe_sequence"]
+
+
+async def test_our_sequence_number_rises_through_every_kind_of_restore(net):
+    us = await net.cluster("us")
+    backup, saved, numbers = await us.backup(), us.state, [await sequence(us)]
+
+    async def note(side):
+        numbers.append(await sequence(side))
+        await net.clock.advance(1)
+
+    for path in ("rotate", "jwt-issuer", "jwt-issuer/rotate"):
+        await us.do(path)
+        await note(us)
+    await us.restore(backup)
+    await note(us)
+    started_empty = await net.cluster("us", number=9)
+    await started_empty.restore(backup)
+    await note(started_empty)
+
+    log = started_empty.world.log  # now as with -restore, which has no clock
+    log.step_down()
+    log._shared.machine.state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved, 0)
+    assert (await started_empty.world.fetch("GET", f"{BUNDLE}?stale", advance=10)).status == 503
+    log.become_leader()
+    await note(started_empty)
+
+    assert numbers == sorted(set(numbers))
+
+
+async def test_with_partners_the_number_outlasts_lost_entries_and_a_lagging_server_does_not_answer(net):
+    us, _ = await net.pair()
+    log, older = us.world.log, us.state
+    await us.do("rotate")
+    highest = await sequence(us)
+
+    log.step_down()
+    log._shared.machine.state = older
+    assert (await us.world.fetch("GET", BUNDLE, advance=10)).status == 500
+    log.become_leader()
+    await net.clock.advance(1)
+
+    assert await sequence(us) > highest

@@ -1,0 +1,393 @@
+"""Two caservers as partners."""
+
+import base64
+import json
+from ssl import PEM_cert_to_DER_cert
+from urllib.parse import parse_qs, urlsplit
+
+import msgspec
+import pytest
+import pytest_asyncio
+from msgspec.structs import replace
+
+from caserver.authority.federation.offers import LOST_KEPT, SignedOffer
+from caserver.authority.federation.refresh import BEHIND_FOR, FAILING_FOR
+from caserver.internode.addresses import ServerAddress
+from caserver.internode.keyring import Keyring
+from caserver.internode.releases import Release
+from caserver.pki.ca_list import CAList
+from caserver.raft.ports import KeyReport
+from caserver.state.federation_apply import partners_of
+from tests.contract.acl_world import MASTER, get, put, secret_of
+from tests.contract.partners import PARTNERS, ROUND_TRIP, internet, offer, secret
+from tests.contract.revoking import read
+from tests.contract.world import waiting
+from tests.testkit.rigs.nodes import operator_root
+
+ROOTS = "/v1/connect/ca/roots"
+
+
+@pytest_asyncio.fixture
+async def net():
+    async with internet() as found:
+        yield found
+
+
+async def withdraw_active(side):
+    former = side.state.active_root
+    await side.do("distrust")
+    await side.do(f"withdraw?root={former.id}")
+    return PEM_cert_to_DER_cert(former.pem)
+
+
+async def test_one_string_on_each_side_federates_and_our_roots_stay_ours(net):
+    us, eu = await net.pair()
+
+    assert (us.foreign_roots, eu.foreign_roots) == (eu.roots, us.roots)
+    assert (await us.listed()).items() >= {
+        "TrustDomain": eu.domain,
+        "TrustsUs": True,
+        "Behind": [],
+        "Error": "",
+    }.items()
+    for path in (f"{ROOTS}?pem=true", "/.well-known/spiffe-bundle"):
+        assert eu.state.active_root.pem.splitlines()[2] not in (await get(us.world, path)).text.replace("\\n", "")
+    assert await us.problems() == {}
+
+
+async def test_only_named_services_with_permission_learn_of_a_partner(net):
+    us, eu = await net.pair()
+    web, db = [await secret_of(us.world, f'service "{name}" {{ policy = "write" }}') for name in ("web", "db")]
+
+    async def names(token, **asked):
+        answer = await us.bundles(token, **asked)
+        return {each["TrustDomain"]: each["Services"] for each in answer["Partners"]}, answer["Refused"]
+
+    assert await names(web, Services=["web", "db"]) == ({eu.domain: ["web"]}, ["db"])
+    assert await names(db, Services=["web", "db"]) == ({}, ["web"])
+    assert await names("unknown", Services=["web", "db"], Known=[eu.domain]) == ({eu.domain: ["web"]}, ["db", "web"])
+    await us.do(f"partner/{eu.domain}", {"Services": ["db"]})
+    assert await names(web, Services=["web"], Known=[eu.domain]) == ({eu.domain: []}, [])
+
+
+async def test_a_change_at_the_partner_wakes_our_hosts_but_its_confirmations_do_not(net):
+    us, eu = await net.pair()
+    await us.do("rotate")
+    before = await get(us.world, ROOTS)
+    blocked = await waiting(us.world, f"{ROOTS}?index={before.headers['X-Consul-Index']}")
+    await net.clock.advance(ROUND_TRIP)
+    assert ((await us.listed())["Behind"], blocked.done()) == ([], False)
+
+    await eu.do("rotate")
+    await net.clock.advance(ROUND_TRIP)
+
+    version = (await blocked).headers["X-Caserver-Bundles"]
+    assert before.headers["X-Caserver-Bundles"] != version == (await us.bundles())["Version"]
+    assert us.foreign_roots == eu.roots
+
+
+async def test_a_quiet_partnership_writes_nothing_and_a_cluster_without_one_has_no_header(net):
+    us, _ = await net.pair()
+    alone, index = await net.cluster("alone"), us.state.index
+
+    await net.clock.advance(50)
+
+    assert us.state.index == index
+    assert "X-Caserver-Bundles" not in (await get(alone.world, ROOTS)).headers
+
+
+async def test_a_withdrawn_root_goes_and_no_new_cluster_of_the_partner_brings_it_back(net):
+    us, eu = await net.pair()
+    backup, stolen = await eu.backup(), await withdraw_active(eu)
+    await net.clock.advance(ROUND_TRIP)
+    assert us.foreign_roots == eu.roots != {stolen}
+
+    again = await net.cluster("eu", number=9)
+    await again.restore(backup)
+    await net.clock.advance(ROUND_TRIP)
+    read(await us.add(again, Replace=True))
+
+    assert again.roots == {stolen}
+    assert stolen not in us.foreign_roots
+
+
+async def test_a_root_that_the_partner_loses_in_a_restore_stays_while_its_leaves_are_replaced(net):
+    us, eu = await net.pair()
+    backup = await eu.backup()
+    await eu.do("rotate")
+    await net.clock.advance(ROUND_TRIP)
+    both = eu.roots
+
+    await eu.restore(backup)
+    await net.clock.advance(LOST_KEPT - ROUND_TRIP)
+    assert us.foreign_roots == both != eu.roots
+    await net.clock.advance(2 * ROUND_TRIP)
+    assert us.foreign_roots == eu.roots
+
+
+async def test_a_cut_link_leaves_the_bundle_and_shows_on_both_sides_until_it_is_repaired(net):
+    us, eu = await net.pair()
+    held = us.foreign_roots
+    net.cut.add("eu.test")
+    await eu.do("rotate")
+    await net.clock.advance(FAILING_FOR - 1)
+    assert await us.problems() == {}
+
+    await net.clock.advance(BEHIND_FOR)
+    assert us.foreign_roots == held
+    assert "eu.test:8501: no answer in time" in (await us.problems())["PartnerBundleStale"]
+    assert await eu.problems() == {"PartnerBehind": f"{us.domain}: lacks the active root"}
+    ready = (await get(us.world, "/v1/status/ready", "")).text
+    assert ("PartnerBundleStale" in ready, eu.domain in ready) == (True, False)
+
+    net.cut.clear()
+    await net.clock.advance(2 * ROUND_TRIP)
+    assert (us.foreign_roots, await us.problems(), await eu.problems()) == (eu.roots, {}, {})
+
+
+async def test_a_new_leader_goes_on_fetching_and_a_follower_does_not(net):
+    us, eu = await net.pair()
+    us.world.log.step_down()
+    await eu.do("rotate")
+    await net.clock.advance(ROUND_TRIP)
+    assert us.foreign_roots != eu.roots
+
+    us.world.log.become_leader()
+    await net.clock.advance(1)
+    assert us.foreign_roots == eu.roots
+
+
+async def test_the_servers_of_a_partner_are_learned(net):
+    us, eu = await net.cluster("us"), await net.cluster("eu", dev=False)
+    read(await us.add(eu))
+    eu.world.log.addresses["n3"] = ServerAddress("new.test", 8300)
+    await net.clock.advance(ROUND_TRIP)
+    net.hosts["new.test"] = eu
+    net.cut.add("eu.test")
+
+    await eu.do("rotate")
+    await net.clock.advance(2 * ROUND_TRIP)
+
+    assert (us.foreign_roots, await us.problems()) == (eu.roots, {})
+
+
+async def test_a_change_of_the_secret_waits_for_the_partner_which_then_refuses_the_old_secret(net):
+    us, eu = await net.pair()
+    old, new = secret("eu"), secret("next")
+
+    async def use(*secrets):
+        eu.keyring.adopt(Keyring(secrets))
+        eu.world.log.keys = {"n1": KeyReport(eu.keyring.key_ids, ())}
+        eu.world.log.become_leader()
+        await net.clock.advance(2 * ROUND_TRIP)
+        return read(await get(eu.world, "/v1/operator/keyring"))
+
+    await use(old, new)
+    net.cut.add("eu.test")
+    status = await use(new, old)
+    assert (status["PartnersBehind"], f"wait for the partners {us.domain}" in status["NextStep"]) == ([us.domain], True)
+    net.cut.clear()
+    assert (await use(new, old))["PartnersBehind"] == []
+    await use(new)
+    await eu.do("rotate")
+    await net.clock.advance(ROUND_TRIP)
+    assert us.foreign_roots == eu.roots
+
+    await net.cluster("eu", number=2)  # the thief, with the old secret and the same trust domain
+    await net.clock.advance(ROUND_TRIP)
+    assert "unknown cluster secret" in (await us.listed())["Error"]
+    assert us.foreign_roots == eu.roots
+
+
+async def replayed(eu, url):
+    return await offer(eu, urlsplit(url).query.replace("nonce=", "nonce=0"))
+
+
+async def for_another_cluster(eu, url):
+    return await offer(eu, urlsplit(url).query.replace("partner=", "partner=x"))
+
+
+async def altered(eu, url):
+    signed = msgspec.json.decode(await offer(eu, urlsplit(url).query), type=SignedOffer)
+    return msgspec.json.encode(replace(signed, offer=json.dumps(json.loads(signed.offer) | {"Roots": []}).encode()))
+
+
+async def signed_by_the_public_list(eu, url):
+    (nonce,) = parse_qs(urlsplit(url).query)["nonce"]
+    signers = msgspec.convert(msgspec.to_builtins(eu.world.node.https_ca.listed(nonce)), CAList)
+    return msgspec.json.encode(replace(msgspec.json.decode(await altered(eu, url), type=SignedOffer), signers=signers))
+
+
+async def from_a_server_without_a_majority(eu, url):
+    eu.world.log.step_down()
+    return await offer(eu, f"{urlsplit(url).query}&stale")
+
+
+async def garbled(eu, url):
+    return b'{"Offer": "AA==", "Signers": {"Certificates": ["x"], "Signatures": []}}'
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [replayed, for_another_cluster, altered, signed_by_the_public_list, from_a_server_without_a_majority, garbled],
+)
+async def test_only_a_fresh_signed_answer_to_our_question_counts(net, answer):
+    us, eu = await net.pair()
+    held = us.partner
+    await eu.do("rotate")
+    net.hosts["eu.test"] = lambda url: answer(eu, url)
+
+    await net.clock.advance(FAILING_FOR + 3 * ROUND_TRIP)
+
+    assert us.partner == held
+    assert "PartnerBundleStale" in await us.problems()
+
+
+async def test_a_new_ca_with_the_partners_secret_and_trust_domain_is_refused(net):
+    named = {"config": {"trust_domain": "eu.example"}}
+    us, eu = await net.cluster("us"), await net.cluster("eu", **named)
+    read(await us.add(eu))
+    empty = await net.cluster("eu", **named)
+
+    await net.clock.advance(ROUND_TRIP)
+    assert (us.foreign_roots, "another CA" in (await us.listed())["Error"]) == (eu.roots, True)
+
+    read(await us.add(empty, Replace=True, Services=None))
+    assert (us.foreign_roots, us.partner.services) == (empty.roots, ("web",))
+
+
+async def test_a_mistake_in_adding_a_partner_changes_nothing(net):
+    us, eu = await net.pair()
+    asia = await net.cluster("asia")
+    string, before = await asia.string(), us.state
+    del net.hosts["asia.test"]
+    mistakes = {
+        "cannot fetch the bundle": {"String": string},
+        "was cut or changed": {"String": string.replace("asia.test", "evil.test")},
+        "no partner may speak": {"String": await us.string()},
+        "add -replace": {"String": await eu.string()},
+        "name each one": {"String": string, "Services": ["*"]},
+        "only with the services": {"String": string, "TrustDomain": "a.example"},
+    }
+
+    for text, document in mistakes.items():
+        assert text in (await us.add(**document)).text
+    assert "partners are" in (await us.delete("partner/asia.example")).text
+    assert us.state is before
+
+
+async def test_partners_need_the_cluster_level(net):
+    us, eu = await net.cluster("us", releases={"n1": Release("0.2.0", 2)}), await net.cluster("eu")
+
+    refused = await us.add(eu)
+
+    assert (refused.status, "federation needs cluster level 3" in refused.text) == (409, True)
+    assert read(await eu.add(us))["Partner"]["TrustsUs"] is False
+
+
+async def test_a_repeated_addition_acts_once(net):
+    us, eu = await net.cluster("us"), await net.cluster("eu")
+    us.world.log.lose_next_reply()
+    body = json.dumps({"String": await eu.string()}).encode()
+
+    answer = await us.world.fetch("PUT", PARTNERS, {"X-Consul-Token": MASTER}, body, advance=5)
+
+    assert read(answer)["Partner"]["TrustDomain"] == eu.domain
+
+
+async def test_a_removed_partner_stays_removed_through_restores(net):
+    us, eu = await net.pair()
+    with_partner = await us.backup()
+    assert "keeps trusting it" in read(await us.delete(f"partner/{eu.domain}"))["Warnings"][1]
+    without = await us.backup()
+
+    report = await us.restore(with_partner)
+    assert {"Kind": "partner", "ID": eu.domain, "Description": "web", "Effect": "stays away"} in report["Changes"]
+    answer = await us.bundles(Services=["web"], Known=[eu.domain])
+    assert (answer["Partners"], [*answer["Removed"]]) == ([], [eu.domain])
+
+    new = await net.cluster("us", number=9)
+    net.cut.add("eu.test")
+    await new.restore(with_partner)
+    assert (await new.bundles(Services=["web"]))["Partners"][0]["IsFromBackup"]
+    await new.restore(without)
+    assert partners_of(new.state) == []
+
+    net.cut.clear()
+    net.clock.set_wall(-3600)
+    read(await us.add(eu))
+    assert us.partner.added_at > answer["Removed"][eu.domain]
+
+
+async def test_a_restore_keeps_the_present_partners_and_a_new_cluster_confirms_those_of_its_backup(net):
+    us, eu = await net.cluster("us"), await net.cluster("eu")
+    before = await us.backup()
+    read(await us.add(eu))
+
+    assert f"differ from the snapshot: {eu.domain}" in " ".join((await us.restore(before))["Warnings"])
+    new = await net.cluster("us", number=9)
+    await new.restore(await us.backup())
+    await net.clock.advance(1)
+
+    assert (us.foreign_roots, new.foreign_roots, new.partner.is_from_backup) == (eu.roots, eu.roots, False)
+
+
+async def test_revoke_waits_for_a_partner_that_lacks_the_new_root(net):
+    us, eu = await net.pair()
+    await us.host("web-1")
+    net.cut.add("us.test")
+
+    report = await us.revoke({"service": "web"})
+    assert report["RootIDs"]
+    assert report["Behind"] == [{"Service": "(all)", "Holder": f"partner {eu.domain}"}]
+    plan = await us.do(f"withdraw?plan&root={report['RootIDs'][0]}")
+    assert f"{eu.domain} have not confirmed the active root" in plan["Warnings"][0]
+
+    net.cut.clear()
+    assert (await us.revoke({}))["RootIDs"] == []
+    assert (await us.listed())["Behind"] == ["trusts a withdrawn root"]
+    await net.clock.advance(ROUND_TRIP)
+    assert (eu.foreign_roots, (await us.listed())["Behind"]) == (us.roots, [])
+
+
+async def test_chains_are_shortened_only_after_the_partner_has_had_time_for_the_new_root(net):
+    us, eu = await net.pair()
+    former = us.state.active_root.id
+    await us.do("distrust")
+    headers = {"X-Consul-Token": MASTER}
+
+    read(await us.world.fetch("PUT", f"/v1/connect/ca/withdraw?shorten&root={former}", headers, advance=30))
+
+    assert eu.foreign_roots == us.roots
+
+
+async def test_plans_name_the_partners_that_a_rotation_may_break(net):
+    us, eu = await net.pair()
+    read(await us.add(TrustDomain="file.example", Profile="file", Bundle=eu.state.active_root.pem))
+
+    (gentle,) = (await us.do("rotate?plan"))["Warnings"]
+    abrupt = " ".join((await us.do("rotate?plan&without-cross-signing"))["Warnings"])
+
+    assert gentle.startswith("the partners file.example confirm nothing")
+    assert f"services of the partners {eu.domain}, file.example reject the new leaves" in abrupt
+
+
+async def test_adding_a_partner_with_our_root_warns(net):
+    us = await net.cluster("us")
+    pem = operator_root("ec-256", trust_domain=us.domain, start=net.clock.now())
+    read(await put(us.world, "/v1/connect/ca/configuration", {"Provider": "consul", "Config": pem}))
+
+    answer = read(await us.add(TrustDomain="eu.example", Profile="file", Bundle=pem["RootCert"]))
+
+    assert "each can sign the identities of the other" in answer["Warnings"][0]
+
+
+async def test_the_jwt_keys_of_a_partner_arrive_apart_from_ours(net):
+    us, eu = await net.pair()
+    theirs = [each["ID"] for each in (await eu.do("jwt-issuer"))["Keys"]]
+    await net.clock.advance(ROUND_TRIP)
+
+    answer = await us.bundles(Services=["web"])
+
+    assert (answer["JWTKeys"], [each["ID"] for each in answer["Partners"][0]["JWTKeys"]]) == ([], sorted(theirs))
+    assert {base64.b64decode(each) for each in answer["Partners"][0]["Roots"]} == eu.roots

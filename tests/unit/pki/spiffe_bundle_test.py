@@ -1,0 +1,94 @@
+"""Foreign bundles and partner strings, as other programs and people write them."""
+
+import base64
+import json
+
+import pytest
+
+from caserver.pki.jwt_svid import key_set
+from caserver.pki.partner_string import PartnerString, parse_partner
+from caserver.pki.spiffe_bundle import read_bundle, read_file
+from tests.testkit.doubles.partners import Domain, TokenKey
+from tests.testkit.keys import key_pem
+
+EU, OTHER = Domain("eu.example"), Domain("other.example", "rsa-2048")
+(JWK,) = key_set([EU.jwt.public], "jwt-svid")
+STRING = PartnerString("eu.example", ("ca1.example:8501", "[::1]:8501"), ("a" * 64, "b" * 64))
+
+
+def entry(*certificates, **members):
+    return {
+        "use": "x509-svid",
+        "kty": "EC",
+        "x5c": [base64.b64encode(each).decode() for each in certificates],
+        **members,
+    }
+
+
+def read(*keys, **members):
+    return read_bundle(json.dumps({"keys": keys, **members}))
+
+
+def test_entries_are_ignored_as_the_standards_demand():
+    ignored = [
+        entry(OTHER.root, use="wit-svid"),
+        entry(OTHER.root, kty="new"),
+        entry(),
+        JWK | {"use": "sig", "kid": "x"},
+    ]
+
+    found = read(entry(EU.root, OTHER.root), entry(EU.root), JWK, *ignored, spiffe_sequence=2**64 - 1, other=[1])
+
+    assert (found.roots, found.jwt_keys, found.sequence) == ((EU.root,), (EU.jwt.public,), 2**64 - 1)
+    assert read_bundle('{"keys": null}').roots == ()
+
+
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        ([entry(EU.leaf().chain[0])], "is not a CA"),
+        ([entry(Domain("a..b").root)], "malformed alternative name"),
+        ([entry(EU.root + b"\0")], "not a readable certificate"),
+        ([entry(x5c="text")], "x5c"),
+        ([entry(x5c=["not base64"])], "x5c"),
+        ([JWK | {"d": "AA"}], "private key"),
+        ([JWK | {"kid": None}], "without kid"),
+        ([JWK | {"kid": " "}], "kid is not"),
+        ([JWK | {"x": "AA"}], "not P-256"),
+        ([JWK, *key_set([TokenKey(JWK["kid"]).public], "jwt-svid")], "same ID"),
+        ([JWK | {"kid": f"{number:250}"} for number in range(200)], "the limit is 64 KiB"),
+        (["text"], "not a SPIFFE bundle"),
+    ],
+)
+def test_a_bundle_that_programs_could_not_use_is_refused_whole(keys, text):
+    with pytest.raises(ValueError, match=text):
+        read(entry(OTHER.root), *keys)
+
+
+def test_a_file_is_a_bundle_or_roots_in_pem():
+    assert set(read_file(f"comment\n{EU.bundle.pem}{OTHER.bundle.pem}").roots) == {EU.root, OTHER.root}
+    assert read_file(" " + json.dumps({"keys": [entry(EU.root)]})).roots == (EU.root,)
+    for wrong in ("text", key_pem("ec-256"), EU.bundle.pem[:-40]):
+        with pytest.raises(ValueError) as caught:
+            read_file(wrong)
+        assert wrong.splitlines()[-2:][0] not in str(caught.value)
+
+
+@pytest.mark.parametrize("form", ["{}", "\ufeff{}\r\n", 'Here it is: "{}".', "use {0}, or {0}."])
+def test_a_partner_string_is_found_in_a_message(form):
+    assert parse_partner(form.format(STRING)) == STRING
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("", "no partner string"),
+        (str(STRING)[:-3], "cut or changed"),
+        (str(STRING).replace("eu.", "us."), "cut or changed"),
+        (f"{STRING} {STRING}0", "several"),
+        (str(STRING).replace("-1/", "-2/"), "later release"),
+    ],
+)
+def test_a_damaged_partner_string_is_refused(text, problem):
+    with pytest.raises(ValueError, match=problem):
+        parse_partner(text)
