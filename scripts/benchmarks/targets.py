@@ -16,6 +16,7 @@ from itertools import count, repeat
 from pathlib import Path
 from typing import Protocol
 
+import jwt
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -46,6 +47,9 @@ WORKS = {
     "new-leaf": "new leaf through the leader",
     "new-leaf-follower": "new leaf through a follower",
     "sign": "sign a CSR",
+    "sign-follower": "sign a CSR through a follower",
+    "jwt": "JWT-SVID through the leader",
+    "jwt-follower": "JWT-SVID through a follower",
     "roots": "roots from the leader",
     "roots-follower": "roots from a follower",
     "cached-leaf": "cached leaf",
@@ -53,6 +57,7 @@ WORKS = {
 }
 LEAF = "/v1/agent/connect/ca/leaf"
 ROOTS = "/v1/connect/ca/roots"
+JWT = "/v1/connect/ca/jwt"
 NEW_SERVICES = 'service_prefix "new-" { policy = "write" }'
 SERVICES = [f"service-{number}" for number in range(500)]  # one for each client, which has its own token and CSR
 TRUST_DOMAIN = "11111111-2222-3333-4444-555555555555.consul"  # for peers that have none
@@ -188,7 +193,22 @@ class Mesh:
             case "sign" if self._csrs is not None:
                 signing = self._csrs.arguments(file, "PUT", headers, lambda csr: {"CSRs": [csr]})  # like an agent
                 return Load(f"{node.url}/v1/connect/ca/sign", self._check_signed, _JSON, signing)
+            case "jwt" if self._csrs is not None:
+                leader.put(f"{JWT}-issuer", {}, token=MANAGEMENT).json()
+                bodies = (json.dumps({"Service": each, "Audiences": ["db"]}) for each in SERVICES)
+                tokens = write_requests(file, map(partial(Varied, "PUT", ""), headers, bodies))
+                return Load(node.url + JWT, partial(self._check_tokens, leader), _JSON, ["issuing", tokens])
         return None
+
+    @staticmethod
+    def _check_tokens(leader: Node, answers: Sequence[str]) -> None:
+        keys, found = jwt.PyJWKSet.from_dict(leader.get("/.well-known/jwks.json").json()), [*map(json.loads, answers)]
+        try:
+            claims = [jwt.decode(each["Token"], keys[each["KeyID"]], audience="db") for each in found]
+        except jwt.PyJWTError as exc:
+            raise Failed(f"a token is not valid: {exc}") from exc
+        if len({each["jti"] for each in claims}) != len(claims):
+            raise Failed("two tokens have the same ID")
 
     def _check_signed(self, answers: Sequence[str]) -> None:
         assert self._csrs is not None  # noqa: S101  for mypy
