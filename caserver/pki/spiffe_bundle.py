@@ -51,10 +51,14 @@ class _Document(Struct, frozen=True):
 def read_file(text: str) -> Contents:
     """Read a bundle, or roots in PEM; ValueError says what is wrong."""
     if text.lstrip().startswith("{"):
-        return read_bundle(text)
-    if not pem.blocks(text):
+        found = read_bundle(text)
+    elif pem.blocks(text):
+        found = checked([each.public_bytes(Encoding.DER) for each in read_all(text)], ())
+    else:
         raise ValueError("is neither a SPIFFE bundle in JSON nor certificates in PEM")
-    return checked([each.public_bytes(Encoding.DER) for each in read_all(text)], ())
+    if not (found.roots or found.jwt_keys):
+        raise ValueError("has no usable root or key")
+    return found
 
 
 def read_bundle(text: str) -> Contents:

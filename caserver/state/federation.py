@@ -42,7 +42,7 @@ class Confirmed(Value, frozen=True):
 
     roots: tuple[str, ...]  # fingerprints
     jwt_keys: tuple[str, ...]  # IDs
-    authorities: tuple[str, ...]  # as in ``Remote``
+    authorities: tuple[str, ...]  # as in ``Remote``; none if it has the bundle by another profile
 
 
 class Remote(Value, frozen=True):

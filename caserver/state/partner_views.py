@@ -43,7 +43,7 @@ def arrears(state: CAState, partner: Partner) -> list[str]:
     found = {
         "lacks the active root": lacks_root(state, partner),
         "trusts a withdrawn root": not withdrawn.isdisjoint(confirmed.roots),
-        "has other JWT keys": keys != set(confirmed.jwt_keys),
+        "has other JWT keys": bool(confirmed.authorities or confirmed.jwt_keys) and keys != set(confirmed.jwt_keys),
     }
     return [text for text, applies in found.items() if applies]
 
@@ -56,7 +56,7 @@ def lacking_root(state: CAState) -> list[str]:
 def lacking_authority(state: CAState, authority: str) -> list[str]:
     """Return the trust domains that have not seen this CA of HTTPS as the current one."""
     found = ((each.trust_domain, confirmed_by(each)) for each in partners_of(state))
-    return [domain for domain, confirmed in found if confirmed and confirmed.authorities[:1] != (authority,)]
+    return [domain for domain, confirmed in found if confirmed and confirmed.authorities[:1] not in ((), (authority,))]
 
 
 def polling_time(state: CAState) -> int:

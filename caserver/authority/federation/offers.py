@@ -31,7 +31,7 @@ LOST_KEPT = (
     900  # seconds for which a root stays after a restore has lost it, while the partner's hosts replace its leaves
 )
 SERVERS_MAX = 16
-_WITHDRAWALS_MAX, _AUTHORITIES_MAX = 512, 16
+_WITHDRAWALS_MAX, _STORED_MAX, _AUTHORITIES_MAX = 512, 256, 16
 
 _Name = Annotated[str, Meta(max_length=300)]
 _Fingerprint = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", max_length=64)]
@@ -46,8 +46,8 @@ class SignedOffer(Struct, frozen=True, rename="pascal"):
 
 
 class _Stored(Struct, frozen=True, rename="pascal"):
-    roots: Annotated[tuple[_Fingerprint, ...], Meta(max_length=256)]
-    jwt_keys: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=64)] = field(name="JWTKeys")
+    roots: Annotated[tuple[_Fingerprint, ...], Meta(max_length=_STORED_MAX)]
+    jwt_keys: Annotated[tuple[_Name, ...], Meta(max_length=_STORED_MAX)] = field(name="JWTKeys")
     authorities: Annotated[tuple[_Fingerprint, ...], Meta(max_length=_AUTHORITIES_MAX)]
 
 
@@ -83,11 +83,11 @@ def offer_of(state: CAState, asker: str, servers: Sequence[str]) -> bytes:
     return msgspec.json.encode(offer)
 
 
-def _stored(partner: Partner) -> _Stored | None:
-    if partner.remote is None:  # it has the asker by another profile, so its keys need not be those of a caserver
-        return None
-    keys = tuple(each.id for each in partner.bundle.jwt_keys)
-    return _Stored(tuple(map(_fingerprint, partner.bundle.roots)), keys, partner.remote.authorities)
+def _stored(partner: Partner) -> _Stored:
+    """Describe the copy of a partner's bundle. One from a file may have more than any caserver, so it is cut to the limits."""
+    roots = tuple(map(_fingerprint, partner.bundle.roots[:_STORED_MAX]))
+    keys = tuple(each.id for each in partner.bundle.jwt_keys[:_STORED_MAX])
+    return _Stored(roots, keys, partner.remote.authorities if partner.remote else ())
 
 
 def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> tuple[Bundle, Remote]:

@@ -188,6 +188,7 @@ async def test_parameters_must_fit_the_profile(net):
         "takes no URL": [WEB | {"Profile": "file"}],
         "needs the SPIFFE ID": [WEB | {"Profile": "https_spiffe"}, WEB | {"EndpointID": SERVER}],
         "give a bundle": [WEB | {"Profile": "https_spiffe", "EndpointID": SERVER}, WEB | {"Bundle": document(EU)}],
+        "no usable root or key": [{"TrustDomain": "eu.example", "Profile": "file", "Bundle": document()}],
         "certificates in PEM": [WEB | {"EndpointCA": "x"}],
         "single dots": [WEB | {"TrustDomain": each} for each in ("../x", ".", "a b", "eu.example/web")],
         "no partner may speak": [WEB | {"TrustDomain": f"spiffe://{us.domain.upper()}"}],

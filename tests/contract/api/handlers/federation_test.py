@@ -372,6 +372,20 @@ async def test_plans_name_the_partners_that_a_rotation_may_break(net):
     assert f"services of the partners {eu.domain}, file.example reject the new leaves" in abrupt
 
 
+async def test_a_caserver_that_has_us_from_a_file_confirms_our_roots_but_no_secret(net):
+    us, eu = await net.cluster("us"), await net.cluster("eu")
+    await us.do("jwt-issuer")
+    read(await eu.add(TrustDomain=us.domain, Profile="file", Bundle=us.state.active_root.pem))
+    assert read(await us.add(eu))["Partner"].items() >= {"TrustsUs": True, "Behind": []}.items()
+
+    await us.do("rotate")
+    us.keyring.adopt(Keyring([secret("next"), secret("us")]))
+    us.world.log.keys = {"n1": KeyReport(us.keyring.key_ids, ())}
+
+    assert (await us.listed())["Behind"] == ["lacks the active root"]
+    assert read(await get(us.world, "/v1/operator/keyring"))["PartnersBehind"] == []
+
+
 async def test_adding_a_partner_with_our_root_warns(net):
     us = await net.cluster("us")
     pem = operator_root("ec-256", trust_domain=us.domain, start=net.clock.now())
