@@ -19,16 +19,16 @@ PARTS = "api batch cache events web"
 REGIONS = "ap br eu uk us"
 SERVICES = [f"{area}-{part}-{region}" for area in AREAS.split() for part in PARTS.split() for region in REGIONS.split()]
 WITHOUT_LIMIT = {"ca_config": {"csr_max_per_second": 0}}
-WIDTH, HEIGHT = 1280, 1000
+WIDTH, HEIGHT = 1280, 1200
 HALF = re.compile(r"[56]\d %")  # share of the services that have moved
 
 
-def settings(directory: Path) -> dict[str, str]:
-    """Return the settings of HTTPS with a certificate that ends in 90 days."""
+def settings(directory: Path) -> dict[str, object]:
+    """Return the settings of backups, and of HTTPS with a certificate that ends in 90 days."""
     cert, key = str(directory / "server.pem"), str(directory / "server-key.pem")
     command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=ca", "-days", "90"]
     subprocess.run([*command, "-out", cert, "-keyout", key], check=True, capture_output=True)
-    return {"cert_file": cert, "key_file": key}
+    return {"cert_file": cert, "key_file": key, "snapshot": {"dir": str(directory / "backups")}}
 
 
 def take(page: Page, directory: Path) -> None:
