@@ -9,14 +9,16 @@ from __future__ import annotations
 import hashlib
 import logging
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 
 from caserver.client.leaf import Foreign, Leaf, TrustBundle
 from caserver.errors import InvalidCSR
 from caserver.pki import tls
-from caserver.pki.certificates import extension
+from caserver.pki.certificates import extension, is_issued_by, key_id
+from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import NAMESPACE, domain_of, parse_service_uri, signing_uri
 from caserver.pki.x509_svid import svid_id
 
@@ -39,7 +41,7 @@ class Peers:
         self._service, self._domain, self._names = leaf.service, bundle.trust_domain, names
         self._ids = {found for each in names or () if (found := whole_id(each))}
         self._partners = {domain_of(each) for each in self._ids} - {self._domain}
-        wanted = (_without_namesakes(each, leaf, bundle) for each in foreign if each.trust_domain in self._partners)
+        wanted = _without_namesakes([each for each in foreign if each.trust_domain in self._partners], leaf, bundle)
         self.bundles = {each.trust_domain: each for each in (bundle, *wanted) if each.roots}
         self._accepted: set[bytes] = set()  # hashes of leaves; they end with the context, as its sessions do
 
@@ -83,29 +85,52 @@ class Peers:
         return f"{self._service} expects {' or '.join(sorted(self._names or ()))}, but the peer is {uri}"
 
 
-def _without_namesakes(foreign: TrustBundle, leaf: Leaf, ours: TrustBundle) -> TrustBundle:
-    """Leave out the roots that OpenSSL could take for one of our CAs. It tries only the first issuer with a fitting name."""
-    names = {*_our_names(leaf, ours)}
-    kept = tuple(der for der in foreign.roots if der in ours.roots or _is_distinct(der, names))
-    if kept != foreign.roots:
-        _log.warning("ignored a root of %s: it is unreadable, or has the name of one of our CAs", foreign.trust_domain)
-    return TrustBundle(foreign.trust_domain, kept)
+def _without_namesakes(partners: Sequence[TrustBundle], leaf: Leaf, ours: TrustBundle) -> Iterator[TrustBundle]:
+    """Leave out the roots that OpenSSL could take for another CA. It tries only the first issuer with a fitting name.
+
+    A name belongs to the CA whose key ID is a hash of its key, because nobody else can have that key. Our names belong to us.
+    """
+    roots = {der: root for each in partners for der in each.roots if (root := _readable(der))}
+    owners = {der for der, root in roots.items() if _owns_key_id(root)}
+    our_names = {*_our_names(leaf, ours)} if partners else set()
+    taken = our_names | {_subject(roots[der]) for der in owners}
+    for partner in partners:
+        usable = {der for der in partner.roots if der in roots}
+        distinct = {der for der in usable if _is_distinct(roots[der], our_names if der in owners else taken)}
+        kept = tuple(der for der in partner.roots if der in distinct or der in ours.roots)
+        if kept != partner.roots:
+            _log.warning("ignored a root of %s: it is unreadable, or has the name of another CA", partner.trust_domain)
+        yield TrustBundle(partner.trust_domain, kept)
 
 
-def _is_distinct(der: bytes, names: set[_Name]) -> bool:
+def _readable(der: bytes) -> x509.Certificate | None:
     try:
-        subject, key_id = _subject(x509.load_der_x509_certificate(der))
+        root = x509.load_der_x509_certificate(der)
+        _subject(root), root.public_key()
         tls.client_context(None, None, ca_pems=[TrustBundle("", (der,)).pem])  # OpenSSL may refuse more
     except (
         ValueError,
         TypeError,
         ssl.SSLError,
+        UnsupportedAlgorithm,
         x509.InvalidVersion,
         x509.DuplicateExtension,
         x509.UnsupportedGeneralNameType,
     ):
-        return False
-    return not any(subject == name and (None in (key_id, other) or key_id == other) for name, other in names)
+        return None
+    return root
+
+
+def _owns_key_id(root: x509.Certificate) -> bool:
+    """Whether its maker has the key, and the key ID is a hash of it: that of RFC 5280, or of caserver and Consul."""
+    key = root.public_key()
+    hashes = x509.SubjectKeyIdentifier.from_public_key(key).digest, hashlib.sha256(public_key_der(key)).digest()
+    return key_id(root) in hashes and is_issued_by(root, root)
+
+
+def _is_distinct(root: x509.Certificate, names: set[_Name]) -> bool:
+    subject, own_id = _subject(root)
+    return not any(subject == name and (None in (own_id, other) or own_id == other) for name, other in names)
 
 
 def _our_names(leaf: Leaf, ours: TrustBundle) -> Iterator[_Name]:
@@ -116,8 +141,7 @@ def _our_names(leaf: Leaf, ours: TrustBundle) -> Iterator[_Name]:
 
 
 def _subject(certificate: x509.Certificate) -> _Name:
-    key_id = extension(certificate, x509.SubjectKeyIdentifier)
-    return _folded(certificate.subject), key_id.digest if key_id else None
+    return _folded(certificate.subject), key_id(certificate)
 
 
 def _folded(name: x509.Name) -> frozenset[tuple[str, str]]:

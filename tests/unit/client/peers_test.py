@@ -95,6 +95,21 @@ def test_a_root_with_the_name_of_ours_does_not_break_our_peers():
     assert [accepts(context, each) for each in (OURS.leaf(API), copy.leaf(API))] == [True, False]
 
 
+@pytest.mark.parametrize("name", ["a.example", "c.example"], ids=["sorted first", "sorted last"])
+def test_a_root_with_the_name_of_another_partners_does_not_break_its_peers(name):
+    copy = Domain(name, like=B.root)
+    _, context = web(copy, B, peers=[B_DB, f"spiffe://{name}/db"])
+
+    assert [accepts(context, each) for each in (B.leaf(B_DB), copy.leaf(B_DB))] == [True, False]
+
+
+def test_a_root_with_the_public_key_of_another_partners_does_not_break_its_peers():
+    copy = Domain("a.example")
+    copy.root = B.root[:-1] + bytes([B.root[-1] ^ 1])  # OpenSSL does not check the signature of a root
+
+    assert accepts(web(copy, B)[1], B.leaf(B_DB))
+
+
 @pytest.mark.parametrize("signer", [A, B], ids=["accepted before", "refused before"])
 def test_a_resumed_session_counts_only_for_a_peer_that_was_accepted(signer):
     _, context = web(A, B)
