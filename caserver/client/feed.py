@@ -149,7 +149,12 @@ class Feed:
         with self._changed:
             failure = next(filter(None, map(self._problems.get, (_BUNDLE, service, _TOKEN, _GRANTS))), "")
             invalid = time_problem(self._memory, service, self._now()) or root_problem(self._memory, service)
-            return failure or invalid or self._problems.get(_PARTNERS, "")
+            return failure or invalid or self.bundles_problem
+
+    @property
+    def bundles_problem(self) -> str:
+        """Why the last attempt to get the bundles of partners and JWT-SVIDs failed; empty if it did not."""
+        return self._problems.get(_PARTNERS, "")
 
     def close(self) -> None:
         """End the threads. The identities stay as they are."""

@@ -282,7 +282,8 @@ class Agent:
                 _log.error("services have no new certificate yet", services=missing, waited_seconds=waited)
             await self._save_state()
             succeeded = await self._commands.run_once()  # also for roots alone
-            return 0 if succeeded and not missing and not self._is_unsaved else EXIT_FAILED
+            lacks_bundles = self._feed is not None and self._feed.bundles_problem
+            return EXIT_FAILED if missing or lacks_bundles or self._is_unsaved or not succeeded else 0
         finally:
             delivering.cancel()
             await self._close()

@@ -24,7 +24,7 @@ from caserver.workload.process import Agent, Machine
 from caserver.workload.settings import read_settings
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fake_ca import LOOPBACK, FakeCA, Refusal, serving
-from tests.testkit.doubles.partners import JWT, SPIFFE_BUNDLE, Domain, Federation, TokenKey
+from tests.testkit.doubles.partners import BUNDLES, JWT, SPIFFE_BUNDLE, Domain, Federation, TokenKey
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.traffic.grpc_client import PREFIX, RawClient
 
@@ -232,3 +232,17 @@ def listens(port):
 def test_a_wrong_bundle_endpoint_is_a_fault(address, flags, fault):
     with pytest.raises(InvalidConfig, match=fault):
         settings_of({"web": {"bundle_endpoint": address}}, **flags)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_single_run_fails_without_the_bundles(federation, tmp_path, fails):
+    if fails:
+        federation.ca.refusals[BUNDLES] = Refusal(500, "no bundles")
+    with serving(federation.ca) as address:
+        settings = settings_of({"web": {"directory": str(tmp_path / "web")}}, address)
+        agent = Agent(lambda: settings, {}, Machine(Runtime(SystemClock()), configure_logs=lambda _: None))
+
+        assert await agent.run_once(settings) == fails
+
+    assert (tmp_path / "web" / "cert.pem").exists()
+    assert (tmp_path / "web" / "federated" / f"{A.name}.pem").exists() != fails
