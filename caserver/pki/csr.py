@@ -20,11 +20,11 @@ from msgspec import Struct
 from caserver.environment import PrivateKey
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
+from caserver.pki.der import ELEMENTS_MAX, elements
 from caserver.pki.spiffe import NAMESPACE, ServiceID, parse_service_uri
 from caserver.text import pem
 
 MAX_CSR_CHARS = 16 * 1024  # a CSR with an RSA-8192 key and a URI of 2 KiB has 7 KiB
-ELEMENTS_MAX = 128  # extensions, and names of the SAN
 LEAF_CURVES = ("secp256r1", "secp384r1", "secp521r1")
 
 _ECDSA = {
@@ -35,7 +35,7 @@ _ECDSA = {
 # Attributes that contain extensions: PKCS#9 extensionRequest and Microsoft's variant.
 _EXTENSION_REQUESTS = frozenset(map(x509.ObjectIdentifier, ("1.2.840.113549.1.9.14", "1.3.6.1.4.1.311.2.1.14")))
 # DER (X.690, RFC 5280): tags, the flag of a length with several bytes, and OIDs of extensions.
-_BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _IP_TAG, _LONG_FORM = 0x01, 0x30, 0x81, 0x82, 0x86, 0x87, 0x80
+_BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _IP_TAG = 0x01, 0x30, 0x81, 0x82, 0x86, 0x87
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")
 _SHORT = 512  # bytes; longer extension requests are unusual and would fill the memory
@@ -203,8 +203,8 @@ def _extensions(der: bytes) -> dict[bytes, bytes]:
     ``request.extensions`` creates an object for each name: 25 ms for the thousands that fit into one CSR.
     """
     found: dict[bytes, bytes] = {}
-    for _, extension in _elements(der):
-        (_, identifier), *_critical, (_, value) = _elements(extension)
+    for _, extension in elements(der):
+        (_, identifier), *_critical, (_, value) = elements(extension)
         if identifier in found:
             raise ValueError("duplicate extension")
         found[identifier] = value
@@ -213,26 +213,10 @@ def _extensions(der: bytes) -> dict[bytes, bytes]:
 
 def _sequence(der: bytes) -> list[tuple[int, bytes]]:
     """Return the elements of the single SEQUENCE in ``der``."""
-    ((tag, content),) = _elements(der)
+    ((tag, content),) = elements(der)
     if tag != _SEQUENCE:
         raise ValueError("not a SEQUENCE")
-    return _elements(content)
-
-
-def _elements(der: bytes) -> list[tuple[int, bytes]]:
-    """Return tag and content of each DER element; ValueError if one is truncated or there are too many."""
-    found: list[tuple[int, bytes]] = []
-    at = 0
-    while at < len(der):
-        tag, size, at = der[at], int.from_bytes(der[at + 1 : at + 2]), at + 2
-        if size & _LONG_FORM:
-            more = size - _LONG_FORM
-            size, at = int.from_bytes(der[at : at + more]), at + more
-        found.append((tag, der[at : at + size]))
-        at += size
-        if at > len(der) or len(found) > ELEMENTS_MAX:
-            raise ValueError("truncated, or too many elements")
-    return found
+    return elements(content)
 
 
 def _refuse_foreign(service_id: ServiceID, *, trust_domain: str, datacenter: str) -> None:

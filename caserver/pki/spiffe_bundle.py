@@ -6,6 +6,8 @@ One certificate that a proxy cannot read makes it drop the whole message, with i
 from __future__ import annotations
 
 import base64
+import re
+import ssl
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -18,19 +20,32 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Meta, Struct
 
 from caserver.errors import InvalidConfig
-from caserver.pki import jws
+from caserver.pki import jws, tls
 from caserver.pki.certificates import extension, load_certificate, public_key_der, read_all
 from caserver.pki.chain import named
+from caserver.pki.der import elements
 from caserver.pki.jwt_svid import JWTKey
 from caserver.pki.keys import encode_pem, public_key_fault
 from caserver.pki.name_constraints import form_problems, is_readable
 from caserver.pki.paths import oid_problems
-from caserver.pki.spiffe import foreign_domain_problem
 from caserver.text import pem, untrusted_json
 
 BUNDLE_MAX = 64 << 10  # bytes of all roots and keys as DER
 _KEY_ID_MAX = 256  # characters
 _TYPES = ("EC", "RSA")
+_SEQUENCE = 0x30
+# What Go reads. Strings by their tag: UTF8, Numeric, Printable, T61, IA5 and BMP.
+_STRINGS = {
+    12: rb".*",
+    18: rb"[0-9 ]*",
+    19: rb"[A-Za-z0-9 '()+,./:=?*&-]*",
+    20: rb".*",
+    22: rb"[\0-\x7f]*",
+    30: rb"(..)*",
+}
+_TEXT, _LABEL = r"(?:[ -$&-~]|%[0-9A-Fa-f]{2})*", r"[\w~-]+"
+_HOST = rf"(?:[\w.~:-]*@)?(?:{_LABEL}(?:\.{_LABEL})*|\[[0-9A-Fa-f:]+\])(?::\d+)?"
+_URI = re.compile(rf"[A-Za-z][A-Za-z0-9+.-]*:(?://(?:{_HOST})?(?=[/?#]|\Z)|(?!//)){_TEXT}")
 
 
 class Contents(Struct, frozen=True):
@@ -118,9 +133,10 @@ def _check_key(key: JWTKey) -> None:
 
 def _check_root(der: bytes) -> None:
     try:
-        root = load_certificate(encode_pem("CERTIFICATE", der))
+        root = load_certificate(text := encode_pem("CERTIFICATE", der))
         problem = next(_problems(root), None)
-    except (InvalidConfig, ValueError, UnsupportedAlgorithm):
+        tls.client_context(None, None, ca_pems=[text])  # OpenSSL must read it, too
+    except (InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError):
         raise ValueError("has a root that is not a readable certificate") from None
     if problem:
         raise ValueError(f"has a root that programs would refuse: {named(root)} {problem}")
@@ -145,12 +161,24 @@ def _problems(root: x509.Certificate) -> Iterator[str]:
         yield from form_problems(limits, critical=False)
     if not all(map(_is_readable_name, extension(root, x509.SubjectAlternativeName) or ())):
         yield "has a malformed alternative name"
+    yield from _encoding_problems(root)
 
 
 def _is_readable_name(name: x509.GeneralName) -> bool:
-    if not isinstance(name, x509.UniformResourceIdentifier):
-        return not isinstance(name.value, str) or name.value.isascii()
-    scheme, _, rest = name.value.partition("://")
-    host, _, path = rest.partition("/")
-    is_plain = path.isascii() and path.isprintable() and "%" not in path
-    return scheme.isascii() and scheme.isalpha() and is_plain and foreign_domain_problem(host.lower()) is None
+    if not isinstance(name.value, str):
+        return True
+    return name.value.isascii() and (
+        not isinstance(name, x509.UniformResourceIdentifier) or bool(_URI.fullmatch(name.value))
+    )
+
+
+def _encoding_problems(root: x509.Certificate) -> Iterator[str]:
+    ((_, whole),) = elements(root.public_bytes(Encoding.DER))
+    (_, signed), outer, _ = elements(whole)
+    inner, issuer, _, subject = [each for each in elements(signed) if each[0] == _SEQUENCE][:4]
+    if inner != outer:
+        yield "names two signature algorithms"
+    attributes = (each for name in (issuer, subject) for _, part in elements(name[1]) for _, each in elements(part))
+    for tag, text in (elements(each)[1] for each in attributes):
+        if tag not in _STRINGS or not re.fullmatch(_STRINGS[tag], text, re.DOTALL):
+            yield "has a name with an unusual type of string"

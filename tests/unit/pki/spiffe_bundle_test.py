@@ -13,6 +13,8 @@ from tests.testkit.keys import key_pem
 
 EU, OTHER = Domain("eu.example"), Domain("other.example", "rsa-2048")
 (JWK,) = key_set([EU.jwt.public], "jwt-svid")
+READABLE_URIS = ["urn:example:pki", "https://pki.example:8443/a%20b?c#d", "ldap:///CN=Root CA", "https://me@[::1]:8/"]
+UNREADABLE_URIS = ["https://a..example", "https://a.example:x", "https://a b.example", "https://a/%zz", "://a.example"]
 STRING = PartnerString("eu.example", ("ca1.example:8501", "[::1]:8501"), ("a" * 64, "b" * 64))
 
 
@@ -63,6 +65,35 @@ def test_entries_are_ignored_as_the_standards_demand():
 def test_a_bundle_that_programs_could_not_use_is_refused_whole(keys, text):
     with pytest.raises(ValueError, match=text):
         read(entry(OTHER.root), *keys)
+
+
+def with_uri(uri):
+    """Return a root with another URI of the same length."""
+    return Domain("x" * (len(uri) - 9)).root.replace(b"spiffe://" + b"x" * (len(uri) - 9), uri.encode())
+
+
+@pytest.mark.parametrize("uri", READABLE_URIS)
+def test_a_root_may_have_any_uri_that_go_reads(uri):
+    assert read(entry(with_uri(uri))).roots
+
+
+@pytest.mark.parametrize("uri", UNREADABLE_URIS)
+def test_a_root_with_a_uri_that_go_cannot_read_is_refused(uri):
+    with pytest.raises(ValueError, match="alternative name"):
+        read(entry(with_uri(uri)))
+
+
+@pytest.mark.parametrize("tag", [4, 18, 26, 28], ids=["octets", "numeric", "visible", "universal"])
+def test_a_root_with_a_string_that_go_cannot_read_is_refused(tag):
+    name = b"\x11eu.example ec-384"
+    with pytest.raises(ValueError, match="has a root that"):
+        read(entry(EU.root.replace(b"\x0c" + name, bytes([tag]) + name)))
+
+
+def test_a_root_with_two_signature_algorithms_is_refused():
+    with_sha256 = bytes.fromhex("2a8648ce3d040302")
+    with pytest.raises(ValueError, match="has a root that"):
+        read(entry(EU.root.replace(with_sha256, with_sha256[:-1] + b"\x03", 1)))
 
 
 def test_a_file_is_a_bundle_or_roots_in_pem():

@@ -1,0 +1,22 @@
+"""Splits DER, for the parts of a certificate or CSR that ``cryptography`` does not show."""
+
+from __future__ import annotations
+
+ELEMENTS_MAX = 128  # in one sequence, such as extensions or the names of a SAN
+_LONG_FORM = 0x80  # in the first byte of a length
+
+
+def elements(der: bytes) -> list[tuple[int, bytes]]:
+    """Return tag and content of each DER element; ValueError if one is truncated or there are too many."""
+    found: list[tuple[int, bytes]] = []
+    at = 0
+    while at < len(der):
+        tag, size, at = der[at], int.from_bytes(der[at + 1 : at + 2]), at + 2
+        if size & _LONG_FORM:
+            more = size - _LONG_FORM
+            size, at = int.from_bytes(der[at : at + more]), at + more
+        found.append((tag, der[at : at + size]))
+        at += size
+        if at > len(der) or len(found) > ELEMENTS_MAX:
+            raise ValueError("truncated, or too many elements")
+    return found
