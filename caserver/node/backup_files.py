@@ -31,8 +31,10 @@ _log = structlog.get_logger(__name__)
 
 def essentials(state: CAState, key_id: str) -> tuple[object, ...]:
     """Return the facts whose change outdates a backup at once; ``key_id`` names the key that seals the file."""
-    distrusted = tuple(root.distrusted_at for root in state.roots)  # that of a former root does not raise roots_index
-    return state.roots_index, distrusted, state.restored_index, state.acl.bootstrap_index, state.sealed_hmac_key, key_id
+    distrusted = tuple(root.distrusted_at for root in state.roots)  # that of a former root raises no index
+    # Not ``roots_index``: a partner can raise that at will.
+    changed = max((each.modify_index for each in (*state.roots, state.configuration) if each), default=0)
+    return changed, distrusted, state.restored_index, state.acl.bootstrap_index, state.sealed_hmac_key, key_id
 
 
 def ca_name(hasher: TokenHasher, state: CAState) -> str:

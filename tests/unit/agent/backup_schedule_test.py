@@ -24,10 +24,21 @@ from caserver.node.snapshots import verify
 from caserver.operations.ca import ChangeDenial, DistrustRoot, MakeCSR, RotateRoot, SignLeaves, WithdrawRoot
 from caserver.state.acl import Token
 from caserver.state.codec import decode_state
-from caserver.state.commands import Applied, BeginRevocation, DeleteHost, DeleteToken, SetHost, SetToken
+from caserver.state.commands import (
+    AddPartner,
+    Applied,
+    BeginRevocation,
+    DeleteHost,
+    DeleteToken,
+    RefreshPartner,
+    SetHost,
+    SetToken,
+)
+from caserver.state.federation import Bundle, Endpoint, Partner
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import Stolen
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.partners import Domain
 from tests.testkit.rigs.assembled import agent_settings, assembled
 from tests.testkit.rigs.nodes import DAY, KEYRING, WithoutHandshakes, csr_for, initial_configuration
 
@@ -359,3 +370,18 @@ async def test_an_update_of_a_host_is_saved_soon(tmp_path, update):
         await rig.clock.advance(1)
 
         assert saved_state(tmp_path).acl.host("h") == rig.log.state.acl.host("h") != known
+
+
+async def test_changes_at_a_partner_push_out_no_backup(tmp_path):
+    roots = [Domain("eu.example", key).root for key in ("ec-256", "ec-384")]
+    async with started(tmp_path) as rig:
+        rig.server.backup_schedule.configure(SnapshotSettings(tmp_path, 3600, retain=8))
+        commit(rig.log, AddPartner, 0, Partner("eu.example", (), Endpoint("file"), Bundle()))
+        await rig.clock.advance(3600)
+        before = set(files(tmp_path))
+
+        for root in roots * 8:
+            assert isinstance(rig.log.commit(RefreshPartner(6, "eu.example", 1, Bundle((root,)), None)), Applied)
+            await rig.clock.advance(5)
+
+        assert before < set(files(tmp_path))
