@@ -83,6 +83,9 @@ class _Service:
     entries: OrderedDict[_Audiences, _Entry] = field(default_factory=OrderedDict)
     threads: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SERVICE_THREADS_MAX))
     requests: set[asyncio.Task[None]] = field(default_factory=set)
+    limited_until: float = (
+        -inf
+    )  # monotonic; after it has met the signing limit, which it shares with the other services
 
 
 class Tokens:
@@ -132,6 +135,9 @@ class Tokens:
     def _begin(self, service: str, key: _Audiences, entry: _Entry) -> None:
         """Start a request that outlives its callers."""
         requests = self._services[service].requests
+        if self.clock.monotonic() < self._services[service].limited_until:
+            entry.failure = Unavailable, "it has reached the signing limit of the servers; use fewer audiences"
+            return
         if len(requests) >= PENDING_MAX:
             entry.failure = Unavailable, f"{PENDING_MAX} of its requests wait for the servers; use fewer audiences"
             return
@@ -147,6 +153,8 @@ class Tokens:
             entry.failure = _failure(exc)
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
             entry.retry_at = self.clock.monotonic() + min(max(RETRY, retry_after or 0.0), ANSWER_WITHIN)
+            if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.TOO_MANY_REQUESTS:
+                self._services[service].limited_until = entry.retry_at
             if entry.failure[0] is PermissionDenied:
                 entry.token = None
         finally:

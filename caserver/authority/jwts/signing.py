@@ -25,6 +25,8 @@ from caserver.state.log import Log
 from caserver.state.settings import short_duration
 from caserver.text.fields import Secret
 
+_BACKLOG_PART = 0.5  # a program that floods its agent with audiences must not stop the leaves of its host
+
 
 class JWTSigning:
     """Signs tokens with the first key of the issuer."""
@@ -68,7 +70,7 @@ class JWTSigning:
             raise InvalidRequest(f"TTL: {request.ttl}s is not from {TTL_MIN}s to {short_duration(settings.ttl)}")
         if not state.jwt.keys:
             raise NotInitialized("the keys for JWT-SVIDs are not made yet; try again in a moment")
-        self._limiter.admit(account, settings_of(state))
+        self._limiter.admit(account, settings_of(state), part=_BACKLOG_PART)
         self._limiter.release(account)
         key, token_id, expires_at = (
             state.jwt.keys[0],

@@ -79,10 +79,13 @@ class CSRLimiter:
         """Number of admitted CSRs that are not done."""
         return self._in_progress.taken
 
-    def admit(self, caller: str, effective: Effective) -> None:
-        """Count a CSR, or raise RateLimited. Call ``release`` after an admitted CSR is done."""
+    def admit(self, caller: str, effective: Effective, *, part: float = 1.0) -> None:
+        """Count a CSR, or raise RateLimited. Call ``release`` after an admitted CSR is done.
+
+        A request that may fill only a ``part`` of the caller's backlog leaves room for its more urgent ones.
+        """
         if effective.csr_max_per_second > 0:
-            self._take(caller, effective.csr_max_per_second)
+            self._take(caller, effective.csr_max_per_second, part)
         elif effective.csr_max_concurrent > 0 and self._in_progress.refuses(caller, effective.csr_max_concurrent):
             self.runaways.refused(caller, self._clock.monotonic())
             raise RateLimited("Rate limit reached, try again later")
@@ -93,7 +96,7 @@ class CSRLimiter:
         """End one CSR of a caller."""
         self._in_progress.leave(caller)
 
-    def _take(self, caller: str, rate: float) -> None:
+    def _take(self, caller: str, rate: float, part: float) -> None:
         """Add a leaf to the caller's backlog, or raise RateLimited.
 
         One caller may be one second ahead of the rate, all callers together two seconds. A backlog may not be larger than
@@ -105,7 +108,8 @@ class CSRLimiter:
         self.backlogs.drain((now - self._drained_at) * rate)
         self._drained_at = now
         burst = max(1.0, rate)
-        allowed = min(burst, 2 * burst - self.backlogs.total)
+        room = min(burst, 2 * burst - self.backlogs.total)
+        allowed = min(room, max(1.0, part * room))
         excess = self.backlogs.of(caller) + 1.0 - allowed
         if excess > 0:
             self.runaways.refused(caller, now)

@@ -9,7 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ConnectionFailed, UnexpectedResponse
+from caserver.client.spiffe_messages import JWTSVIDRequest
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
+from caserver.workload.attestation import Caller
+from caserver.workload.jwt_api import jwt_svids
 from caserver.workload.jwt_cache import ANSWER_WITHIN, PENDING_MAX, SERVICE_THREADS_MAX, TOKENS_MAX, Tokens
 from caserver.workload.spiffe_api import Unimplemented
 from tests.testkit.doubles.fake_ca import FakeCA
@@ -165,3 +168,34 @@ async def test_a_service_cannot_take_all_threads_or_queue_without_end(rig):
     assert rig.requests == SERVICE_THREADS_MAX + 1
     rig.is_open.set()
     await other
+
+
+async def test_the_signing_limit_pauses_all_audiences_of_the_service_that_met_it(rig):
+    rig.error = UnexpectedResponse(429, "limit")
+    for audience in "abc":
+        with pytest.raises(Unavailable, match="limit"):
+            await rig.get(audience)
+    rig.error = None
+    await rig.get(service="db")
+    assert rig.requests == 2
+
+    await rig.clock.advance(1)
+    await rig.get("c")
+
+
+async def test_a_user_that_loses_its_service_during_the_wait_gets_no_token(rig):
+    services = ["web"]
+
+    async def requests():
+        yield JWTSVIDRequest(audience=["db"]).SerializeToString()
+
+    rig.is_open.clear()
+    caller = Caller(1000, lambda _user: services, rig.host)
+    answer = asyncio.ensure_future(anext(jwt_svids(rig.tokens, caller, {"workload.spiffe.io": "true"}, requests())))
+    await settle()
+    services.clear()
+    rig.is_open.set()
+
+    with pytest.raises(PermissionDenied, match="does not have"):
+        await answer
+    assert rig.requests == 1

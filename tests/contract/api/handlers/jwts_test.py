@@ -17,6 +17,7 @@ from caserver.state.sealing import erases, keys_in_state
 from tests.contract.acl_world import MASTER, get, guarded, put, secret_of, stored_by
 from tests.contract.partners import Side, internet, secret
 from tests.contract.revoking import read
+from tests.contract.world import waiting
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 
 JWT, URL, DAY = "/v1/connect/ca/jwt", "https://id.example.org", 86400
@@ -127,7 +128,7 @@ async def test_a_token_needs_the_permission_of_a_leaf_and_no_denial(us):
     assert "has denied the service" in (await put(us.world, JWT, WEB | {"Service": "db"})).text
 
 
-async def test_tokens_and_leaves_share_the_fair_limit(us):
+async def test_tokens_share_the_fair_limit_and_leave_their_caller_room_for_leaves(us):
     holder = await us.token()
     greedy = (await us.token()).token
     await us.world.fetch(
@@ -136,8 +137,8 @@ async def test_tokens_and_leaves_share_the_fair_limit(us):
 
     statuses = [(await put(us.world, JWT, WEB, greedy)).status for _ in range(6)]
 
-    assert statuses == [200] * 4 + [429] * 2
-    assert (await us.holders[-1].renew()).status == 429
+    assert statuses == [200] * 2 + [429] * 4
+    assert [(await us.holders[-1].renew()).status for _ in range(3)] == [200, 200, 429]
     assert (await holder.renew()).status == 200
 
 
@@ -255,3 +256,14 @@ async def test_the_keys_follow_a_change_of_the_secret(net, us):
 
     assert keys_in_state(us.state) == set(us.keyring.key_ids)
     assert key_of(await token(us)) in before
+
+
+async def test_another_key_wakes_the_hosts(net, us):
+    await pass_time(net, PUBLISHED_FOR)
+    before = await get(us.world, "/v1/connect/ca/roots")
+    blocked = await waiting(us.world, f"/v1/connect/ca/roots?index={before.headers['X-Consul-Index']}")
+
+    await us.do("jwt-issuer/rotate")
+    await net.clock.advance(1)
+
+    assert blocked.done()
