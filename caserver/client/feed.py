@@ -110,7 +110,6 @@ class Feed:
         self._follows_bundles = False  # that thread has started
         self._refused = frozenset[str]()  # services for which the last answer may lack new partners
         self._is_permitted = False  # one of them has got a leaf since the last question
-        self._ignored: dict[str, str] = {}  # partners that the log has named, with the reason
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
         self._changed = servers.runtime.condition()  # guards everything above
@@ -128,16 +127,14 @@ class Feed:
     def catch_up(self, timeout: float) -> None:
         """Wait until a server has shown its roots and no leaf is due, until that fails, or for ``timeout`` seconds."""
         with self._changed:
-            self._changed.wait_for(
-                lambda: (
-                    any(self._problems.values())
-                    or (
-                        self._memory.shown
-                        and not (self._memory.lacks_grants or self._memory.lacks_bundles or self._due())
-                    )
-                ),
-                timeout,
-            )
+            self._changed.wait_for(self._has_caught_up, timeout)
+
+    def _has_caught_up(self) -> bool:
+        memory = self._memory
+        if any(text for subject, text in self._problems.items() if subject != _PARTNERS):
+            return True
+        awaits_bundles = memory.lacks_bundles and not self.bundles_problem
+        return memory.shown is not None and not (memory.lacks_grants or awaits_bundles or self._due())
 
     def subscribe(self, callback: Callable[[Identities], object]) -> None:
         """Call ``callback`` in a thread of the feed with each later snapshot, in order. It must return at once."""
@@ -217,33 +214,33 @@ class Feed:
         while not self._closed:
             try:
                 token = token_of(self._servers)
-                self._fetch_bundles(has_token=token is not None)
+                problem = self._fetch_bundles(has_token=token is not None)
             except Exception as exc:  # each one must end the wait of the first leaves
                 self._note({_PARTNERS: str(exc) or type(exc).__name__})
                 if not isinstance(exc, ClientError):
                     raise
                 self._pause(failures.next())
             else:
-                self._note({_PARTNERS: ""})
+                self._note({_PARTNERS: problem})
                 failures.reset()
                 if not self._refused:
                     refusals.reset()
                 self._await_bundles(refusals.next() if self._refused else inf, token)
 
-    def _fetch_bundles(self, *, has_token: bool) -> None:
+    def _fetch_bundles(self, *, has_token: bool) -> str:
+        """Return why a part of the answer is not used; empty if all is."""
         memory, self._is_permitted = self._memory, False
         if memory.shown is None or not memory.shown.bundles:
             self._refused = frozenset()
-            return
+            return ""
         domain, held = memory.shown.trust_domain, memory.shown_ca.bundles
         answer = fetch_bundles(self._servers, domain, [*memory.services], held, has_token=has_token)
         with self._changed:
             self._refused = frozenset(answer.refused)
             self._advance(Fetched(answer, memory.shown))
-        removed, logged = self._memory.shown_ca.bundles.removed, self._ignored
-        self._ignored = {each.trust_domain: why for each in answer.partners if (why := refusal(each, domain, removed))}
-        for partner, why in sorted(self._ignored.items() - logged.items()):
-            _log.warning("ignored the bundle of the partner %r: %s", partner, why)
+        removed = self._memory.shown_ca.bundles.removed
+        reasons = ((each.trust_domain, refusal(each, domain, removed)) for each in answer.partners)
+        return "; ".join(f"the partner {partner!r} is not followed: {why}" for partner, why in reasons if why)
 
     def _await_bundles(self, seconds: float, token: Secret | None) -> None:
         """Wait until the bundles have changed. A wait with an end also ends when there is another token."""

@@ -110,10 +110,10 @@ def _checked(body: bytes, ours: TrustBundle | None, served: tuple[str, int]) -> 
         document = msgspec.json.decode(body, type=_Document)
     except (ValueError, RecursionError) as exc:
         raise ClientError("the server answered something else than a SPIFFE bundle") from exc
-    # A bundle names no trust domain, and the agent may be moving to another CA.
+    # A bundle names no trust domain, and the agent may be moving to another CA. A backup may bring a withdrawn root back.
     listed = {each for key in document.keys for each in key.x5c}
-    if ours is None or listed.isdisjoint(base64.b64encode(der).decode() for der in ours.roots):
-        raise ClientError("the bundle of the server has no root that this agent trusts")
+    if ours is None or not listed or not listed <= {base64.b64encode(der).decode() for der in ours.roots}:
+        raise ClientError("the bundle of the server has other roots than this agent trusts")
     if served[0] == ours.trust_domain and document.spiffe_sequence < served[1]:
         raise ClientError(
             f"the bundle of the server has the sequence number {document.spiffe_sequence}, after {served[1]}"

@@ -45,11 +45,13 @@ def learned(held: Bundles, answer: BundleList) -> Bundles:
     removed = dict(held.removed)
     for domain, at in answer.removed.items():
         removed[domain] = max(at, removed.get(domain, at))
-    partners = {
-        each.trust_domain: _partner(each, held.partners.get(each.trust_domain))
-        for each in answer.partners
-        if not refusal(each, answer.trust_domain, removed)
-    }
+    partners = {}
+    for each in answer.partners:
+        before, is_refused = held.partners.get(each.trust_domain), bool(refusal(each, answer.trust_domain, removed))
+        if before is not None and before.added_at > removed.get(each.trust_domain, -1):
+            partners[each.trust_domain] = _updated(before, each, is_refused=is_refused)
+        elif not is_refused:
+            partners[each.trust_domain] = _partner(each)
     latest = sorted(removed.items(), key=lambda each: (each[1], each[0]))[-REMOVED_MAX:]
     return Bundles(answer.jwt_keys, partners, dict(latest))
 
@@ -66,9 +68,17 @@ def refusal(offered: ForeignBundle, ours: str, removed: Mapping[str, int]) -> st
     return ""
 
 
-def _partner(offered: ForeignBundle, held: Partner | None) -> Partner:
-    if held is not None and offered.is_from_backup and held.added_at >= offered.added_at:
+def _updated(held: Partner, offered: ForeignBundle, *, is_refused: bool) -> Partner:
+    if offered.is_from_backup and held.added_at >= offered.added_at:
         return replace(held, services=offered.services)  # the backup may have roots that are withdrawn by now
+    if is_refused:  # the servers have gone back to a source that was removed: it can only take trust away
+        roots = tuple(each for each in held.roots if each in offered.roots)
+        keys = tuple(each for each in held.jwt_keys if each in offered.jwt_keys)
+        return Partner(offered.services, roots, keys, held.added_at)
+    return _partner(offered)
+
+
+def _partner(offered: ForeignBundle) -> Partner:
     return Partner(offered.services, tuple(sorted({*offered.roots})), offered.jwt_keys, offered.added_at)
 
 

@@ -203,8 +203,10 @@ async def test_the_bundle_endpoint_passes_on_only_the_present_bundle(federation,
             agent.identities.leaves["web"].chain[0],
         )
 
-        ca.routes[SPIFFE_BUNDLE] = lambda *_: b'{"spiffe_sequence": 9, "keys": [{"x5c": ["b3RoZXI="]}]}'
-        assert (await get())[0] == 503
+        ours = json.loads(ca.routes[SPIFFE_BUNDLE]())["keys"]
+        for keys in ([], [*ours, {"x5c": ["b3RoZXI="]}]):
+            ca.routes[SPIFFE_BUNDLE] = lambda *_, keys=keys: json.dumps({"spiffe_sequence": 9, "keys": keys}).encode()
+            assert (await get())[0] == 503
         ca.refusals[SPIFFE_BUNDLE] = Refusal(500, "no leader")
         assert (await get())[0] == 503
     assert not listens(port)

@@ -124,7 +124,7 @@ def test_a_removed_partner_stays_away_after_a_restart_and_an_old_backup(ca, fede
         federation.remove(B.name)
         until(feed, lambda found: not found.foreign("web"))
 
-    assert caplog.text.count("ignored the bundle of the partner 'a.example'") == 1
+    assert caplog.text.count("the partner 'a.example' is not followed") == 1
 
 
 def test_the_bundles_end_with_the_header(ca, federation):
@@ -156,3 +156,15 @@ def test_a_host_that_moves_to_another_ca_forgets_its_partners_with_the_first_lea
             found = until(feed, lambda found: found.bundle.trust_domain == "new.example")
 
     assert (found.foreign("web"), found.bundles.removed) == ((B.bundle,), {})
+
+
+def test_a_partner_that_a_backup_brings_back_is_a_problem(ca, federation):
+    with feeding(ca, "web") as feed:
+        leaves(feed, "web")
+        federation.remove(A.name)
+        until(feed, lambda found: not found.foreign("web"))
+
+        federation.add(A.offer("web"))
+
+        assert "remove it again" in wait_for("a problem", lambda: feed.problem("web") or None)
+        assert feed.identities.foreign("web") == ()

@@ -45,3 +45,14 @@ def test_the_oldest_removals_are_forgotten():
     held = learned(Bundles(), answer(removed={f"d{at}": at for at in range(REMOVED_MAX + 2)}))
 
     assert sorted(held.removed.values()) == [*range(2, REMOVED_MAX + 2)]
+
+
+@pytest.mark.parametrize(("is_from_backup", "roots"), [(True, {OLD.root, NEW.root}), (False, {NEW.root})])
+def test_a_partner_that_was_added_again_outlasts_a_backup_but_gets_no_root_from_the_former_source(
+    is_from_backup, roots
+):
+    again = replace(NEW.offer("web", added_at=300), roots=(OLD.root, NEW.root))
+    held = learned(Bundles(), answer(again, removed={"a.example": 200}))
+    former = replace(NEW.offer("web", is_from_backup=is_from_backup), roots=(NEW.root, b"other"))
+
+    assert set(learned(held, answer(former)).partners["a.example"].roots) == roots
