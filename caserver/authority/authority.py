@@ -268,7 +268,9 @@ class Authority:
             StageRestore: self._restore,
             CommitRestore: self._restore,
             AbortRestore: self._restore,
-            **Partners(log, gate=gate, download=download, clock=clock, entropy=entropy).handlers,
+            **Partners(
+                log, gate=gate, guard=self.clock_guard, download=download, clock=clock, entropy=entropy
+            ).handlers,
             **self._refresh.handlers,
             **self._jwt_keys.handlers,
         }

@@ -1,6 +1,7 @@
 """Downloads public keys, of an auth method or a partner, through redirects and the proxy of the environment.
 
-A redirect never leads from https to http. A proxy only carries TLS, so it cannot change the keys.
+A redirect never leads from https to http, and only a verified server can send one.
+A proxy only carries TLS, so it cannot change the keys.
 """
 
 from __future__ import annotations
@@ -60,15 +61,18 @@ async def download(
     session = aiohttp.ClientSession(  # without trust_env, which would also send the passwords in .netrc
         connector=aiohttp.TCPConnector(ssl=context), headers={"Accept-Encoding": "identity"}, auto_decompress=False
     )
+    redirects = () if context.verify_mode == ssl.CERT_NONE else _REDIRECTS
     async with session, asyncio.timeout(timeout):
         for _ in range(REDIRECTS_MAX + 1):
             proxy = None if direct else proxy_for(url, environ)
             try:
                 async with session.get(url, allow_redirects=False, proxy=proxy) as response:
-                    if response.status not in _REDIRECTS or "Location" not in response.headers:
+                    if response.status not in redirects or "Location" not in response.headers:
                         return await _body(response)
             except aiohttp.ClientHttpProxyError as exc:  # its text has the password of the proxy
                 raise ValueError(f"HTTPS_PROXY answers with status {exc.status}; correct it, or set NO_PROXY") from None
+            except aiohttp.ClientResponseError:  # its text has the URL, whose query may be secret
+                raise ValueError("the answer is not valid HTTP") from None
             except aiohttp.ClientError as exc:
                 raise ValueError(_problem(exc, proxy)) from None
             if direct:

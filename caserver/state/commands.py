@@ -326,6 +326,7 @@ class AddPartner(_PartnerCommand, frozen=True):
     """Add or replace a partner."""
 
     partner: Partner  # apply sets ``added_at``
+    keeps_services: bool = False  # those of the replaced partner, which may have changed during the first fetch
 
     @property
     def trust_domain(self) -> str:

@@ -35,6 +35,11 @@ def partners_of(state: CAState) -> list[Partner]:
     return [partner for _, partner in sorted(state.federation.partners.items())] if state.federation else []
 
 
+def partner_named(state: CAState, trust_domain: str) -> Partner | None:
+    """Return the partner with this trust domain."""
+    return state.federation.partners.get(trust_domain) if state.federation else None
+
+
 def apply_partner(state: CAState, command: PartnerCommand) -> Step:
     """Return the state after the command of an operator, and the result."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
@@ -55,7 +60,8 @@ def _changed(before: Federation, command: PartnerCommand, *, own: str | None) ->
     match command:
         case AddPartner(partner=partner):
             added_at = max(command.at, command.expect_added_at + 1, removed_at + 1)
-            partners = before.partners.set(domain, replace(partner, added_at=added_at))
+            services = present.services if present and command.keeps_services else partner.services
+            partners = before.partners.set(domain, replace(partner, services=services, added_at=added_at))
             if domain == own or len(partners) > PARTNERS_MAX:
                 return Refused(Reason.INVALID, "this is the own trust domain, or there are too many partners")
             return replace(before, partners=partners)

@@ -11,6 +11,7 @@ from urllib.parse import urlencode, urlsplit
 from caserver.acl.auth_methods import is_safe_url
 from caserver.authority.download import download
 from caserver.authority.federation import offers
+from caserver.authority.federation.offers import Taken
 from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import InvalidRequest
 from caserver.pki import tls
@@ -18,7 +19,7 @@ from caserver.pki.certificates import holds_certificates
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import domain_of
 from caserver.pki.spiffe_bundle import Contents, read_bundle
-from caserver.state.federation import Bundle, Endpoint, Partner, Remote
+from caserver.state.federation import Bundle, Endpoint, Partner
 from caserver.state.model import CAState
 from caserver.text.quoting import printable
 
@@ -28,7 +29,6 @@ _URL_MAX, _ERROR_MAX = 2048, 300  # characters
 
 # Returns the document behind a URL, over TLS with this context; OSError or ValueError.
 Download = Callable[[str, ssl.SSLContext], Awaitable[bytes]]
-Taken = tuple[Bundle, Remote | None]
 
 over_network: Download = partial(download, setting="the URL")
 
@@ -99,15 +99,12 @@ class Fetcher:
                 f"its sequence number has fallen from {before} to {found.sequence}; if the partner has begun anew, "
                 "add it again with -replace"
             )
-        return stored(found), None
+        return Taken(stored(found))
 
     async def _offer(self, partner: Partner, asker: str, url: str) -> Taken:
         nonce = self._entropy.bytes(16).hex()
         query = urlencode({"nonce": nonce, "partner": asker})
-        try:
-            answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
-        except ValueError as exc:  # without the nonce, so that the log can leave out repetitions
-            raise ValueError(str(exc).replace(nonce, "")) from None
+        answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
         taken = offers.taken(partner, answer, nonce=nonce, asker=asker, now=epoch_seconds(self._clock))
         self._preferred = url
         return taken
@@ -132,9 +129,8 @@ async def _explained(url: str, fetch: Callable[[str], Awaitable[Taken]]) -> Take
         return await fetch(url)
     except (OSError, ValueError) as exc:
         reason = "no answer in time" if isinstance(exc, TimeoutError) else str(exc) or type(exc).__name__
-        raise FetchFailed(
-            f"{url.partition('?')[0]}: {printable(reason[:_ERROR_MAX])}"
-        ) from None  # a query may be secret
+        address = url.partition("?")[0]  # a query may be secret
+        raise FetchFailed(f"{address}: {printable(reason[:_ERROR_MAX])}") from None
 
 
 async def _first_good(urls: Sequence[str], fetch: Callable[[str], Awaitable[Taken]]) -> Taken:

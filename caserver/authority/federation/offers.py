@@ -22,6 +22,7 @@ from caserver.pki.jwt_svid import JWTKey
 from caserver.pki.spiffe_bundle import checked
 from caserver.state import partner_views
 from caserver.state.federation import Bundle, Confirmed, Partner, Remote
+from caserver.state.federation_apply import partner_named
 from caserver.state.given_roots import stored_given
 from caserver.state.model import CAState
 from caserver.state.removals import named_roots
@@ -45,6 +46,14 @@ class SignedOffer(Struct, frozen=True, rename="pascal"):
     signers: CAList
 
 
+class Taken(Struct, frozen=True):
+    """What to store for a partner after a fetch."""
+
+    bundle: Bundle
+    remote: Remote | None = None
+    fault: str = ""  # why the bundle lacks the additions of the answer
+
+
 class _Stored(Struct, frozen=True, rename="pascal"):
     roots: Annotated[tuple[_Fingerprint, ...], Meta(max_length=_STORED_MAX)]
     jwt_keys: Annotated[tuple[_Name, ...], Meta(max_length=_STORED_MAX)] = field(name="JWTKeys")
@@ -65,7 +74,7 @@ class _Offer(Struct, frozen=True, rename="pascal"):
 
 def offer_of(state: CAState, asker: str, servers: Sequence[str]) -> bytes:
     """Return the content of the answer to another caserver."""
-    partner = state.federation.partners.get(asker) if state.federation else None
+    partner = partner_named(state, asker)
     counts = {partner_views.fingerprint(each.pem): 2 * each.returns for each in stored_given(state) if each.returns}
     for name in (partner_views.fingerprint(each.pem) for each in named_roots(state)):
         counts[name] = counts.pop(name, 0) + 1
@@ -90,7 +99,7 @@ def _stored(partner: Partner) -> _Stored:
     return _Stored(roots, keys, partner.remote.authorities if partner.remote else ())
 
 
-def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> tuple[Bundle, Remote]:
+def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> Taken:
     """Return what to store after an answer; ValueError unless it is a good one of this partner, to this question."""
     before = partner.remote or Remote(())
     offer, authorities = _verified(answer, before, nonce)
@@ -106,12 +115,11 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
     lost, lost_at = before.lost if abs(now - before.lost_at) < LOST_KEPT else (), before.lost_at
     if offer.restored_index != before.restored_index:
         lost, lost_at = partner.bundle.roots, now
+    if any(count % 2 and (name, count) not in before.withdrawals for name, count in counts.items()):
+        lost = ()  # as on its own hosts: it cannot name a root that it has lost, so any new withdrawal may mean that one
     roots = [each for each in (*offer.roots, *lost) if counts.get(_fingerprint(each), 0) % 2 == 0]
     lost = tuple(each for each in roots if each not in offer.roots)
-    try:
-        contents = checked(roots, offer.jwt_keys)
-    except ValueError as exc:
-        raise ValueError(f"the bundle {exc}") from None
+    bundle, fault = _usable(roots, offer.jwt_keys, partner.bundle)
     remote = Remote(
         authorities=authorities,
         cluster_id=offer.cluster_id,
@@ -122,7 +130,17 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
         lost_at=lost_at if lost else 0,
         confirmed=None if offer.stored is None else Confirmed(*astuple(offer.stored)),
     )
-    return Bundle(contents.roots, contents.jwt_keys), remote
+    return Taken(bundle, remote, fault)
+
+
+def _usable(roots: Sequence[bytes], keys: Sequence[JWTKey], before: Bundle) -> tuple[Bundle, str]:
+    """Return the new bundle. If programs would refuse it, return what is left of the former one, and the reason."""
+    try:
+        contents = checked(roots, keys)
+    except ValueError as exc:
+        kept = tuple(each for each in before.roots if each in roots)
+        return Bundle(kept, tuple(each for each in before.jwt_keys if each in keys)), f"the bundle {exc}"
+    return Bundle(contents.roots, contents.jwt_keys), ""
 
 
 def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[str, ...]]:

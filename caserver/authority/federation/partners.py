@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from caserver.acl.gate import Gate, admit
 from caserver.acl.permissions import Caller
+from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.federation.endpoints import Download, Fetcher, FetchFailed, check_endpoint, stored
 from caserver.authority.federation.refresh import expires_at
 from caserver.environment import Clock, Entropy, epoch_seconds
@@ -21,7 +22,7 @@ from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_pr
 from caserver.pki.spiffe_bundle import read_file
 from caserver.state.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices
 from caserver.state.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
-from caserver.state.federation_apply import partners_of
+from caserver.state.federation_apply import partner_named, partners_of
 from caserver.state.log import Log, commit_once
 from caserver.state.model import CAState
 from caserver.text.quoting import first_few, printable
@@ -37,8 +38,11 @@ _log = structlog.get_logger("caserver.authority.federation")
 class Partners:
     """Executes the requests of operators. A retry has no second effect."""
 
-    def __init__(self, log: Log, *, gate: Gate, download: Download, clock: Clock, entropy: Entropy) -> None:
+    def __init__(
+        self, log: Log, *, gate: Gate, guard: ClockGuard, download: Download, clock: Clock, entropy: Entropy
+    ) -> None:
         self._log, self._gate, self._download, self._clock, self._entropy = log, gate, download, clock, entropy
+        self._guard = guard  # hosts order additions and removals by their times
         self.handlers: Handlers = {Federate: self._add, ChangePartner: self._change}
 
     async def _add(self, caller: Caller, request: Federate) -> PartnerChanged:
@@ -49,8 +53,10 @@ class Partners:
         present = _replaced(state, request)
         partner = await self._fetched(_wanted(request, present), state)
         admit(self._gate, caller, request.operation.permission, operation="Federate")  # again, after the wait
+        self._guard.require()
         now = epoch_seconds(self._clock)
-        index = await self._commit(caller, AddPartner(caller.request_id, now, _added_at(present), partner), "added")
+        command = AddPartner(caller.request_id, now, _added_at(present), partner, request.services is None)
+        index = await self._commit(caller, command, "added")
         return PartnerChanged(index, tuple(_warnings(state, partner, now)))
 
     async def _fetched(self, partner: Partner, state: CAState) -> Partner:
@@ -59,26 +65,29 @@ class Partners:
             return partner
         fetcher = Fetcher(self._download, clock=self._clock, entropy=self._entropy)
         try:
-            bundle, remote = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state)
+            taken = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state)
         except FetchFailed as exc:
             leader = self._log.leadership.node
             raise InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc}") from None
-        return replace(partner, bundle=bundle, remote=remote)
+        if taken.fault:
+            raise InvalidRequest(f"nothing has changed, because {printable(taken.fault)}")
+        return replace(partner, bundle=taken.bundle, remote=taken.remote)
 
     async def _change(self, caller: Caller, request: ChangePartner) -> PartnerChanged:
         await self._log.barrier()
         state, domain = self._log.state, request.trust_domain
         if (done := state.requests.get(caller.request_id)) is not None:
             return PartnerChanged(done.index)
-        known = {each.trust_domain: each for each in partners_of(state)}
-        if domain not in known:
-            others = f"partners are: {first_few([*known])}" if known else "there is none"
+        if (present := partner_named(state, domain)) is None:
+            known = [each.trust_domain for each in partners_of(state)]
+            others = f"partners are: {first_few(known)}" if known else "there is none"
             raise NotFound(f'there is no partner "{printable(domain[:255])}"; {others}')
-        head = caller.request_id, epoch_seconds(self._clock), known[domain].added_at, domain
+        now = present.added_at if self._guard.fault() else epoch_seconds(self._clock)  # a removal cannot wait
+        head = caller.request_id, now, present.added_at, domain
         services = None if request.services is None else _checked(request.services)
         command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
         index = await self._commit(caller, command, "removed" if services is None else "changed")
-        has_lost = set(known[domain].services) - set(services or ())
+        has_lost = set(present.services) - set(services or ())
         return PartnerChanged(index, tuple(each.format(domain) for each in _AFTER_REMOVAL if has_lost))
 
     async def _commit(self, caller: Caller, command: PartnerCommand, event: str) -> int:
@@ -89,7 +98,7 @@ class Partners:
 
 def _replaced(state: CAState, request: Federate) -> Partner | None:
     """Return the partner that a request replaces; an error if its trust domain cannot be added."""
-    domain, partners = request.trust_domain, {each.trust_domain: each for each in partners_of(state)}
+    domain, present = request.trust_domain, partner_named(state, request.trust_domain)
     if state.active_root is None:
         raise NotInitialized("the CA is not initialized yet; try again in a moment")
     if problem := foreign_domain_problem(domain):
@@ -99,11 +108,11 @@ def _replaced(state: CAState, request: Federate) -> Partner | None:
             f"{domain} is the trust domain of this cluster, for which no partner may speak; use the string or the "
             "domain of the other cluster. Two clusters with the same trust domain cannot federate"
         )
-    if domain in partners and not request.replace:
+    if present and not request.replace:
         raise Conflict(f"{domain} is a partner already; to trust this source for it from now on, add -replace")
-    if domain not in partners and len(partners) >= PARTNERS_MAX:
+    if not present and len(partners_of(state)) >= PARTNERS_MAX:
         raise InvalidRequest(f"there are {PARTNERS_MAX} partners, which is the limit; remove one first")
-    return partners.get(domain)
+    return present
 
 
 def _wanted(request: Federate, present: Partner | None) -> Partner:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import deque
+from dataclasses import dataclass, field
+from functools import lru_cache
 
 import structlog
+from msgspec.structs import astuple
 
 from caserver.acl.permissions import Caller
 from caserver.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
@@ -16,14 +19,17 @@ from caserver.pki.certificates import describe, format_time
 from caserver.pki.keys import encode_pem
 from caserver.raft.ports import Leadership
 from caserver.state.commands import RefreshPartner
-from caserver.state.federation import Partner
-from caserver.state.federation_apply import partners_of
+from caserver.state.federation import PARTNERS_MAX, Partner
+from caserver.state.federation_apply import partner_named, partners_of
 from caserver.state.log import Log, commit
 from caserver.state.model import CAState
 from caserver.state.partner_views import arrears
+from caserver.text.quoting import printable
 
 FAILING_FOR = 15.0  # seconds after which failed fetches are a problem; an election at the partner takes less
 BEHIND_FOR = 60.0  # seconds in which a partner should have confirmed a change
+# Each change wakes all hosts. So a bundle with this many changes within so many seconds is fetched less often.
+RESTLESS_CHANGES, RESTLESS_WITHIN, RESTLESS_EVERY = 10, 600.0, 30.0
 FILE_NOTICE = 30 * 86400  # seconds before the last root in a file expires
 
 _Key = tuple[str, int]  # trust domain, and when it was added
@@ -38,7 +44,12 @@ def _followed(state: CAState, _leadership: Leadership) -> list[_Key]:
 
 def expires_at(partner: Partner) -> int | None:
     """Return when the last root of a partner expires; None without roots."""
-    return max((describe(encode_pem("CERTIFICATE", each)).not_after for each in partner.bundle.roots), default=None)
+    return _last_end(partner.bundle.roots)
+
+
+@lru_cache(maxsize=2 * PARTNERS_MAX)  # for each check of health
+def _last_end(roots: tuple[bytes, ...]) -> int | None:
+    return max((describe(encode_pem("CERTIFICATE", each)).not_after for each in roots), default=None)
 
 
 @dataclass
@@ -50,6 +61,10 @@ class _Progress:
     error: str = ""
     failing_since: float | None = None
     behind_since: float | None = None
+    changed_at: deque[float] = field(default_factory=lambda: deque(maxlen=RESTLESS_CHANGES))
+
+    def is_restless(self, now: float) -> bool:
+        return len(self.changed_at) == RESTLESS_CHANGES and now - self.changed_at[0] < RESTLESS_WITHIN
 
 
 class Refresh:
@@ -82,15 +97,16 @@ class Refresh:
         return tuple((code, "; ".join(each) if named else hidden) for code, each in found.items())
 
     def _staleness(self, partner: Partner) -> str:
-        if progress := self._progress.get((partner.trust_domain, partner.added_at)):
-            return progress.error if self._has_lasted(progress.failing_since, FAILING_FOR) else ""
-        if partner.endpoint.urls:
-            return ""
+        progress = self._progress.get((partner.trust_domain, partner.added_at))
+        if progress and self._has_lasted(progress.failing_since, FAILING_FOR):
+            return progress.error
         if partner.is_from_backup:
-            return "its file came from a backup; add the present one with -replace"
-        end = expires_at(partner)
-        is_near = end is not None and end < epoch_seconds(self._clock) + FILE_NOTICE
-        return f"the roots of its file end at {format_time(end or 0)}; add a new one with -replace" if is_near else ""
+            return "" if partner.endpoint.urls else "its file came from a backup; add the present one with -replace"
+        end, now = expires_at(partner), epoch_seconds(self._clock)
+        if end is not None and not partner.endpoint.urls and end < now + FILE_NOTICE:
+            return f"the roots of its file end at {format_time(end)}; add a new one with -replace"
+        is_only_for_jwts = end is None and partner.remote is None and partner.bundle.jwt_keys
+        return "" if (end or 0) > now or is_only_for_jwts else "it has no valid root; tell its operator, or remove it"
 
     def _lag(self, state: CAState, partner: Partner) -> str:
         progress = self._progress.get((partner.trust_domain, partner.added_at))
@@ -109,13 +125,14 @@ class Refresh:
         return _Progress(Fetcher(self._download, clock=self._clock, entropy=self._entropy))
 
     def _partner(self, key: _Key) -> Partner | None:
-        return next((each for each in partners_of(self._log.state) if (each.trust_domain, each.added_at) == key), None)
+        found = partner_named(self._log.state, key[0])
+        return found if found and found.added_at == key[1] else None
 
     async def _follow(self, key: _Key) -> None:
         progress = self._progress[key]
         while (partner := self._partner(key)) is not None:
             began = self._clock.monotonic()
-            error = await self._attempt(partner, progress.fetcher)
+            error = await self._attempt(partner, progress)
             if error != progress.error and error:
                 _log.warning("cannot fetch the bundle of a partner; the last one stays", partner=key[0], error=error)
             elif error != progress.error:
@@ -124,12 +141,12 @@ class Refresh:
             progress.error, progress.fetched_at = error, progress.fetched_at if error else epoch_seconds(self._clock)
             progress.failing_since = _since(progress.failing_since, began, lasts=bool(error))
             progress.behind_since = _since(progress.behind_since, began, lasts=bool(arrears(self._log.state, partner)))
-            await self._clock.sleep(interval(partner))
+            await self._clock.sleep(max(interval(partner), RESTLESS_EVERY if progress.is_restless(began) else 0))
 
-    async def _attempt(self, partner: Partner, fetcher: Fetcher) -> str:
+    async def _attempt(self, partner: Partner, progress: _Progress) -> str:
         """Fetch and store a bundle; return why that failed, or an empty text."""
         try:
-            bundle, remote = await fetcher.fetch(partner, self._log.state)
+            bundle, remote, fault = astuple(await progress.fetcher.fetch(partner, self._log.state))
             if (bundle, remote) != (partner.bundle, partner.remote) or partner.is_from_backup:
                 at = epoch_seconds(self._clock)
                 await commit(self._log, RefreshPartner(at, partner.trust_domain, partner.added_at, bundle, remote))
@@ -141,7 +158,8 @@ class Refresh:
         if (bundle.roots, bundle.jwt_keys) != (partner.bundle.roots, partner.bundle.jwt_keys):
             counts = {"roots": len(bundle.roots), "jwt_keys": len(bundle.jwt_keys)}
             _log.info("the bundle of a partner has changed", partner=partner.trust_domain, **counts)
-        return ""
+            progress.changed_at.append(self._clock.monotonic())
+        return printable(fault)
 
 
 def _since(before: float | None, now: float, *, lasts: bool) -> float | None:

@@ -1,7 +1,7 @@
 """Keeps ``spiffe_sequence`` rising, on the leader.
 
 A new cluster from a backup has a lower index than the lost one, and so may a cluster after an offline recovery. The first is
-known from the state. For the second, a cluster with partners raises the number in each term.
+known from the state. For the second, a cluster with partners or JWT-SVIDs raises the number in each term.
 """
 
 from __future__ import annotations
@@ -18,5 +18,5 @@ async def raise_sequence(log: Log, guard: ClockGuard, clock: Clock) -> None:
     is_due = sequence_of(log.state) is None
     if is_due:
         guard.require()
-    if is_due or (log.state.federation and guard.fault() is None):
+    if is_due or ((log.state.federation or log.state.jwt) and guard.fault() is None):
         await commit(log, RaiseSequence(epoch_seconds(clock)))

@@ -5,16 +5,19 @@ import base64
 import json
 import ssl
 from contextlib import asynccontextmanager
+from itertools import pairwise
 
 import pytest
 import pytest_asyncio
 
 from caserver.authority.download import SET_MAX
-from caserver.authority.federation.endpoints import FETCH_MAX, FETCH_MIN
-from caserver.authority.federation.refresh import FAILING_FOR
+from caserver.authority.federation.endpoints import FETCH_MAX, FETCH_MIN, over_network
+from caserver.authority.federation.refresh import FAILING_FOR, RESTLESS_EVERY
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.pki import tls
+from caserver.state.commands import RefreshPartner, Refused
 from caserver.state.federation import PARTNERS_MAX
+from caserver.state.federation_apply import refresh_partner
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
 from tests.contract.acl_world import get, guarded
@@ -117,6 +120,7 @@ async def endpoint(context, text):
             path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
             target = {"/moved": "/bundle", "/plain": "http://127.0.0.1:1/"}.get(path)
             head = f"302 Found\r\nLocation: {target}" if target else "200 OK"
+            head = "no status" if path.startswith("/broken") else head
             writer.write(f"HTTP/1.1 {head}\r\nContent-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}".encode())
         except (OSError, asyncio.IncompleteReadError):
             pass  # the client has refused the certificate
@@ -253,8 +257,12 @@ async def test_our_sequence_number_rises_through_every_kind_of_restore(net):
     assert numbers == sorted(set(numbers))
 
 
-async def test_with_partners_the_number_outlasts_lost_entries_and_a_lagging_server_does_not_answer(net):
-    us, _ = await net.pair()
+@pytest.mark.parametrize("has_partner", [True, False], ids=["partner", "JWT-SVIDs"])
+async def test_the_number_outlasts_lost_entries_and_a_lagging_server_does_not_answer(net, has_partner):
+    us = (await net.pair())[0] if has_partner else await net.cluster("us")
+    if not has_partner:
+        await us.do("jwt-issuer")
+        await net.clock.advance(1)
     log, older = us.world.log, us.state
     await us.do("rotate")
     highest = await sequence(us)
@@ -266,3 +274,66 @@ async def test_with_partners_the_number_outlasts_lost_entries_and_a_lagging_serv
     await net.clock.advance(1)
 
     assert await sequence(us) > highest
+
+
+async def test_replacing_a_source_does_not_undo_a_change_of_the_services(net):
+    us, gate = await net.cluster("us"), asyncio.Event()
+    serve(net, document(EU))
+    read(await us.add(**WEB, Services=["web", "db"]))
+
+    async def slow(_url):
+        await gate.wait()
+        return document(EU).encode()
+
+    net.hosts["eu.test"] = slow
+    adding = asyncio.ensure_future(us.add(**WEB, Services=None, Replace=True))
+    await net.clock.advance(1)
+    await us.do("partner/eu.example", {"Services": ["web"]})
+    gate.set()
+
+    assert (read(await adding)["Warnings"], us.partner.services) == ([], ("web",))
+
+
+async def test_a_fetch_from_a_replaced_source_is_not_stored(net):
+    us = await net.cluster("us")
+    serve(net, document(EU))
+    read(await us.add(**WEB))
+    former = us.partner
+    read(await us.add(TrustDomain="eu.example", Profile="file", Bundle=document(NEXT), Replace=True))
+
+    state, result = refresh_partner(us.state, RefreshPartner(0, "eu.example", former.added_at, former.bundle, None))
+
+    assert (state, type(result)) == (us.state, Refused)
+
+
+async def test_a_bundle_that_keeps_changing_is_fetched_less_often(net):
+    us, asked = await net.cluster("us"), []
+
+    async def answer(_url):
+        asked.append(net.clock.monotonic())
+        return document((EU, NEXT)[min(len(asked), 15) % 2], spiffe_refresh_hint=1).encode()
+
+    net.hosts["eu.test"] = answer
+    read(await us.add(**WEB))
+    await net.clock.advance(1000)
+
+    pauses = [round(later - earlier) for earlier, later in pairwise(asked)]
+    assert (pauses[5], pauses[13], pauses[-1]) == (FETCH_MIN, RESTLESS_EVERY, FETCH_MIN)
+
+
+async def test_the_query_of_a_url_stays_out_of_errors():
+    leaf = EU.leaf(SERVER)
+    context = tls.server_context(leaf.chain_pem, leaf.key, require_client=False)
+    async with endpoint(context, document(EU)) as (us, url):
+        members = {"Profile": "https_spiffe", "EndpointID": SERVER, "Bundle": document(EU)}
+
+        answer = await us.add(TrustDomain="eu.example", URL=f"{url}/broken?key=hush", **members)
+
+    assert (answer.status, "hush" in answer.text) == (400, False)
+
+
+async def test_an_unverified_server_cannot_send_the_leader_elsewhere():
+    leaf = EU.leaf(SERVER)
+    async with endpoint(tls.server_context(leaf.chain_pem, leaf.key, require_client=False), "") as (_, url):
+        with pytest.raises(ValueError, match="status 302"):
+            await over_network(f"{url}/moved", tls.unverified_context())

@@ -2,26 +2,33 @@
 
 import base64
 import json
+from datetime import timedelta
 from ssl import PEM_cert_to_DER_cert
 from urllib.parse import parse_qs, urlsplit
 
 import msgspec
 import pytest
 import pytest_asyncio
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
+from caserver.authority.clock_guard import STEADY
 from caserver.authority.federation.offers import LOST_KEPT, SignedOffer
 from caserver.authority.federation.refresh import BEHIND_FOR, FAILING_FOR
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
 from caserver.pki.ca_list import CAList
+from caserver.pki.partner_string import parse_partner
 from caserver.raft.ports import KeyReport
 from caserver.state.federation_apply import partners_of
 from tests.contract.acl_world import MASTER, get, put, secret_of
 from tests.contract.partners import PARTNERS, ROUND_TRIP, internet, offer, secret
 from tests.contract.revoking import read
 from tests.contract.world import waiting
+from tests.testkit.keys import key_pem, private_key
 from tests.testkit.rigs.nodes import operator_root
 
 ROOTS = "/v1/connect/ca/roots"
@@ -315,6 +322,7 @@ async def test_a_removed_partner_stays_removed_through_restores(net):
 
     net.cut.clear()
     net.clock.set_wall(-3600)
+    await net.clock.advance(2 * STEADY)
     read(await us.add(eu))
     assert us.partner.added_at > answer["Removed"][eu.domain]
 
@@ -405,3 +413,101 @@ async def test_the_jwt_keys_of_a_partner_arrive_apart_from_ours(net):
 
     assert (answer["JWTKeys"], [each["ID"] for each in answer["Partners"][0]["JWTKeys"]]) == ([], sorted(theirs))
     assert {base64.b64decode(each) for each in answer["Partners"][0]["Roots"]} == eu.roots
+
+
+async def test_other_jwt_keys_of_a_partner_wake_our_hosts(net):
+    us, eu = await net.pair()
+    before = await get(us.world, ROOTS)
+    blocked = await waiting(us.world, f"{ROOTS}?index={before.headers['X-Consul-Index']}")
+
+    await eu.do("jwt-issuer")
+    await net.clock.advance(ROUND_TRIP)
+
+    assert blocked.done()
+    assert blocked.result().headers["X-Caserver-Bundles"] != before.headers["X-Caserver-Bundles"]
+
+
+async def test_a_string_cannot_give_a_cluster_another_trust_domain(net):
+    us, eu = await net.cluster("us"), await net.cluster("eu")
+
+    answer = await us.add(String=str(replace(parse_partner(await eu.string()), trust_domain="bank.example")))
+
+    assert (answer.status, f"the answer is of {eu.domain}" in answer.text) == (400, True)
+
+
+async def test_a_server_that_may_be_behind_gives_out_no_bundles(net):
+    us, _ = await net.pair()
+    await us.do("jwt-issuer", {"URL": "https://id.example.org"})
+
+    us.world.log.step_down()
+
+    assert (await us.world.fetch("GET", "/.well-known/jwks.json", advance=10)).status == 500
+    assert (await us.world.fetch("POST", "/v1/connect/ca/bundles", {}, b"{}", advance=10)).status == 500
+
+
+async def test_a_withdrawal_ends_the_roots_that_a_restore_has_lost(net):
+    us, eu = await net.pair()
+    backup = await eu.backup()
+    await eu.do("rotate")
+    await net.clock.advance(ROUND_TRIP)
+    await eu.restore(backup)
+    await net.clock.advance(ROUND_TRIP)
+    assert us.foreign_roots > eu.roots
+
+    await eu.revoke({"all": "true"}, force=True)
+    await net.clock.advance(ROUND_TRIP)
+
+    assert us.foreign_roots == eu.roots
+
+
+def company_root(now, uri):
+    key, name = private_key("ec-256"), x509.Name.from_rfc4514_string("CN=Company")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 7, now - timedelta(1), now + timedelta(3650))
+    for value, is_critical in (
+        (x509.BasicConstraints(True, None), True),
+        (x509.KeyUsage(True, False, False, False, False, True, True, False, False), True),
+        (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
+        (x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), False),
+    ):
+        builder = builder.add_extension(value, is_critical)
+    pem = builder.sign(key, SHA256()).public_bytes(Encoding.PEM).decode()
+    return {"PrivateKey": key_pem("ec-256"), "RootCert": pem, "AllowRootCertWithoutURI": True}
+
+
+@pytest.mark.parametrize(("uri", "is_usable"), [("urn:example:pki", True), ("https://pki.example/%zz", False)])
+async def test_a_withdrawal_arrives_even_if_the_new_root_is_unusable(net, uri, is_usable):
+    us, eu = await net.pair()
+    former = eu.state.active_root.id
+    await eu.do("configuration", {"Provider": "consul", "Config": company_root(net.clock.now(), uri)})
+    await eu.do(f"distrust?root={former}")
+    await net.clock.advance(60)
+    assert is_usable or (await eu.listed())["Behind"] == ["lacks the active root"]
+
+    await eu.do(f"withdraw?root={former}")
+    await net.clock.advance(60)
+
+    assert us.foreign_roots == (eu.roots if is_usable else set())
+    assert is_usable or "malformed alternative name" in (await us.problems())["PartnerBundleStale"]
+
+
+async def test_a_partner_without_a_valid_root_is_a_problem(net):
+    us, eu = await net.pair()
+    backup = await eu.backup()
+    await withdraw_active(eu)
+    await net.clock.advance(ROUND_TRIP)
+
+    await (await net.cluster("eu", number=9)).restore(backup)
+    await net.clock.advance(LOST_KEPT + ROUND_TRIP)
+
+    assert "no valid root" in (await us.problems())["PartnerBundleStale"]
+
+
+async def test_a_wrong_clock_adds_no_partner_and_removes_none_for_the_future(net):
+    us, eu = await net.pair()
+    now, string = net.clock.now().timestamp(), await eu.string()
+    net.clock.set_wall(365 * 86400)
+
+    read(await us.delete(f"partner/{eu.domain}"))
+
+    assert us.state.federation.removed[eu.domain] <= now
+    assert "wall clock" in (await us.add(String=string)).text
