@@ -10,6 +10,7 @@ DOCS = ROOT / "caserver" / "docs"
 _HEADING = re.compile(r"^##+ (.+)$", re.MULTILINE)  # a single # is the prompt of root
 _BLOCK = re.compile(r"^ *```console\n(.+?)^ *```", re.MULTILINE | re.DOTALL)
 _COMMAND = re.compile(r"^ *[$#] (.+?)(?: +# .*)?$", re.MULTILINE)
+_PROMPTED = re.compile(r"^ *(\w*)# ((?:.*\\\n)*.+)$", re.MULTILINE)
 
 
 def page(link: str) -> str:
@@ -29,3 +30,8 @@ def section(link: str) -> str:
 def blocks(link: str) -> list[list[str]]:
     """Return the commands of each console block of a section, without prompts and comments."""
     return [_COMMAND.findall(block) for block in _BLOCK.findall(section(link))]
+
+
+def prompted(link: str) -> list[list[tuple[str, str]]]:
+    """Like ``blocks``, but return each command with the machine in its prompt, and with its continued lines."""
+    return [_PROMPTED.findall(block) for block in _BLOCK.findall(section(link))]

@@ -1,4 +1,4 @@
-"""A leaf that is signed with the key of a root from a backup, as by somebody who also has the cluster secret."""
+"""Leaves and JWT-SVIDs that are signed with the keys in a backup, as by somebody who also has the cluster secret."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+import jwt
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID
@@ -17,10 +18,14 @@ from caserver.node import archive
 from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate
 from caserver.pki.keys import load_private_key
 from caserver.state.codec import decode_state
+from caserver.state.jwt_issuer import key_purpose
 from caserver.state.lineage import lineage
+from caserver.state.model import CAState
 from tests.testkit.builders.web_certs import Pair, client_context
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.traffic.callers import converse
+
+KEY = "ec-256"  # of forged leaves
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,18 +54,36 @@ class Forgery:
 
 def forge(service: str, backup: Path, cluster_secret: str) -> Forgery:
     """Sign a leaf with the active root of a backup. Its chain also leads to the older roots."""
-    with backup.open("rb") as source:
-        state = decode_state(archive.read(source)[1])
-    root, now = state.active_root, int(time.time())
+    state = _state_of(backup)
+    chain = forged_chain(f"spiffe://{state.trust_domain}/ns/default/dc/dc1/svc/{service}", backup, cluster_secret)
+    file = backup.with_name("forged.pem")
+    file.write_text(key_pem(KEY) + chain)
+    return Forgery(state.active_root.id, state.active_root.pem, client_context(None, Pair(file, file)))
+
+
+def forged_chain(spiffe_id: str, backup: Path, cluster_secret: str) -> str:
+    """Return the chain of such a leaf for ``KEY``, with a SPIFFE ID of any trust domain."""
+    root, now = _state_of(backup).active_root, int(time.time())
     key = load_private_key(open_root_key(root, Keyring([decode_secret(cluster_secret)])), trusted=True)
     template = LeafTemplate(
-        spiffe_uri=f"spiffe://{state.trust_domain}/ns/default/dc/dc1/svc/{service}",
-        public_key=private_key("ec-256").public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
+        spiffe_uri=spiffe_id,
+        public_key=private_key(KEY).public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
         serial=4711,
         not_before=now - 60,
         not_after=now + 86400,
     )
     leaf = leaf_builder(template, load_certificate(root.pem)).sign(key, SHA256()).public_bytes(Encoding.PEM).decode()
-    file = backup.with_name("forged.pem")
-    file.write_text("".join([key_pem("ec-256"), leaf, *lineage(root).links]))
-    return Forgery(root.id, root.pem, client_context(None, Pair(file, file)))
+    return "".join([leaf, *lineage(root).links])
+
+
+def forged_jwt(spiffe_id: str, audience: str, backup: Path, cluster_secret: str) -> str:
+    """Sign a JWT-SVID for an hour with the key in a backup."""
+    key = _state_of(backup).jwt.keys[0]
+    pem = Keyring([decode_secret(cluster_secret)]).open(key.sealed, purpose=key_purpose(key.public.id))
+    claims = {"sub": spiffe_id, "aud": [audience], "exp": int(time.time()) + 3600}
+    return jwt.encode(claims, pem, key.algorithm, {"kid": key.public.id})
+
+
+def _state_of(backup: Path) -> CAState:
+    with backup.open("rb") as source:
+        return decode_state(archive.read(source)[1])
