@@ -35,6 +35,7 @@ LONGEST = (
     "cluster/workload",
     "cluster/join",
     "e2e/fortnight",
+    "e2e/federation",
     "e2e/examples",
     "e2e/from_consul",
     "fault/hsm",
