@@ -16,7 +16,10 @@ from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
-from tests.testkit.builders.forgery import Forgery
+from spiffe import WorkloadApiClient
+from spiffe.workloadapi.errors import ValidateJwtSvidError
+
+from tests.testkit.builders.forgery import Forgery, forged_jwt
 from tests.testkit.builders.web_certs import Pair, client_context
 from tests.testkit.manual import blocks
 from tests.testkit.processes.cluster import SLOW_POLL, Cluster, Node, wait_for
@@ -29,6 +32,7 @@ RUNBOOK = "runbooks/stolen-server.md"
 ROOTS = "/v1/connect/ca/roots"
 LEAF = "/v1/agent/connect/ca/leaf/shop"
 BOOTSTRAP = "/v1/acl/bootstrap"
+AUDIENCE = "web"
 HANDSHAKES = 6  # of each client in each stage
 # The server of a machine with the file `crash` is killed just before its second round.
 _SSH = """#!/bin/sh
@@ -74,6 +78,7 @@ def stolen_server(directory: Path, *, pause: float) -> None:
     """Steal the leader, and type the runbook. The next leader is killed in the change of the secret and in the revocation."""
     with FromInit(directory) as servers:
         admin, folder = _install(servers)
+        admin.type("caserver connect ca jwt-issuer enable")
         token, urls = (
             (folder / "management.token").read_text().strip(),
             [f"https://{servers.https(n)}" for n in servers],
@@ -86,6 +91,8 @@ def stolen_server(directory: Path, *, pause: float) -> None:
             with _thief(disk) as thief:
                 leaf = partial(_leaf, thief, other["SecretID"], disk)
                 assert _accepting(mesh, leaf()) == len(SERVERS), "the thief is refused already, so this proves nothing"
+                jwt = _jwt(thief, disk)
+                assert _is_valid(mesh, jwt)
                 remove, change, review, delete, _vault, end, save, add = blocks(f"{RUNBOOK}#steps")
                 _forget(servers, stolen, folder / "admin.env")
                 admin.type(*remove, STOLEN=stolen.name)
@@ -97,6 +104,8 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                 admin.type(*save)
                 forgery = leaf()
                 wait_for("refusals of the thief", lambda: not _accepting(mesh, forgery) or None, poll=SLOW_POLL)
+                assert not _is_valid(mesh, jwt)
+                assert _is_valid(mesh, admin.type(f"caserver connect ca jwt -audience={AUDIENCE} shop").strip())
 
             _check_disk(servers, stolen, folder, token, other["SecretID"])
             _add(servers, admin, stolen, folder, add)
@@ -153,6 +162,20 @@ def _leaf(thief: Node, token: str, directory: Path) -> Forgery:
     file = directory / "leaf.pem"
     file.write_text(leaf["PrivateKeyPEM"] + leaf["CertPEM"])
     return Forgery(root["ID"], root["RootCert"], client_context(None, Pair(file, file)))
+
+
+def _jwt(thief: Node, disk: Path) -> str:
+    """Sign with the key from the disk. The server of the thief would not: it has made new keys."""
+    spiffe_id = f"spiffe://{thief.get(ROOTS).json()['TrustDomain']}/ns/default/dc/dc1/svc/shop"
+    return forged_jwt(spiffe_id, AUDIENCE, disk / "backup.snap", (disk / "cluster_secret").read_text().strip())
+
+
+def _is_valid(mesh: Mesh, jwt: str) -> bool:
+    with WorkloadApiClient(f"unix://{mesh.web.directory}/run/workload.sock") as agent:
+        try:
+            return bool(agent.validate_jwt_svid(jwt, AUDIENCE))
+        except ValidateJwtSvidError:
+            return False
 
 
 def _accepting(mesh: Mesh, forgery: Forgery) -> int:
