@@ -89,4 +89,5 @@ def test_a_service_logs_in_to_openbao_through_a_rotation_a_theft_and_another_alg
     shell("caserver connect ca jwt-issuer enable -algorithm=RS256", "caserver connect ca jwt-issuer rotate -force")
     fourth = site.uncached_token()
     assert jwt.get_unverified_header(fourth)["alg"] == "RS256"
+    site.region.wait_applied()
     assert site.login(third) == site.login(fourth) == accepted

@@ -172,8 +172,8 @@ class Trial:
         rotation.result()
         change, output = self._change_secret(self.eu), self.eu.region.shell.home / "change.log"
         self._kill_leader(self.us)
+        self._wait("the problem", lambda: all(side.has_problem("PartnerBundleStale") for side in self._sides))
         for side in self._sides:
-            self._wait("the problem", partial(side.has_problem, "PartnerBundleStale"))
             assert "PartnerBundleStale" in side.region.type("caserver connect ca doctor", fails=None)
         self._say(f"doctor reports the cut on both sides after {time.monotonic() - cut_at:.0f} s")
         self._wait("new leaves", lambda: all(side.has_moved() for side in self._sides))
@@ -243,10 +243,12 @@ class Trial:
     def _restore(self) -> None:
         """Restore a backup that lacks the root of the present leaves."""
         self.eu.region.type("caserver snapshot save backup.snap")
+        saved = self.eu.roots()
         self._rotate(self.eu)
         self._wait("new leaves", self.eu.has_moved)
         self._wait_until_agreed()
         self.eu.region.type(*blocks("guides/restore.md#restore-into-the-running-cluster")[0])
+        assert self.eu.roots() == saved
         self._wait("leaves of the restored root", self.eu.has_moved)
         self._wait_until_agreed()
 
