@@ -18,6 +18,7 @@ from caserver.client.leaf import Foreign, Leaf, TrustBundle
 from caserver.errors import InvalidCSR
 from caserver.pki import tls
 from caserver.pki.certificates import extension, is_issued_by, key_id
+from caserver.pki.der import elements
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import NAMESPACE, domain_of, parse_service_uri, signing_uri
 from caserver.pki.x509_svid import svid_id
@@ -93,9 +94,9 @@ def _without_namesakes(partners: Sequence[TrustBundle], leaf: Leaf, ours: TrustB
     roots = {der: root for each in partners for der in each.roots if (root := _readable(der))}
     owners = {der for der, root in roots.items() if _owns_key_id(root)}
     our_names = {*_our_names(leaf, ours)} if partners else set()
-    taken = our_names | {_subject(roots[der]) for der in owners}
     for partner in partners:
         usable = {der for der in partner.roots if der in roots}
+        taken = our_names | {_subject(roots[der]) for der in owners - usable}
         distinct = {der for der in usable if _is_distinct(roots[der], our_names if der in owners else taken)}
         kept = tuple(der for der in partner.roots if der in distinct or der in ours.roots)
         if kept != partner.roots:
@@ -122,9 +123,10 @@ def _readable(der: bytes) -> x509.Certificate | None:
 
 
 def _owns_key_id(root: x509.Certificate) -> bool:
-    """Whether its maker has the key, and the key ID is a hash of it: that of RFC 5280, or of caserver and Consul."""
-    key = root.public_key()
-    hashes = x509.SubjectKeyIdentifier.from_public_key(key).digest, hashlib.sha256(public_key_der(key)).digest()
+    """Whether its maker has the key, and the key ID is a hash of it: that of RFC 5280, of RFC 7093, or of Consul."""
+    info = public_key_der(root.public_key())
+    bits = elements(elements(info)[0][1])[1][1][1:]
+    hashes = hashlib.sha1(bits).digest(), hashlib.sha256(bits).digest()[:20], hashlib.sha256(info).digest()  # noqa: S324 - the standard
     return key_id(root) in hashes and is_issued_by(root, root)
 
 

@@ -45,11 +45,12 @@ class TokenKey:
 class Domain:
     """A trust domain with one root, which signs any ID. With ``like``, it copies subject and key ID of that certificate."""
 
-    def __init__(self, name, key_name="ec-384", *, like=None):
+    def __init__(self, name, key_name="ec-384", *, like=None, key_id=None, extension=None):
         self.name, self._key = name, private_key(key_name)
         self.jwt = TokenKey(f"key of {name}", "ec-256-b")
         self._subject = x509.Name.from_rfc4514_string(f"CN={name} {key_name}")
         self._key_id = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
+        self._key_id, self._extension = x509.SubjectKeyIdentifier(key_id or self._key_id.digest), extension
         if like is not None:
             model = x509.load_der_x509_certificate(like)
             self._subject = model.subject
@@ -81,7 +82,8 @@ class Domain:
         )
         builder = builder.add_extension(x509.BasicConstraints(is_ca, None), True).add_extension(key_id, False)
         builder = builder.add_extension(x509.KeyUsage(**usages), True)
-        builder = builder.add_extension(x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), False)
+        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+        builder = builder.add_extension(self._extension or names, False)
         return builder.sign(self._key, SHA256()).public_bytes(Encoding.DER)
 
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import ssl
 from contextlib import suppress
+from hashlib import sha256
 
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec.structs import replace
 
 from caserver.client import ClientError, Identity
@@ -22,6 +24,7 @@ from caserver.workload.grpc_server import serve
 from caserver.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain
+from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import wait_for
 from tests.unit.client.identity_test import Published, shake
 
@@ -101,6 +104,22 @@ def test_a_root_with_the_name_of_another_partners_does_not_break_its_peers(name)
     _, context = web(copy, B, peers=[B_DB, f"spiffe://{name}/db"])
 
     assert [accepts(context, each) for each in (B.leaf(B_DB), copy.leaf(B_DB))] == [True, False]
+
+
+def test_a_key_id_of_rfc_7093_belongs_to_its_root():
+    point = private_key("ec-521").public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
+    owner = Domain("b.example", "ec-521", key_id=sha256(point).digest()[:20])
+
+    assert accepts(web(Domain("a.example", like=owner.root), owner)[1], owner.leaf())
+
+
+def test_a_partner_may_use_a_name_twice():
+    former = Domain("b.example", like=B.root)
+    source, context = web(B)
+    both = Bundles(partners={B.name: replace(B.partner("web"), roots=(former.root, B.root))})
+    source.identities = replace(source.identities, version=9, bundles=both)
+
+    assert accepts(context, former.leaf())
 
 
 def test_a_root_with_the_public_key_of_another_partners_does_not_break_its_peers():
