@@ -239,7 +239,7 @@ class Feed:
             self._refused = frozenset(answer.refused)
             self._advance(Fetched(answer, memory.shown))
         removed = self._memory.shown_ca.bundles.removed
-        reasons = ((each.trust_domain, refusal(each, domain, removed)) for each in answer.partners)
+        reasons = ((each.trust_domain, refusal(each, domain, removed)) for each in answer.partners if each.services)
         return "; ".join(f"the partner {partner!r} is not followed: {why}" for partner, why in reasons if why)
 
     def _await_bundles(self, seconds: float, token: Secret | None) -> None:

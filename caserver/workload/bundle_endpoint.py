@@ -6,7 +6,6 @@ The HTTPS certificate of the servers has no SPIFFE ID. So the agent presents the
 from __future__ import annotations
 
 import asyncio
-import base64
 from collections.abc import Callable, Collection
 from http import HTTPStatus
 from math import inf
@@ -16,7 +15,7 @@ import structlog
 from msgspec import Struct
 
 from caserver.client.client import Answer, ClientError
-from caserver.client.leaf import TrustBundle
+from caserver.client.leaf import Identities
 from caserver.environment import Clock, Workers, wait_at_most
 from caserver.net.listening import Listening
 from caserver.pki import tls
@@ -34,7 +33,7 @@ _log = structlog.get_logger("caserver.workload")
 
 
 class _Key(Struct, frozen=True):
-    x5c: tuple[str, ...] = ()
+    x5c: tuple[bytes, ...] = ()
 
 
 class _Document(Struct, frozen=True):
@@ -90,7 +89,7 @@ class BundleEndpoints:
         """Return the bundle; None if there is none that may be served."""
         try:
             body = (await self._workers.run(self._call)).body
-            self._served = _checked(body, self._source.identities.bundle, self._served)
+            body, self._served = _checked(body, self._source.identities, self._served)
         except ClientError as exc:
             if self._problem != str(exc):
                 _log.warning("the bundle endpoint cannot answer", error=str(exc))
@@ -104,18 +103,22 @@ class BundleEndpoints:
         return body
 
 
-def _checked(body: bytes, ours: TrustBundle | None, served: tuple[str, int]) -> tuple[str, int]:
-    """Return trust domain and sequence number of a bundle; ClientError if it must not follow the ``served`` one."""
+def _checked(body: bytes, known: Identities, served: tuple[str, int]) -> tuple[bytes, tuple[str, int]]:
+    """Return a bundle without withdrawn roots, with trust domain and sequence number; ClientError if it must not be served."""
     try:
         document = msgspec.json.decode(body, type=_Document)
     except (ValueError, RecursionError) as exc:
         raise ClientError("the server answered something else than a SPIFFE bundle") from exc
-    # A bundle names no trust domain, and the agent may be moving to another CA. A backup may bring a withdrawn root back.
-    listed = {each for key in document.keys for each in key.x5c}
-    if ours is None or not listed or not listed <= {base64.b64encode(der).decode() for der in ours.roots}:
-        raise ClientError("the bundle of the server has other roots than this agent trusts")
+    # A bundle names no trust domain, and the agent may be moving to another CA.
+    ours, trust = known.bundle, known.trust
+    if ours is None or {each for key in document.keys for each in key.x5c}.isdisjoint(ours.roots):
+        raise ClientError("the bundle of the server has no root that this agent trusts")
     if served[0] == ours.trust_domain and document.spiffe_sequence < served[1]:
         raise ClientError(
             f"the bundle of the server has the sequence number {document.spiffe_sequence}, after {served[1]}"
         )
-    return ours.trust_domain, document.spiffe_sequence
+    if trust and any(dropped := [any(map(trust.has_dropped, key.x5c)) for key in document.keys]):  # back from a backup
+        whole = msgspec.json.decode(body)
+        kept = [key for key, is_dropped in zip(whole["keys"], dropped, strict=True) if not is_dropped]
+        body = msgspec.json.encode(whole | {"keys": kept})
+    return body, (ours.trust_domain, document.spiffe_sequence)

@@ -83,9 +83,8 @@ class _Service:
     entries: OrderedDict[_Audiences, _Entry] = field(default_factory=OrderedDict)
     threads: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SERVICE_THREADS_MAX))
     requests: set[asyncio.Task[None]] = field(default_factory=set)
-    limited_until: float = (
-        -inf
-    )  # monotonic; after it has met the signing limit, which it shares with the other services
+    # Monotonic. It pauses when it meets the signing limit, which it shares with the other services.
+    limited_until: float = -inf
 
 
 class Tokens:

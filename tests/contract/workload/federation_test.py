@@ -194,6 +194,7 @@ async def test_the_bundle_endpoint_passes_on_only_the_present_bundle(federation,
         assert (await get())[0] == 503
 
         federation.sequence = 2
+        former = [each for each in json.loads(expected[2])["keys"] if "x5c" in each]
         ca.rotate(keep=False)
         await until(lambda: agent.identities.leaves["web"].chain[0] != first)
         assert await get() == (
@@ -203,10 +204,12 @@ async def test_the_bundle_endpoint_passes_on_only_the_present_bundle(federation,
             agent.identities.leaves["web"].chain[0],
         )
 
-        ours = json.loads(ca.routes[SPIFFE_BUNDLE]())["keys"]
-        for keys in ([], [*ours, {"x5c": ["b3RoZXI="]}]):
-            ca.routes[SPIFFE_BUNDLE] = lambda *_, keys=keys: json.dumps({"spiffe_sequence": 9, "keys": keys}).encode()
-            assert (await get())[0] == 503
+        present = json.loads(ca.routes[SPIFFE_BUNDLE]())
+        ca.routes[SPIFFE_BUNDLE] = lambda *_: json.dumps(present | {"keys": [*former, *present["keys"]]}).encode()
+        assert json.loads((await get())[2]) == present
+
+        ca.routes[SPIFFE_BUNDLE] = lambda *_: b'{"spiffe_sequence": 9, "keys": [{"x5c": ["b3RoZXI="]}]}'
+        assert (await get())[0] == 503
         ca.refusals[SPIFFE_BUNDLE] = Refusal(500, "no leader")
         assert (await get())[0] == 503
     assert not listens(port)

@@ -168,3 +168,17 @@ def test_a_partner_that_a_backup_brings_back_is_a_problem(ca, federation):
 
         assert "remove it again" in wait_for("a problem", lambda: feed.problem("web") or None)
         assert feed.identities.foreign("web") == ()
+
+
+def test_such_a_partner_is_no_problem_for_a_host_without_its_services(ca, federation):
+    with feeding(ca, "web") as feed:
+        leaves(feed, "web")
+        federation.remove(A.name)
+        until(feed, lambda found: not found.foreign("web"))
+
+        federation.add(A.offer("db"))
+        for key in (TokenKey("second"), TokenKey("third")):  # the second answer follows the report of the first
+            federation.change(key=key)
+            until(feed, lambda found, key=key: key.public in found.bundles.jwt_keys)
+
+        assert feed.problem("web") == ""
