@@ -1,6 +1,6 @@
 """Reads the bundle of another trust domain (SPIFFE Trust Domain and Bundle 4, X509-SVID 6, JWT-SVID 6).
 
-One certificate that a proxy cannot read makes it drop the whole message, with its own leaf. So such a bundle is refused here.
+One certificate that a proxy cannot read makes it drop the whole message, with its own leaf. So such a root is left out here.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ import ssl
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network
 from typing import Annotated, Any
 
 import msgspec
@@ -18,6 +20,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from caserver.errors import InvalidConfig
 from caserver.pki import jws, tls
@@ -43,9 +46,11 @@ _STRINGS = {
     22: rb"[\0-\x7f]*",
     30: rb"(..)*",
 }
-_TEXT, _LABEL = r"(?:[ -$&-~]|%[0-9A-Fa-f]{2})*", r"[\w~-]+"
+_TEXT, _LABEL = r"(?:[ -$&-~]|%[0-9A-Fa-f]{2})*", r"[\w~*-]+"
 _HOST = rf"(?:[\w.~:-]*@)?(?:{_LABEL}(?:\.{_LABEL})*|\[[0-9A-Fa-f:]+\])(?::\d+)?"
-_URI = re.compile(rf"[A-Za-z][A-Za-z0-9+.-]*:(?://(?:{_HOST})?(?=[/?#]|\Z)|(?!//)){_TEXT}")
+_START = rf"[A-Za-z][A-Za-z0-9+.-]*:(?://(?:{_HOST})?(?=[/?#]|\Z)|(?!//))|[\w.-]+(?=/|\Z)"
+_URI = re.compile(rf"(?:{_START}){_TEXT}")
+_QUERY = re.compile(r'\A([^?#]*)\?[ -"$-~]*')  # Go does not decode it
 
 
 class Contents(Struct, frozen=True):
@@ -55,6 +60,7 @@ class Contents(Struct, frozen=True):
     jwt_keys: tuple[JWTKey, ...]
     sequence: int | None = None
     refresh_hint: int | None = None
+    fault: str = ""  # why a root is left out
 
 
 class _Document(Struct, frozen=True):
@@ -71,8 +77,8 @@ def read_file(text: str) -> Contents:
         found = checked([each.public_bytes(Encoding.DER) for each in read_all(text)], ())
     else:
         raise ValueError("is neither a SPIFFE bundle in JSON nor certificates in PEM")
-    if not (found.roots or found.jwt_keys):
-        raise ValueError("has no usable root or key")
+    if found.fault or not (found.roots or found.jwt_keys):
+        raise ValueError(found.fault or "has no usable root or key")
     return found
 
 
@@ -87,22 +93,27 @@ def read_bundle(text: str) -> Contents:
         raise ValueError("has a private key; tell its owner")
     roots = [_root(each["x5c"]) for each in entries if each.get("use") == "x509-svid" and each.get("x5c")]
     found = checked(roots, [_jwt_key(each) for each in entries if each.get("use") == "jwt-svid"])
-    return Contents(found.roots, found.jwt_keys, document.spiffe_sequence, document.spiffe_refresh_hint)
+    if found.fault and not found.roots:
+        raise ValueError(found.fault)
+    return replace(found, sequence=document.spiffe_sequence, refresh_hint=document.spiffe_refresh_hint)
 
 
 def checked(roots: Iterable[bytes], jwt_keys: Iterable[JWTKey]) -> Contents:
-    """Return roots and keys in their stored order; ValueError if they are too many, or if programs would refuse one."""
+    """Return roots and keys in their stored order; ValueError if they are too many, or damaged.
+
+    A sound certificate that programs would refuse is only left out. Otherwise it would hold up every later withdrawal.
+    """
     found = Contents(tuple(sorted(set(roots))), tuple(sorted(set(jwt_keys), key=lambda each: each.id)))
     size = sum(map(len, found.roots)) + sum(len(each.id) + len(each.der) for each in found.jwt_keys)
     if size > BUNDLE_MAX:
         raise ValueError(f"has {size} bytes of roots and keys; the limit is {BUNDLE_MAX >> 10} KiB")
     if len({each.id for each in found.jwt_keys}) < len(found.jwt_keys):
         raise ValueError("has two JWT keys with the same ID")
-    for der in found.roots:
-        _check_root(der)
     for key in found.jwt_keys:
         _check_key(key)
-    return found
+    faults = {der: _fault(der) for der in found.roots}
+    usable = tuple(der for der, fault in faults.items() if not fault)
+    return Contents(usable, found.jwt_keys, fault=next(filter(None, faults.values()), ""))
 
 
 def _root(chain: object) -> bytes:
@@ -131,15 +142,15 @@ def _check_key(key: JWTKey) -> None:
         raise ValueError("has a JWT key that is not P-256, P-384, P-521 or RSA of 2048 bits or more") from None
 
 
-def _check_root(der: bytes) -> None:
+@lru_cache(maxsize=4096)  # each fetch has the same roots
+def _fault(der: bytes) -> str:
     try:
         root = load_certificate(text := encode_pem("CERTIFICATE", der))
         problem = next(_problems(root), None)
         tls.client_context(None, None, ca_pems=[text])  # OpenSSL must read it, too
     except (InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError):
         raise ValueError("has a root that is not a readable certificate") from None
-    if problem:
-        raise ValueError(f"has a root that programs would refuse: {named(root)} {problem}")
+    return f"has a root that programs would refuse: {named(root)} {problem}" if problem else ""
 
 
 def _problems(root: x509.Certificate) -> Iterator[str]:
@@ -161,14 +172,16 @@ def _problems(root: x509.Certificate) -> Iterator[str]:
         yield from form_problems(limits, critical=False)
     if not all(map(_is_readable_name, extension(root, x509.SubjectAlternativeName) or ())):
         yield "has a malformed alternative name"
+    if any(each.relative_name for each in extension(root, x509.CRLDistributionPoints) or ()):
+        yield "names its CRL by a relative name"
     yield from _encoding_problems(root)
 
 
 def _is_readable_name(name: x509.GeneralName) -> bool:
     if not isinstance(name.value, str):
-        return True
+        return not isinstance(name.value, IPv4Network | IPv6Network)
     return name.value.isascii() and (
-        not isinstance(name, x509.UniformResourceIdentifier) or bool(_URI.fullmatch(name.value))
+        not isinstance(name, x509.UniformResourceIdentifier) or bool(_URI.fullmatch(_QUERY.sub(r"\1?", name.value)))
     )
 
 

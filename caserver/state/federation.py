@@ -48,9 +48,7 @@ class Confirmed(Value, frozen=True):
 class Remote(Value, frozen=True):
     """What the answers of another caserver have said beside its bundle."""
 
-    authorities: tuple[
-        str, ...
-    ]  # fingerprints of its CAs of HTTPS, the current one first; one must sign the next answer
+    authorities: tuple[str, ...]  # fingerprints of its CAs of HTTPS, the current one first; one signs the next answer
     cluster_id: str = ""
     servers: tuple[str, ...] = ()  # host:port
     # Fingerprint of a root, with the number of its withdrawals and returns. So an odd number means that it is withdrawn.
@@ -59,6 +57,7 @@ class Remote(Value, frozen=True):
     lost: tuple[bytes, ...] = ()  # roots in ``Bundle`` that its latest restore has removed
     lost_at: int = 0
     confirmed: Confirmed | None = None  # None: this cluster is not its partner
+    withdrawals_offered: int = 0  # withdrawn roots in its latest answer; after a restore, those can be fewer
 
 
 class Partner(Value, frozen=True):

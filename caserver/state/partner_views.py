@@ -43,7 +43,7 @@ def arrears(state: CAState, partner: Partner) -> list[str]:
     found = {
         "lacks the active root": lacks_root(state, partner),
         "trusts a withdrawn root": not withdrawn.isdisjoint(confirmed.roots),
-        "has other JWT keys": bool(confirmed.authorities or confirmed.jwt_keys) and keys != set(confirmed.jwt_keys),
+        "has other JWT keys": bool(confirmed.authorities) and keys != set(confirmed.jwt_keys),
     }
     return [text for text, applies in found.items() if applies]
 

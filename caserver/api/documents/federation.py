@@ -59,11 +59,12 @@ class Partner(Document, frozen=True):
     def of(cls, partner: federation.Partner, state: CAState, fetched: Fetched) -> Partner:
         """Build the document."""
         end, learned = expires_at(partner), partner.remote.servers if partner.remote else ()
+        given = (each.partition("?")[0] for each in partner.endpoint.urls)  # a query may be secret
         return cls(
             trust_domain=partner.trust_domain,
             services=partner.services,
             profile=partner.endpoint.profile,
-            urls=tuple(dict.fromkeys((*partner.endpoint.urls, *(f"https://{each}" for each in learned)))),
+            urls=tuple(dict.fromkeys((*given, *(f"https://{each}" for each in learned)))),
             roots=tuple(hashlib.sha256(each).hexdigest() for each in partner.bundle.roots),
             expires_at=None if end is None else instant(end),
             jwt_key_ids=tuple(each.id for each in partner.bundle.jwt_keys),

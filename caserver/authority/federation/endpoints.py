@@ -99,7 +99,7 @@ class Fetcher:
                 f"its sequence number has fallen from {before} to {found.sequence}; if the partner has begun anew, "
                 "add it again with -replace"
             )
-        return Taken(stored(found))
+        return Taken(stored(found), fault=found.fault and f"the answer {found.fault}")
 
     async def _offer(self, partner: Partner, asker: str, url: str) -> Taken:
         nonce = self._entropy.bytes(16).hex()

@@ -28,9 +28,9 @@ from caserver.state.model import CAState
 from caserver.state.removals import named_roots
 
 PATH = "/v1/connect/ca/offer"
-LOST_KEPT = (
-    900  # seconds for which a root stays after a restore has lost it, while the partner's hosts replace its leaves
-)
+# Seconds for which a root stays after a restore has lost it, while the partner's hosts replace its leaves; and the same
+# after the restored cluster has repeated a withdrawal.
+LOST_KEPT, _LOST_AFTER_REPEAT = 900, 120
 SERVERS_MAX = 16
 _WITHDRAWALS_MAX, _STORED_MAX, _AUTHORITIES_MAX = 512, 256, 16
 
@@ -51,7 +51,7 @@ class Taken(Struct, frozen=True):
 
     bundle: Bundle
     remote: Remote | None = None
-    fault: str = ""  # why the bundle lacks the additions of the answer
+    fault: str = ""  # why the bundle lacks a part of the answer
 
 
 class _Stored(Struct, frozen=True, rename="pascal"):
@@ -112,11 +112,7 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
     # The highest count stays, so a new cluster from an old backup brings no withdrawn root back.
     counts = dict(before.withdrawals)
     counts |= {name: max(count, counts.get(name, 0)) for name, count in offer.withdrawals.items()}
-    lost, lost_at = before.lost if abs(now - before.lost_at) < LOST_KEPT else (), before.lost_at
-    if offer.restored_index != before.restored_index:
-        lost, lost_at = partner.bundle.roots, now
-    if any(count % 2 and (name, count) not in before.withdrawals for name, count in counts.items()):
-        lost = ()  # as on its own hosts: it cannot name a root that it has lost, so any new withdrawal may mean that one
+    lost, lost_at = _lost(partner.bundle, before, offer, now)
     roots = [each for each in (*offer.roots, *lost) if counts.get(_fingerprint(each), 0) % 2 == 0]
     lost = tuple(each for each in roots if each not in offer.roots)
     bundle, fault = _usable(roots, offer.jwt_keys, partner.bundle)
@@ -126,6 +122,7 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
         servers=tuple(filter(is_server, offer.servers)),
         withdrawals=tuple(counts.items())[-_WITHDRAWALS_MAX:],
         restored_index=offer.restored_index,
+        withdrawals_offered=_total(offer),
         lost=lost,
         lost_at=lost_at if lost else 0,
         confirmed=None if offer.stored is None else Confirmed(*astuple(offer.stored)),
@@ -133,14 +130,30 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
     return Taken(bundle, remote, fault)
 
 
+def _lost(bundle: Bundle, before: Remote, offer: _Offer, now: int) -> tuple[tuple[bytes, ...], int]:
+    """Return the roots that stay although a restore may have lost them, and since when.
+
+    The partner cannot name a root that it has lost. So any withdrawal may mean that one, as on its own hosts.
+    """
+    known = dict(before.withdrawals)
+    if any(count % 2 and count > known.get(name, 0) for name, count in offer.withdrawals.items()):
+        return (), 0
+    if offer.restored_index != before.restored_index:
+        return bundle.roots, now
+    if abs(now - before.lost_at) >= LOST_KEPT:
+        return (), 0
+    is_repeated = _total(offer) > before.withdrawals_offered
+    return before.lost, min(before.lost_at, now - LOST_KEPT + _LOST_AFTER_REPEAT) if is_repeated else before.lost_at
+
+
 def _usable(roots: Sequence[bytes], keys: Sequence[JWTKey], before: Bundle) -> tuple[Bundle, str]:
-    """Return the new bundle. If programs would refuse it, return what is left of the former one, and the reason."""
+    """Return the new bundle. If it is too large or damaged, return what is left of the former one. The text names a fault."""
     try:
         contents = checked(roots, keys)
     except ValueError as exc:
         kept = tuple(each for each in before.roots if each in roots)
         return Bundle(kept, tuple(each for each in before.jwt_keys if each in keys)), f"the bundle {exc}"
-    return Bundle(contents.roots, contents.jwt_keys), ""
+    return Bundle(contents.roots, contents.jwt_keys), contents.fault and f"the bundle {contents.fault}"
 
 
 def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[str, ...]]:
@@ -157,6 +170,10 @@ def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[s
     raise ValueError(
         "the answer is signed with an unknown cluster secret; if the partner has changed it, add its new string with -replace"
     )
+
+
+def _total(offer: _Offer) -> int:
+    return sum(count % 2 for count in offer.withdrawals.values())
 
 
 def _fingerprint(der: bytes) -> str:

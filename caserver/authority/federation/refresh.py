@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 import structlog
-from msgspec.structs import astuple
 
 from caserver.acl.permissions import Caller
 from caserver.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
@@ -23,7 +22,7 @@ from caserver.state.federation import PARTNERS_MAX, Partner
 from caserver.state.federation_apply import partner_named, partners_of
 from caserver.state.log import Log, commit
 from caserver.state.model import CAState
-from caserver.state.partner_views import arrears
+from caserver.state.partner_views import REFRESH_HINT, arrears, confirmed_by
 from caserver.text.quoting import printable
 
 FAILING_FOR = 15.0  # seconds after which failed fetches are a problem; an election at the partner takes less
@@ -110,7 +109,9 @@ class Refresh:
 
     def _lag(self, state: CAState, partner: Partner) -> str:
         progress = self._progress.get((partner.trust_domain, partner.added_at))
-        is_late = progress is not None and self._has_lasted(progress.behind_since, BEHIND_FOR)
+        confirmed = confirmed_by(partner)
+        allowed = BEHIND_FOR if confirmed and confirmed.authorities else BEHIND_FOR + REFRESH_HINT  # by another profile
+        is_late = progress is not None and self._has_lasted(progress.behind_since, allowed)
         return ", ".join(arrears(state, partner)) if is_late else ""
 
     def _has_lasted(self, since: float | None, seconds: float) -> bool:
@@ -134,7 +135,7 @@ class Refresh:
             began = self._clock.monotonic()
             error = await self._attempt(partner, progress)
             if error != progress.error and error:
-                _log.warning("cannot fetch the bundle of a partner; the last one stays", partner=key[0], error=error)
+                _log.warning("cannot fetch the whole bundle of a partner", partner=key[0], error=error)
             elif error != progress.error:
                 _log.info("fetched the bundle of a partner again", partner=key[0])
             partner = self._partner(key) or partner
@@ -146,7 +147,8 @@ class Refresh:
     async def _attempt(self, partner: Partner, progress: _Progress) -> str:
         """Fetch and store a bundle; return why that failed, or an empty text."""
         try:
-            bundle, remote, fault = astuple(await progress.fetcher.fetch(partner, self._log.state))
+            taken = await progress.fetcher.fetch(partner, self._log.state)
+            bundle, remote = taken.bundle, taken.remote
             if (bundle, remote) != (partner.bundle, partner.remote) or partner.is_from_backup:
                 at = epoch_seconds(self._clock)
                 await commit(self._log, RefreshPartner(at, partner.trust_domain, partner.added_at, bundle, remote))
@@ -159,7 +161,7 @@ class Refresh:
             counts = {"roots": len(bundle.roots), "jwt_keys": len(bundle.jwt_keys)}
             _log.info("the bundle of a partner has changed", partner=partner.trust_domain, **counts)
             progress.changed_at.append(self._clock.monotonic())
-        return printable(fault)
+        return printable(taken.fault)
 
 
 def _since(before: float | None, now: float, *, lasts: bool) -> float | None:

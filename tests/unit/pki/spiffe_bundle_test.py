@@ -2,8 +2,10 @@
 
 import base64
 import json
+from ipaddress import ip_network
 
 import pytest
+from cryptography import x509
 
 from caserver.pki.jwt_svid import key_set
 from caserver.pki.partner_string import PartnerString, parse_partner
@@ -14,7 +16,9 @@ from tests.testkit.keys import key_pem
 EU, OTHER = Domain("eu.example"), Domain("other.example", "rsa-2048")
 (JWK,) = key_set([EU.jwt.public], "jwt-svid")
 READABLE_URIS = ["urn:example:pki", "https://pki.example:8443/a%20b?c#d", "ldap:///CN=Root CA", "https://me@[::1]:8/"]
+READABLE_URIS += ["pki.example/ca", "https://*.example/?q=100%"]
 UNREADABLE_URIS = ["https://a..example", "https://a.example:x", "https://a b.example", "https://a/%zz", "://a.example"]
+RDN = x509.Name.from_rfc4514_string("CN=C").rdns[0]
 STRING = PartnerString("eu.example", ("ca1.example:8501", "[::1]:8501"), ("a" * 64, "b" * 64))
 
 
@@ -48,8 +52,6 @@ def test_entries_are_ignored_as_the_standards_demand():
 @pytest.mark.parametrize(
     ("keys", "text"),
     [
-        ([entry(EU.leaf().chain[0])], "is not a CA"),
-        ([entry(Domain("a..b").root)], "malformed alternative name"),
         ([entry(EU.root + b"\0")], "not a readable certificate"),
         ([entry(x5c="text")], "x5c"),
         ([entry(x5c=["not base64"])], "x5c"),
@@ -65,6 +67,27 @@ def test_entries_are_ignored_as_the_standards_demand():
 def test_a_bundle_that_programs_could_not_use_is_refused_whole(keys, text):
     with pytest.raises(ValueError, match=text):
         read(entry(OTHER.root), *keys)
+
+
+@pytest.mark.parametrize(
+    ("root", "text"),
+    [
+        (EU.leaf().chain[0], "is not a CA"),
+        (Domain("a..b").root, "malformed alternative name"),
+        (Domain("a", extension=x509.SubjectAlternativeName([x509.IPAddress(ip_network("10.0.0.0/8"))])).root, "name"),
+        (
+            Domain("a", extension=x509.CRLDistributionPoints([x509.DistributionPoint(None, RDN, None, None)])).root,
+            "CRL",
+        ),
+    ],
+    ids=["leaf", "URI", "network", "CRL"],
+)
+def test_a_root_that_programs_would_refuse_is_left_out_but_not_from_a_file(root, text):
+    found = read(entry(OTHER.root), entry(root))
+
+    assert (found.roots, text in found.fault) == ((OTHER.root,), True)
+    with pytest.raises(ValueError, match=text):
+        read_file(json.dumps({"keys": [entry(OTHER.root), entry(root)]}))
 
 
 def with_uri(uri):

@@ -337,3 +337,16 @@ async def test_an_unverified_server_cannot_send_the_leader_elsewhere():
     async with endpoint(tls.server_context(leaf.chain_pem, leaf.key, require_client=False), "") as (_, url):
         with pytest.raises(ValueError, match="status 302"):
             await over_network(f"{url}/moved", tls.unverified_context())
+
+
+async def test_a_withdrawal_arrives_beside_an_unusable_root_but_such_a_root_alone_changes_nothing(net):
+    us, unusable = await net.cluster("us"), Domain("eu..example")
+    serve(net, document(EU))
+    read(await us.add(**WEB))
+
+    for domains, expected in (([unusable], EU), ([unusable, NEXT], NEXT)):
+        serve(net, document(*domains))
+        await net.clock.advance(2 * FETCH_MAX)
+        assert us.foreign_roots == {expected.root}
+        assert "malformed alternative name" in (await us.problems())["PartnerBundleStale"]
+    assert "hush" not in json.dumps(await us.listed())

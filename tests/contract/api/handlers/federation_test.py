@@ -511,3 +511,45 @@ async def test_a_wrong_clock_adds_no_partner_and_removes_none_for_the_future(net
 
     assert us.state.federation.removed[eu.domain] <= now
     assert "wall clock" in (await us.add(String=string)).text
+
+
+async def test_later_roots_and_keys_arrive_beside_an_unusable_root(net):
+    us, eu = await net.pair()
+    await eu.do("configuration", {"Provider": "consul", "Config": company_root(net.clock.now(), "https://a/%zz")})
+
+    await eu.do("rotate")
+    await eu.do("jwt-issuer")
+    await net.clock.advance(ROUND_TRIP)
+
+    assert ((await eu.listed())["Behind"], len(us.foreign_roots), len(us.partner.bundle.jwt_keys)) == ([], 2, 2)
+    assert "nothing has changed" in (await us.add(eu, Replace=True)).text
+
+
+async def test_a_repeated_withdrawal_ends_a_lost_root_when_the_partners_hosts_have_moved(net):
+    us, eu = await net.pair()
+    backup = await eu.backup()
+    await withdraw_active(eu)
+    await net.clock.advance(ROUND_TRIP)
+    new = await net.cluster("eu", number=9)
+    await new.restore(backup)
+    await net.clock.advance(ROUND_TRIP)
+
+    await withdraw_active(new)
+
+    await net.clock.advance(60)
+    assert us.foreign_roots == eu.roots | new.roots
+    await net.clock.advance(75)
+    assert us.foreign_roots == new.roots
+
+
+async def test_a_file_need_not_follow_our_jwt_keys(net):
+    us, eu = await net.cluster("us"), await net.cluster("eu")
+    await us.do("jwt-issuer")
+    export = (await get(us.world, "/.well-known/spiffe-bundle")).text
+    read(await eu.add(TrustDomain=us.domain, Profile="file", Bundle=export))
+    read(await us.add(eu))
+
+    await us.do("jwt-issuer/rotate")
+    await net.clock.advance(300)
+
+    assert await us.problems() == {}
