@@ -25,7 +25,7 @@ from caserver.node.archive import encoded_state, unpack
 from caserver.node.frames import decode_request, encode_answer
 from caserver.node.snapshots import verified
 from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.raft.ports import CLOCK_SKEW_MAX, Committed, Leadership, NotCommitted
+from caserver.raft.ports import CLOCK_SKEW_MAX, Committed, KeyReport, Leadership, NotCommitted
 from caserver.raft.status import PeerStatus, RaftStatus
 from caserver.state.codec import encode_state
 from caserver.state.machine import CAStateMachine
@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 NAMES = ("ca1.test", "ca2.test", "ca3.test")
 URLS = tuple(f"https://{name}:8501" for name in NAMES)
 MANAGEMENT = "11111111-2222-3333-4444-555555555555"
-KEYRING = Keyring([bytes(range(32))])
+SECRET = bytes(range(32))
+KEYRING = Keyring([SECRET])
 _ELECTION = (0.3, 3.0)  # seconds
 _SETTINGS = f"""
 ports {{ https = 8501 }}
@@ -70,6 +71,7 @@ class Cluster:
         self._world = world
         self.machine = CAStateMachine()
         self.token = MemoryToken()
+        self.keyring = Keyring([world.secret])  # of all servers
         self.servers = {name: Server(world, self, name) for name in NAMES}
         self.known_level = world.plan.level
         self.leader: Server | None = None
@@ -113,7 +115,7 @@ class Cluster:
     def begin_anew(self, snapshot: bytes) -> None:
         """Replace all servers by new ones that start with ``-restore``."""
         meta, own = unpack(io.BytesIO(snapshot))
-        saved = verified(meta, encoded_state(own), KEYRING).state
+        saved = verified(meta, encoded_state(own), self.keyring).state
         for each in self.servers.values():
             each.kill()
         self.machine, self.known_level = CAStateMachine(), HIGHEST_LEVEL
@@ -158,7 +160,8 @@ class Server:
             raft=self.log,
             hop=self,
             config=_settings(self.name),
-            keyring=KEYRING,
+            keyring=self._cluster.keyring,
+            download=world.download,
             clock=self.clock,
             entropy=entropy,
             providers={
@@ -235,6 +238,7 @@ class _Log:
             peers={name: each in linked for name, each in cluster.servers.items() if each is not own},
             addresses={name: ServerAddress(name, 8300, 8303) for name in NAMES},
             releases=dict.fromkeys(NAMES, Release(release(), cluster.known_level)),
+            keys={each.name: KeyReport(cluster.keyring.key_ids, ()) for each in linked},
         )
         self.follow()
 

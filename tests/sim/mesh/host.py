@@ -7,6 +7,7 @@ import os
 import shutil
 from collections.abc import Sequence
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -46,6 +47,7 @@ class Host:
         self.clock = MachineClock(world.loop)
         self.uplink = Uplink(world, name, self.clock, partial(world.witness.received, self))
         self.images: list[tuple[Path, str]] = []  # copies of the disk, each with ``id``
+        self._numbers = count()  # of the copies
         self.process = None
         self.agent: Agent | None = None
 
@@ -70,7 +72,7 @@ class Host:
             self.agent.reload()
 
     def save_image(self) -> None:
-        image = self.disk.with_suffix(f".{len(self.images)}")
+        image = self.disk.with_suffix(f".{next(self._numbers)}")
         self.images.append((shutil.copytree(self.disk, image, symlinks=True), self.id))
 
     def take_disk(self, source: Path) -> None:
@@ -125,12 +127,12 @@ class Host:
     def in_files(self, service: str) -> Held | None:
         directory = f"{self.disk}/run/{service}"
         try:
-            return Held(from_pem(_read(f"{directory}/cert.pem")), from_pem(_read(f"{directory}/roots.pem")))
+            return Held(from_pem(read(f"{directory}/cert.pem")), from_pem(read(f"{directory}/roots.pem")))
         except FileNotFoundError:
             return None
 
 
-def _read(path: str) -> str:
+def read(path: str) -> str:
     descriptor = os.open(path, os.O_RDONLY)  # several times as fast as pathlib
     try:
         return os.read(descriptor, 1 << 16).decode()

@@ -89,8 +89,8 @@ class Operator:
         self.change("distrust", root)
         return root
 
-    def revoke(self, **stolen: str) -> None:
-        """Run the command, with ``-force``. If it is interrupted, ``ready`` must ask for the rest."""
+    def revoke(self, *, force: bool = True, **stolen: str) -> None:
+        """Run the command. If it is interrupted, ``ready`` must ask for the rest."""
         world = self._world
 
         def send(query: Mapping[str, str]) -> Any:
@@ -98,7 +98,7 @@ class Operator:
             world.witness.is_abrupt |= world.has_faults
             return report
 
-        Run(send, world.pass_time, world.note, force=True, settle=SETTLE).finish(stolen)
+        Run(send, world.pass_time, world.note, force=force, settle=SETTLE).finish(stolen)
 
     def back_up(self) -> None:
         self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, frozenset(self._world.witness.withdrawn)))

@@ -23,7 +23,7 @@ from caserver.client.client import ClientError
 from caserver.client.feed import Feed
 from tests.sim.loop import OWNER, Process
 from tests.sim.mesh.clocks import DAY, HOUR, MeshLoop
-from tests.sim.mesh.cluster import Cluster
+from tests.sim.mesh.cluster import SECRET, Cluster
 from tests.sim.mesh.host import Host
 from tests.sim.mesh.operator import Operator
 from tests.sim.mesh.plan import Episode, Plan
@@ -66,6 +66,7 @@ class Report:
 
 class World:
     witness_kind: Callable[[Any], Witness] = Witness
+    secret = SECRET  # the first one of its cluster
 
     def __init__(self, plan: Plan, parts: Parts, loop: MeshLoop, directory: Path) -> None:
         self.plan, self.parts, self.loop, self.directory = plan, parts, loop, directory
@@ -164,7 +165,7 @@ class World:
             self.operator.admit(host)
             host.start()
         self._wait(3)
-        self._start_pods()
+        self._start_others()
         self.witness.is_calm = True
         for episode in self.plan.episodes:
             self.programs.fetch()
@@ -175,10 +176,13 @@ class World:
             self._recover()
             self.pass_time(episode.quiet)
             self.witness.check_grants()
-        self.verdict.set_result("")
 
-    def _start_pods(self) -> None:
-        """Only ``pods.world`` has pods."""
+    def _start_others(self) -> None:
+        """Start pods, or add a partner."""
+
+    async def download(self, url: str, _context: object) -> bytes:
+        """Only ``partners.world`` has a partner (port ``Download``)."""
+        raise ConnectionRefusedError(url)
 
     def _repair_pods(self) -> None:
         """Only ``pods.world`` has pods."""
@@ -254,10 +258,15 @@ class World:
     def _wait(self, seconds: float) -> None:
         block(asyncio.sleep(seconds))
 
+    def _live_to_the_end(self) -> None:
+        self.live()
+        if not self.verdict.done():
+            self.verdict.set_result("")
+
     def run(self) -> str:
         """Run the plan until its end or a violation, and end all processes."""
         self.loop.set_exception_handler(lambda _, context: self.logged(context["message"], has_exception=True))
-        self.spawn(self.process("operator"), in_thread(self.live))
+        self.spawn(self.process("operator"), in_thread(self._live_to_the_end))
         violation = self.loop.run_until_complete(self.verdict)
         for each in self._names:
             self.kill(each)

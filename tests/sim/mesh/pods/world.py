@@ -37,7 +37,7 @@ class PodWorld(world.World):
         self.operator, self.kubernetes = PodOperator(self), Kubernetes(self)
         self.kubernetes.api.listeners.append(self.witness.written)
 
-    def _start_pods(self) -> None:
+    def _start_others(self) -> None:
         self.kubernetes.start()
         for each in self.kubernetes.signers:
             each.start()
