@@ -41,6 +41,7 @@ class Known:
     dropped: set[Certificate | str] = field(default_factory=set)  # withdrawn roots, and IDs of ended keys
     keys: set[str] = field(default_factory=set)  # IDs, of both sides
     saw_removal: bool = False
+    unhealthy_at: float = 0.0  # the last time without health
 
 
 class PartnerWitness(Witness):
@@ -55,6 +56,7 @@ class PartnerWitness(Witness):
         self._ever_named: set[str] = set()
         self._additions: set[int] = set()  # each ``added_at``
         self._ended: set[int] = set()  # those before the last removal
+        self._removed_at = 0  # the latest time that a leader has given a removal
         self._is_removed = False  # by the present cluster
         self._heard: set[Certificate] = set()  # withdrawals that the present entry of the partner has seen
         self._relisted: set[Certificate] = set()  # withdrawn roots that a backup has brought back to our servers
@@ -108,6 +110,7 @@ class PartnerWitness(Witness):
             self._is_removed = False
         elif isinstance(command, RemovePartner) and before and not partner:
             self._is_removed, self._ended = True, {*self._additions}
+            self._removed_at = max(self._removed_at, *federation.removed.values())
         elif isinstance(command, AddPartner) and _entry(before) != _entry(partner):
             self._ended.discard(partner.added_at)
             self._is_removed = False
@@ -139,6 +142,8 @@ class PartnerWitness(Witness):
         super().look()
         self._failed_at = self._failed_at if self._can_fetch() else self._loop.lived
         for host in self._world.hosts:
+            if len(host.healthy()) < len(host.services):
+                self.known[host].unhealthy_at = self._loop.lived
             if host.agent is not None:
                 self._look_abroad(host)
         self._world.probes.look()
@@ -151,12 +156,12 @@ class PartnerWitness(Witness):
         return not {*self.partner.remote.authorities}.isdisjoint(self._authorities.fingerprints)
 
     def current(self) -> Iterator[tuple[Host, Known]]:
-        """Return the hosts that report health, and have run for long enough to know better."""
+        """Return the hosts that have reported health for long enough to have each change."""
         return ((each, self.known[each]) for each in self._world.hosts if self._is_current(each))
 
     def _is_current(self, host: Host) -> bool:
         has_run = self._loop.lived > self._seen[host].started_at + self._passing
-        return has_run and len(host.healthy()) == len(host.services)
+        return has_run and host.agent is not None and self._loop.lived > self.known[host].unhealthy_at + _PASSING
 
     @property
     def _passing(self) -> float:
@@ -165,6 +170,9 @@ class PartnerWitness(Witness):
     def is_named(self, service: str, known: Known) -> bool:
         """Whether a service must have the bundle by now."""
         is_listed = self.partner is not None and service in self.partner.services and not self.is_revived
+        if is_listed and self.partner.added_at <= self._removed_at:
+            self._world.counts["exempt: hosts remember a removal by a clock that was ahead"] += 1
+            return False
         return is_listed and known.ours > self.changed_at
 
     def _look_abroad(self, host: Host) -> None:
