@@ -112,7 +112,7 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
     # The highest count stays, so a new cluster from an old backup brings no withdrawn root back.
     counts = dict(before.withdrawals)
     counts |= {name: max(count, counts.get(name, 0)) for name, count in offer.withdrawals.items()}
-    lost, lost_at = _lost(partner.bundle, before, offer, now)
+    lost, lost_at = _lost(partner, before, offer, now)
     roots = [each for each in (*offer.roots, *lost) if counts.get(_fingerprint(each), 0) % 2 == 0]
     lost = tuple(each for each in roots if each not in offer.roots)
     bundle, fault = _usable(roots, offer.jwt_keys, partner.bundle)
@@ -130,7 +130,7 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
     return Taken(bundle, remote, fault)
 
 
-def _lost(bundle: Bundle, before: Remote, offer: _Offer, now: int) -> tuple[tuple[bytes, ...], int]:
+def _lost(partner: Partner, before: Remote, offer: _Offer, now: int) -> tuple[tuple[bytes, ...], int]:
     """Return the roots that stay although a restore may have lost them, and since when.
 
     The partner cannot name a root that it has lost. So any withdrawal may mean that one, as on its own hosts.
@@ -138,8 +138,10 @@ def _lost(bundle: Bundle, before: Remote, offer: _Offer, now: int) -> tuple[tupl
     known = dict(before.withdrawals)
     if any(count % 2 and count > known.get(name, 0) for name, count in offer.withdrawals.items()):
         return (), 0
+    if partner.is_from_backup:  # its roots may be withdrawn by now, and a restored partner may have forgotten that
+        return (), 0
     if offer.restored_index != before.restored_index:
-        return bundle.roots, now
+        return partner.bundle.roots, now
     if abs(now - before.lost_at) >= LOST_KEPT:
         return (), 0
     is_repeated = _total(offer) > before.withdrawals_offered

@@ -132,6 +132,21 @@ async def test_a_root_that_the_partner_loses_in_a_restore_stays_while_its_leaves
     assert us.foreign_roots == eu.roots
 
 
+async def test_no_root_of_our_backup_counts_as_lost_in_a_restore_of_the_partner(net):
+    us, eu = await net.pair()
+    theirs = await eu.backup()
+    await eu.do("rotate")
+    await net.clock.advance(ROUND_TRIP)
+    ours, stolen = await us.backup(), await withdraw_active(eu)
+    new_eu, new_us = await net.cluster("eu", number=8), await net.cluster("us", number=9)
+    await new_eu.restore(theirs)
+
+    await new_us.restore(ours)
+    await net.clock.advance(ROUND_TRIP)
+
+    assert stolen not in new_us.foreign_roots == new_eu.roots
+
+
 async def test_a_cut_link_leaves_the_bundle_and_shows_on_both_sides_until_it_is_repaired(net):
     us, eu = await net.pair()
     held = us.foreign_roots
