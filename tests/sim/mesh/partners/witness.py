@@ -62,6 +62,7 @@ class PartnerWitness(Witness):
         self._relisted: set[Certificate] = set()  # withdrawn roots that a backup has brought back to our servers
         self._gone_at: dict[Certificate, float] = {}  # our withdrawals
         self._hurried_at = -inf  # a step of a withdrawal during a fault
+        self._calm_at = 0.0
         self._failed_at = 0.0  # the last time at which our servers could not fetch
         self._authorities: HttpsCA | None = None  # of the partner
 
@@ -140,6 +141,7 @@ class PartnerWitness(Witness):
 
     def look(self) -> None:
         super().look()
+        self._calm_at = self._loop.lived if self.is_calm else self._calm_at
         self._failed_at = self._failed_at if self._can_fetch() else self._loop.lived
         for host in self._world.hosts:
             if len(host.healthy()) < len(host.services):
@@ -222,11 +224,12 @@ class PartnerWitness(Witness):
             world.check("partner withdrawn", kept and f"{name} still trusts {kept}")
         if not self.is_named(service, known):
             return
+        may_lack_lost_root = self.has_faults or (not self.is_calm and self.changed_at > self._calm_at)
         for held, peer in other.healthy.items():
             fault = by_both(held.chain, roots, now)
             if fault and known.theirs < max([self.changed_at, other._hurried_at, *other.abrupt[-1:]]):
                 world.counts["exempt: no fetch since an abrupt change of the partner"] += 1
-            elif fault and self.has_faults and by_search(held.chain, other.roots, now):
+            elif fault and may_lack_lost_root and by_search(held.chain, other.roots, now):
                 world.counts["exempt: the partner's own servers have lost the root of a leaf"] += 1
             else:
                 world.check("partner accepted", fault and f"{name} rejects the partner's {peer}: {fault}")

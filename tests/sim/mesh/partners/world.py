@@ -14,7 +14,13 @@ from tests.sim.mesh.partners.plan import Plans
 from tests.sim.mesh.partners.probes import Probes
 from tests.sim.mesh.partners.witness import PartnerWitness
 from tests.sim.mesh.plan import Episode, Plan
+from tests.sim.mesh.programs import Programs
 from tests.sim.mesh.threads import Condition, in_thread
+
+
+class _NoPrograms(Programs):
+    def fetch(self) -> None:
+        """A program that never renews its leaf would stop each ``revoke`` without ``-force``."""
 
 
 class Side(world.World):
@@ -29,6 +35,7 @@ class Side(world.World):
         (directory / name).mkdir()
         super().__init__(plan, parts, loop, directory / name)
         self.operator, self.probes = PartnerOperator(self), Probes(self)
+        self.programs = _NoPrograms(self)
         self.has_own_faults = False  # in this episode, apart from those of links
         self._meetings, self._arrived = 0, Condition()
         self._is_idle = False  # the other side may skip time
