@@ -33,6 +33,7 @@ from caserver.state.removals import barred_roots
 from caserver.text.fields import Secret
 from tests.sim.defects import is_expected, named, traced
 from tests.sim.node import DATACENTER, Life, Setting
+from tests.sim.partner_clients import PartnerClients
 from tests.sim.service_logins import LoginClients
 from tests.sim.service_tokens import TokenClients
 from tests.testkit.builders.company import Company
@@ -103,6 +104,7 @@ class Clients:
     def __post_init__(self) -> None:
         self.tokens = TokenClients(self)
         self.logins = LoginClients(self.tokens)
+        self.partners = PartnerClients(self)
 
     def request_id(self) -> str:
         return self.entropy.bytes(16).hex()
@@ -145,6 +147,7 @@ class Clients:
             (self.lose_signer, 1),
             (self.new_root, 1),
             *((kind, weight if self.guarded else 0) for kind, weight in (*self.tokens.kinds, *self.logins.kinds)),
+            *(self.partners.kinds if self.restores is not None else ()),
         )
         (kind,) = self.chance.choices([each for each, _ in kinds], weights=[weight for _, weight in kinds])
         self.start(kind, life)

@@ -323,6 +323,7 @@ class World:
             await self._until(self._is_maintained, seconds=RECOVERY_SECONDS, event="the end of due maintenance")
         await self._until(self._has_converged, seconds=RECOVERY_SECONDS, event="the same state on all servers")
         self.clients.judge()
+        self.clients.partners.judge(self.faults.lives[0].state)
         self._judge_server()
         if not self.witness.reached(self.witness.acknowledged_index):
             self.witness.fail(f"index {self.witness.acknowledged_index} was acknowledged, but never reached")
