@@ -131,11 +131,17 @@ class PartnerWitness(Witness):
     def started(self, host: Host) -> None:
         super().started(host)
         if host.kind == "token" and host.agent is None:  # it has no state file
-            self.known.pop(host, None)
+            self._lose_memory(host)
 
     def forget(self, host: Host) -> None:
         super().forget(host)
-        self.known.pop(host, None)
+        self._lose_memory(host)
+
+    def _lose_memory(self, host: Host) -> None:
+        known = self.known.pop(host, Known())
+        self._world.counts["exempt: a host has lost its memory of the partner"] += bool(
+            known.dropped or known.saw_removal
+        )
 
     # -- checks
 
