@@ -56,7 +56,6 @@ class PartnerWitness(Witness):
         self._ever_named: set[str] = set()
         self._additions: set[int] = set()  # each ``added_at``
         self._ended: set[int] = set()  # those before the last removal
-        self._removed_at = 0  # the latest time that a leader has given a removal
         self._is_removed = False  # by the present cluster
         self._heard: set[Certificate] = set()  # withdrawals that the present entry of the partner has seen
         self._relisted: set[Certificate] = set()  # withdrawn roots that a backup has brought back to our servers
@@ -111,7 +110,6 @@ class PartnerWitness(Witness):
             self._is_removed = False
         elif isinstance(command, RemovePartner) and before and not partner:
             self._is_removed, self._ended = True, {*self._additions}
-            self._removed_at = max(self._removed_at, *federation.removed.values())
         elif isinstance(command, AddPartner) and _entry(before) != _entry(partner):
             self._ended.discard(partner.added_at)
             self._is_removed = False
@@ -178,9 +176,6 @@ class PartnerWitness(Witness):
     def is_named(self, service: str, known: Known) -> bool:
         """Whether a service must have the bundle by now."""
         is_listed = self.partner is not None and service in self.partner.services and not self.is_revived
-        if is_listed and self.partner.added_at <= self._removed_at:
-            self._world.counts["exempt: hosts remember a removal by a clock that was ahead"] += 1
-            return False
         return is_listed and known.ours > self.changed_at
 
     def _look_abroad(self, host: Host) -> None:
