@@ -11,6 +11,7 @@ from caserver.state.codec import encode_command
 from caserver.state.commands import (
     AbortChange,
     ActivateRoot,
+    AddJWTKeys,
     BeginChange,
     Command,
     DistrustRoot,
@@ -57,6 +58,8 @@ def test_finds_the_sealing_keys_of_every_command(command: Command) -> None:
             values = [] if command.sealed_key is None else [command.sealed_key]
         case SetPendingKey():
             values = [command.key.sealed_key] if command.key else []
+        case AddJWTKeys():
+            values = [each.sealed for each in command.keys]
         case Reseal():
             values = [value for _, value in command.values]
         case _:
