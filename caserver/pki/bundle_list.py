@@ -9,6 +9,7 @@ from msgspec import Meta, Struct, field
 from caserver.pki.jwt_svid import JWTKey
 
 PATH = "/v1/connect/ca/bundles"
+WITHDRAWALS_MAX, NAME_LENGTH = 64, 16  # the latest ones of a partner, and the characters that name a root
 HEADER = "X-Caserver-Bundles"  # beside the roots; has ``BundleList.version``, and is absent if there never were any
 
 
@@ -21,6 +22,10 @@ class ForeignBundle(Struct, frozen=True, rename="pascal"):
     jwt_keys: tuple[JWTKey, ...] = field(name="JWTKeys")
     added_at: Annotated[int, Meta(description="Epoch seconds; the partner counts only if that is after its removal.")]
     is_from_backup: Annotated[bool, Meta(description="A restore brought it, so a copy on a host may be newer.")]
+    withdrawals: Annotated[
+        dict[str, int],
+        Meta(description="Beginning of a root's fingerprint, with its withdrawals and returns; odd means withdrawn."),
+    ] = {}
 
 
 class BundleList(Struct, frozen=True, rename="pascal"):

@@ -22,7 +22,7 @@ from caserver.client.join_string import is_server
 from caserver.environment import epoch_seconds
 from caserver.errors import InvalidQuery, InvalidRequest
 from caserver.operations.federation import ChangePartner, Federate, Fetched, ReadPartners
-from caserver.pki.bundle_list import BundleList, ForeignBundle
+from caserver.pki.bundle_list import NAME_LENGTH, WITHDRAWALS_MAX, BundleList, ForeignBundle
 from caserver.pki.partner_string import PartnerString, parse_partner
 from caserver.state.federation import FEDERATION_LEVEL, Endpoint, Federation
 from caserver.state.federation_apply import bundles_version, partners_of
@@ -122,6 +122,10 @@ async def read_bundles(node: NodeView, call: Call) -> Reply:
             jwt_keys=each.bundle.jwt_keys,
             added_at=each.added_at,
             is_from_backup=each.is_from_backup,
+            withdrawals={
+                name[:NAME_LENGTH]: count
+                for name, count in (each.remote.withdrawals if each.remote else ())[-WITHDRAWALS_MAX:]
+            },
         )
         for each in partners_of(state)
         if each.trust_domain in known or not allowed.isdisjoint(each.services)

@@ -6,11 +6,13 @@ It is also the form of the state file. A partner that was removed stays away, ev
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from math import inf
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.pki.bundle_list import BundleList, ForeignBundle
+from caserver.client.model.answer import fingerprint
+from caserver.pki.bundle_list import NAME_LENGTH, WITHDRAWALS_MAX, BundleList, ForeignBundle
 from caserver.pki.jwt_svid import JWTKey
 from caserver.pki.spiffe import foreign_domain_problem
 
@@ -24,6 +26,7 @@ class Partner(Struct, frozen=True):
     roots: tuple[bytes, ...]  # DER, sorted
     jwt_keys: tuple[JWTKey, ...] = ()
     added_at: int = 0  # epoch seconds
+    withdrawals: Mapping[str, int] = {}  # as in ``ForeignBundle``; the highest counts so far
 
 
 class Bundles(Struct, frozen=True, omit_defaults=True):
@@ -40,18 +43,19 @@ class Bundles(Struct, frozen=True, omit_defaults=True):
         return {domain: each for domain, each in found if any(name in services for name in each.services)}
 
 
-def learned(held: Bundles, answer: BundleList) -> Bundles:
-    """Return the bundles after an answer of the servers."""
+def learned(held: Bundles, answer: BundleList, now: float = inf) -> Bundles:
+    """Return the bundles after an answer of the servers, at ``now`` in epoch seconds."""
     removed = dict(held.removed)
     for domain, at in answer.removed.items():
-        removed[domain] = max(at, removed.get(domain, at))
+        known = removed.get(domain, at)
+        removed[domain] = at if known > now else max(at, known)  # a wrong clock must not bar the partner for years
     partners = {}
     for each in answer.partners:
         before, is_refused = held.partners.get(each.trust_domain), bool(refusal(each, answer.trust_domain, removed))
         if before is not None and before.added_at > removed.get(each.trust_domain, -1):
             partners[each.trust_domain] = _updated(before, each, is_refused=is_refused)
         elif not is_refused:
-            partners[each.trust_domain] = _partner(each)
+            partners[each.trust_domain] = _partner(each, {})
     latest = sorted(removed.items(), key=lambda each: (each[1], each[0]))[-REMOVED_MAX:]
     return Bundles(answer.jwt_keys, partners, dict(latest))
 
@@ -74,12 +78,16 @@ def _updated(held: Partner, offered: ForeignBundle, *, is_refused: bool) -> Part
     if is_refused:  # the servers have gone back to a source that was removed: it can only take trust away
         roots = tuple(each for each in held.roots if each in offered.roots)
         keys = tuple(each for each in held.jwt_keys if each in offered.jwt_keys)
-        return Partner(offered.services, roots, keys, held.added_at)
-    return _partner(offered)
+        return replace(held, services=offered.services, roots=roots, jwt_keys=keys)
+    return _partner(offered, held.withdrawals)
 
 
-def _partner(offered: ForeignBundle) -> Partner:
-    return Partner(offered.services, tuple(sorted({*offered.roots})), offered.jwt_keys, offered.added_at)
+def _partner(offered: ForeignBundle, known: Mapping[str, int]) -> Partner:
+    """Leave out withdrawn roots. If both clusters have begun anew from backups, only hosts remember them."""
+    counts = {**known, **{name: max(count, known.get(name, 0)) for name, count in offered.withdrawals.items()}}
+    roots = {der for der in offered.roots if counts.get(fingerprint(der)[:NAME_LENGTH], 0) % 2 == 0}
+    latest = dict([*counts.items()][-WITHDRAWALS_MAX:])
+    return Partner(offered.services, tuple(sorted(roots)), offered.jwt_keys, offered.added_at, latest)
 
 
 def narrowed(held: Bundles, service: str, found: Mapping[str, Collection[bytes]]) -> Bundles:

@@ -137,7 +137,7 @@ def step(memory: Memory, event: Event, now: Now) -> Memory:
         case Granted():
             memory = _granted(memory, event, now)
         case Fetched():
-            memory = _fetched(memory, event)
+            memory = _fetched(memory, event, now)
         case Failed():
             changed = {
                 name: leaves.failed(memory.services[name], now, chance, event.retry_after, is_outage=event.is_outage)
@@ -216,11 +216,12 @@ def _with_bundles(ca: KnownCA, next_ca: KnownCA | None, shown: Shown) -> KnownCA
     return ca if shown.bundles else replace(ca, bundles=Bundles(removed=ca.bundles.removed), bundles_version="")
 
 
-def _fetched(memory: Memory, event: Fetched) -> Memory:
+def _fetched(memory: Memory, event: Fetched, now: Now) -> Memory:
     ca = memory.shown_ca
     if not (memory.shown and memory.shown.bundles and ca.is_shown(event.asked)):  # the servers have changed since
         return memory
-    ca = replace(ca, bundles=learned(ca.bundles, event.answer), bundles_version=event.asked.bundles)
+    time = max(now.wall, memory.clock.at(now))  # either clock may be behind
+    ca = replace(ca, bundles=learned(ca.bundles, event.answer, time), bundles_version=event.asked.bundles)
     return replace(memory, next_ca=ca) if memory.next_ca else replace(memory, ca=ca)
 
 

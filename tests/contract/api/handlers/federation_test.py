@@ -17,9 +17,11 @@ from msgspec.structs import replace
 from caserver.authority.clock_guard import STEADY
 from caserver.authority.federation.offers import LOST_KEPT, SignedOffer
 from caserver.authority.federation.refresh import BEHIND_FOR, FAILING_FOR
+from caserver.client.model.bundles import Bundles, learned
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.internode.releases import Release
+from caserver.pki.bundle_list import BundleList
 from caserver.pki.ca_list import CAList
 from caserver.pki.partner_string import parse_partner
 from caserver.raft.ports import KeyReport
@@ -568,3 +570,22 @@ async def test_a_file_need_not_follow_our_jwt_keys(net):
     await net.clock.advance(300)
 
     assert await us.problems() == {}
+
+
+async def test_hosts_keep_a_withdrawal_that_both_clusters_have_lost(net):
+    async def host_after(held, side):
+        answer = json.dumps(await side.bundles(Services=["web"]))
+        return learned(held, msgspec.json.decode(answer, type=BundleList))
+
+    us, eu = await net.pair()
+    backups = {"us": await us.backup(), "eu": await eu.backup()}
+    withdrawn = await withdraw_active(eu)
+    await net.clock.advance(ROUND_TRIP)
+    host = await host_after(Bundles(), us)
+
+    for name in ("eu", "us"):
+        await (new := await net.cluster(name, number=9)).restore(backups[name])
+    await net.clock.advance(ROUND_TRIP)
+
+    assert withdrawn in new.foreign_roots
+    assert withdrawn not in (await host_after(host, new)).partners[eu.domain].roots

@@ -24,7 +24,8 @@ def _reading(change) -> Parts:
 
 def _with_former_roots(answer, memory):
     held = tuple(der for each in memory.shown_ca.bundles.partners.values() for der in each.roots)
-    return replace(answer, partners=tuple(replace(each, roots=each.roots + held) for each in answer.partners))
+    partners = (replace(each, roots=each.roots + held, withdrawals={}) for each in answer.partners)
+    return replace(answer, partners=tuple(partners))
 
 
 def _without_removals(answer, _memory):

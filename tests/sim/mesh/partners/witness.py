@@ -209,8 +209,8 @@ class PartnerWitness(Witness):
         world.check("removed", roots - before and known.saw_removal and f"{name} has the partner again")
         known.saw_removal |= self._is_removed and self.partner is None and not roots
         back = (roots - before) & known.dropped & other.withdrawn
-        if back and back <= other._relisted - self._heard:
-            world.counts["exempt: the partner lists a withdrawn root again, and our servers cannot know"] += 1
+        if back and back <= other._relisted - self._heard and self._ended:
+            world.counts["exempt: the partner lists a withdrawn root again, and its removal has ended our memory"] += 1
         else:
             world.check("partner withdrawn", back and f"{name} trusts {back} again")
         known.dropped -= roots

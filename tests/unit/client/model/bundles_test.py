@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from caserver.client.model.answer import fingerprint
 from caserver.client.model.bundles import REMOVED_MAX, Bundles, learned
 from caserver.pki.bundle_list import BundleList
 from tests.testkit.doubles.partners import Domain
@@ -56,3 +57,24 @@ def test_a_partner_that_was_added_again_outlasts_a_backup_but_gets_no_root_from_
     former = replace(NEW.offer("web", is_from_backup=is_from_backup), roots=(NEW.root, b"other"))
 
     assert set(learned(held, answer(former)).partners["a.example"].roots) == roots
+
+
+def test_a_root_that_the_partner_has_withdrawn_returns_only_with_a_higher_count():
+    name, both = fingerprint(OLD.root)[:16], replace(NEW.offer("web"), roots=(OLD.root, NEW.root))
+    held = learned(Bundles(), answer(replace(NEW.offer("web"), withdrawals={name: 1})))
+
+    held = learned(held, answer(both))
+    assert held.partners["a.example"].roots == (NEW.root,)
+
+    held = learned(held, answer(replace(both, withdrawals={name: 2})))
+    assert set(held.partners["a.example"].roots) == {OLD.root, NEW.root}
+
+
+@pytest.mark.parametrize(("now", "is_taken"), [(500, True), (5000, False)])
+def test_a_removal_with_a_future_time_gives_way_to_its_repetition(now, is_taken):
+    held = learned(Bundles(), answer(removed={"a.example": 5000}))
+    assert not learned(held, answer(OLD.offer("web")), now).partners
+
+    after = learned(held, answer(OLD.offer("web", added_at=401), removed={"a.example": 400}), now)
+
+    assert bool(after.partners) == is_taken
