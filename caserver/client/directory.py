@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from caserver.client.files import read_regular
-from caserver.client.foreign_files import foreign_files
+from caserver.client.foreign_files import NO_ROOT, foreign_files
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
 from caserver.client.model.bundles import Bundles, Partner
 from caserver.client.model.chains import Anchors
@@ -227,7 +227,8 @@ def _read_roots(text: str) -> tuple[bytes, ...]:
 
 def _read_any(text: str) -> tuple[bytes, ...]:
     """Return the certificates in DER. A partner decides which ones are its roots."""
-    return tuple(sorted(load_certificate(each).public_bytes(Encoding.DER) for each in pem.certificates(text)))
+    found = () if text == NO_ROOT else pem.certificates(text)
+    return tuple(sorted(load_certificate(each).public_bytes(Encoding.DER) for each in found))
 
 
 def _is_foreign(bundle: TrustBundle, leaf: Leaf) -> bool:

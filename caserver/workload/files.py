@@ -4,7 +4,7 @@ Each version has a directory of its own, which only a repair changes. The link `
 exchanges it. The other names are links through ``current``:
 
     DIR/cert.pem -> current/cert.pem
-    DIR/federated -> current/federated    (only with partners; it has TRUST-DOMAIN.pem for each)
+    DIR/federated -> current/federated    (it has TRUST-DOMAIN.pem for each present or former partner)
     DIR/current -> .caserver-0a1b2c
 
 A reader of two files may see two versions, unless it resolves ``current`` once or reads ``combined.pem``.
@@ -27,7 +27,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, pkcs12
 
 from caserver.client.files import read_regular
-from caserver.client.foreign_files import FEDERATED, foreign_files
+from caserver.client.foreign_files import FEDERATED, NO_ROOT, foreign_files
 from caserver.client.leaf import Foreign, Leaf, TrustBundle, read_leaf
 from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
@@ -40,6 +40,7 @@ KEYSTORE, TRUSTSTORE = "keystore.p12", "truststore.p12"
 _NAMES = (CERT, KEY, ROOTS, COMBINED, KEYSTORE, TRUSTSTORE, FEDERATED)
 _PUBLIC = frozenset({CERT, ROOTS, TRUSTSTORE, FEDERATED})
 _PUBLIC_MODE = 0o644
+_FORMER_MAX = 128  # files of former partners that stay
 _CURRENT = "current"
 _PREFIX = ".caserver-"  # of the names of versions
 _LINK = f"{_PREFIX}link"
@@ -69,12 +70,17 @@ def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
 
 def read_foreign(workload: Workload) -> Foreign:
     """Return the roots of partners in the files of a service, without those of damaged files."""
-    try:
-        paths = {} if workload.directory is None else foreign_files(workload.directory / _CURRENT)
-    except OSError:
-        return ()
-    found = (TrustBundle(domain, tuple(sorted(_written_roots(path)))) for domain, path in paths.items())
+    found = (
+        TrustBundle(name, tuple(sorted(_written_roots(path)))) for name, path in _written_foreign(workload).items()
+    )
     return tuple(each for each in found if each.roots)
+
+
+def _written_foreign(workload: Workload) -> dict[str, Path]:
+    try:
+        return {} if workload.directory is None else foreign_files(workload.directory / _CURRENT)
+    except OSError:
+        return {}
 
 
 def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle, foreign: Foreign = ()) -> bool:
@@ -175,7 +181,8 @@ def _roots_change(top: int) -> str:
 
 def _written_roots(file: Path) -> set[bytes]:
     try:
-        roots = read_all(read_regular(file).decode("ascii"))
+        text = read_regular(file).decode("ascii")
+        roots = () if text == NO_ROOT else read_all(text)
     except (OSError, ValueError):
         return set()
     return {each.public_bytes(Encoding.DER) for each in roots}
@@ -202,12 +209,15 @@ def _content(
     workload: Workload, leaf: Leaf, bundle: TrustBundle, foreign: Foreign
 ) -> tuple[dict[str, bytes], bytes | None]:
     """Return the PEM files by name, and the password of the keystores."""
+    partners = dict.fromkeys([*_written_foreign(workload)][:_FORMER_MAX], NO_ROOT) | {
+        each.trust_domain: each.pem for each in foreign
+    }
     texts = {
         CERT: leaf.chain_pem,
         KEY: leaf.key.reveal(),
         ROOTS: bundle.pem,
         COMBINED: leaf.key.reveal() + leaf.chain_pem,
-        **{f"{FEDERATED}/{each.trust_domain}.pem": each.pem for each in foreign},
+        **{f"{FEDERATED}/{domain}.pem": text for domain, text in sorted(partners.items())},
     }
     return {name: text.encode() for name, text in texts.items()}, keystore_password(workload)[0]
 

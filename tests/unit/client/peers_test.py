@@ -174,7 +174,7 @@ def test_partners_come_from_a_directory(tmp_path):
 
         seen = source.identities.version
         write_files(workload, tmp_path, found.leaves["web"], found.bundle)
-        source.wait(seen, 20)
+        assert source.wait(seen, 20).foreign("web") == ()
         assert not accepts(context, A.leaf(), found.bundle)
 
 

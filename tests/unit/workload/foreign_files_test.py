@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import hashlib
 import shutil
+import ssl
 
 import pytest
 from msgspec.structs import replace
 
 from caserver.client.client import ClientSettings
+from caserver.client.foreign_files import NO_ROOT
 from caserver.client.leaf import Identities
 from caserver.client.model.bundles import Bundles
+from caserver.pki.certificates import load_certificate
 from caserver.workload.access import Access
 from caserver.workload.files import read_foreign, write_files
 from caserver.workload.restart import recall, remember
@@ -26,11 +29,10 @@ A, B = Domain("a.example"), Domain("b.example", "ec-521")
 RESTART = ("restart",)
 
 
-async def test_only_named_services_get_a_file_and_it_leaves_with_the_partner(tmp_path):
+async def test_only_named_services_get_a_file_and_its_roots_leave_with_the_partner(tmp_path):
     host, db = Host("web", "db"), Workload("db", directory=tmp_path / "db")
     file = tmp_path / "web/federated/a.example.pem"
     async with delivering(host, web(tmp_path), db) as rig:
-        before = (tmp_path / "web/current").readlink()
         host.federate({A.name: A.partner("web"), B.name: replace(B.partner("web"), roots=())})
         await rig.clock.advance(5)
 
@@ -42,9 +44,18 @@ async def test_only_named_services_get_a_file_and_it_leaves_with_the_partner(tmp
         host.federate({})
         await rig.clock.advance(5)
 
-        assert not file.parent.is_symlink()
-        assert (tmp_path / "web/current").readlink() == before
+        assert (file.read_text(), read_foreign(web(tmp_path))) == (NO_ROOT, ())
         assert rig.ran == [RELOAD] * 3
+
+        file.unlink()
+        await rig.clock.advance(5)
+        assert not file.exists()
+
+
+def test_a_program_can_load_the_file_of_a_former_partner_and_nobody_has_its_key():
+    ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(cadata=NO_ROOT)
+
+    assert load_certificate(NO_ROOT).public_key().public_numbers().x.to_bytes(32) == hashlib.sha256(b"nobody").digest()
 
 
 def test_versions_without_partners_keep_their_names_and_others_depend_on_the_domain(tmp_path):
@@ -75,6 +86,7 @@ async def test_a_change_of_a_partner_counts_as_a_change_of_the_roots(tmp_path):
     "damage",
     [
         lambda folder: folder.unlink(),
+        lambda folder: (shutil.rmtree(inner := folder.resolve()), inner.symlink_to(inner)),
         lambda folder: (folder / "a.example.pem").unlink(),
         lambda folder: (folder / "a.example.pem").write_text(B.bundle.pem),
         lambda folder: (folder / "b.example.pem").write_text(B.bundle.pem),
@@ -87,7 +99,8 @@ async def test_damage_is_repaired(tmp_path, damage):
         damage(folder)
         await rig.clock.advance(5)
 
-    assert {each.name: each.read_text() for each in folder.iterdir()} == {"a.example.pem": A.bundle.pem}
+    found = {each.name: each.read_text() for each in folder.iterdir()}
+    assert (found.pop("b.example.pem", NO_ROOT), found) == (NO_ROOT, {"a.example.pem": A.bundle.pem})
 
 
 @pytest.fixture(scope="module")

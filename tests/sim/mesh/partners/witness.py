@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from caserver.client.foreign_files import NO_ROOT
 from caserver.internode.https_ca import HttpsCA
 from caserver.state.commands import AddPartner, DropLinks, RemovePartner, RestoreCommit
 from caserver.state.federation import Partner
@@ -200,7 +201,8 @@ class PartnerWitness(Witness):
         names = os.listdir(directory) if os.access(directory, os.F_OK) else []  # noqa: PTH208 - as in ``read``
         if names not in ([], [f"{self._world.other.cluster.machine.state.trust_domain}.pem"]):
             self._world.fail("named", f"{service} on {host} has the files {names}")
-        return from_pem(read(f"{directory}/{names[0]}")) if names else ()
+        found = from_pem(read(f"{directory}/{names[0]}")) if names else ()
+        return () if found == from_pem(NO_ROOT) else found
 
     def _check_foreign_change(self, known: Known, service: str, name: str, before: set, roots: set) -> None:
         world, other = self._world, self._world.other.witness

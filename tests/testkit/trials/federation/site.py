@@ -17,6 +17,7 @@ from pathlib import Path
 
 from spiffe import WorkloadApiClient
 
+from caserver.client.foreign_files import NO_ROOT
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.processes.netns import Networks
 from tests.testkit.processes.region import Region
@@ -102,7 +103,7 @@ class Host:
             sets = context.x509_bundle_set, agent.fetch_x509_bundles(), agent.fetch_jwt_bundles()
         own = {str(context.default_svid.spiffe_id.trust_domain)}
         found = [{str(each.trust_domain) for each in bundles.bundles} - own for bundles in sets]
-        return [{each.stem for each in files.glob("federated/*.pem")}, *found]
+        return [{each.stem for each in files.glob("federated/*.pem") if each.read_text() != NO_ROOT}, *found]
 
     def _socket(self, name: str) -> str:
         return f"unix://{self.machine.directory}/run/{name}.sock"
