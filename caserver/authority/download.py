@@ -7,6 +7,7 @@ A proxy only carries TLS, so it cannot change the keys.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import ssl
 from collections.abc import Mapping
@@ -26,8 +27,13 @@ if TYPE_CHECKING:
 TIMEOUT = 5.0  # seconds of a fetch, from the first connection to the last byte
 SET_MAX = 256 * 1024  # bytes
 REDIRECTS_MAX = 10  # as in Go
+_UNREACHABLE = {errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH}
 _REDIRECTS = {301, 302, 303, 307, 308}
 _AT_LOWER_LEVEL = "redirects need cluster level 3; run `caserver operator upgrade finish`, or set JWKSURL to the target"
+
+
+class NotVerified(ValueError):
+    """The certificate of the server is not accepted."""
 
 
 async def fetch(
@@ -71,6 +77,10 @@ async def download(
                         return await _body(response)
             except aiohttp.ClientHttpProxyError as exc:  # its text has the password of the proxy
                 raise ValueError(f"HTTPS_PROXY answers with status {exc.status}; correct it, or set NO_PROXY") from None
+            except aiohttp.ClientConnectorCertificateError as exc:
+                cause, way = exc.certificate_error, "through HTTPS_PROXY: " if proxy else ""
+                reason = getattr(cause, "verify_message", None) or cause.args[0]
+                raise NotVerified(f"{way}certificate verify failed: {reason}") from None
             except aiohttp.ClientResponseError:  # its text has the URL, whose query may be secret
                 raise ValueError("the answer is not valid HTTP") from None
             except aiohttp.ClientError as exc:
@@ -94,6 +104,8 @@ async def _body(response: aiohttp.ClientResponse) -> bytes:
 
 def _problem(error: Exception, proxy: str | None) -> str:
     """Describe an error. Through a proxy, only those of sockets and TLS are known to quote no password."""
+    if proxy is None and isinstance(error, OSError) and error.errno in _UNREACHABLE:
+        return f"cannot connect: {os.strerror(error.errno)}"
     if proxy is None:
         return str(error) or type(error).__name__
     return f"through HTTPS_PROXY: {error if isinstance(error, OSError) else type(error).__name__}"

@@ -60,10 +60,13 @@ def lacking_authority(state: CAState, authority: str) -> list[str]:
 
 
 def polling_time(state: CAState) -> int:
-    """Return the seconds after which partners that fetch the bundle without a confirmation should have a change."""
-    return (
-        REFRESH_HINT + _LOADED if any(each.endpoint.profile.startswith("https") for each in partners_of(state)) else 0
-    )
+    """Return the seconds after which partners that fetch the bundle by a standard profile should have a change."""
+    return REFRESH_HINT + _LOADED if any(map(_may_poll, partners_of(state))) else 0
+
+
+def _may_poll(partner: Partner) -> bool:
+    confirmed = confirmed_by(partner)
+    return partner.endpoint.profile.startswith("https") or (confirmed is not None and not confirmed.authorities)
 
 
 def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[str]:

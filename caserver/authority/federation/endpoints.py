@@ -9,7 +9,7 @@ from functools import partial
 from urllib.parse import urlencode, urlsplit
 
 from caserver.acl.auth_methods import is_safe_url
-from caserver.authority.download import download
+from caserver.authority.download import NotVerified, download
 from caserver.authority.federation import offers
 from caserver.authority.federation.offers import Taken
 from caserver.environment import Clock, Entropy, epoch_seconds
@@ -26,6 +26,10 @@ from caserver.text.quoting import printable
 OFFER_EVERY = 5.0  # seconds between two questions to another caserver
 FETCH_MIN, FETCH_MAX = 10, 300  # seconds between two fetches of another endpoint, whatever its hint
 _URL_MAX, _ERROR_MAX = 2048, 300  # characters
+_TO_VERIFY = {
+    "https_web": "if it has a private CA, give that with `partner add -endpoint-ca`",
+    "https_spiffe": "if the partner has replaced its roots, give its present bundle with `partner add -replace -bundle`",
+}
 
 # Returns the document behind a URL, over TLS with this context; OSError or ValueError.
 Download = Callable[[str, ssl.SSLContext], Awaitable[bytes]]
@@ -47,7 +51,9 @@ def check_endpoint(endpoint: Endpoint) -> None:
             "the URL of the endpoint is not valid; it begins with https:// and has no user or password"
         )
     if bool(endpoint.spiffe_id) != (profile == "https_spiffe"):
-        raise InvalidRequest("the profile https_spiffe, and no other, needs the SPIFFE ID of the endpoint's server")
+        raise InvalidRequest(
+            "the SPIFFE ID of the endpoint (-endpoint-id) goes with the profile https_spiffe, and with no other"
+        )
     if endpoint.spiffe_id and domain_of(endpoint.spiffe_id) is None:
         raise InvalidRequest("the ID of the endpoint's server is not a SPIFFE ID, such as spiffe://example.org/server")
     if endpoint.ca_pem and not (profile.startswith("https") and holds_certificates(endpoint.ca_pem)):
@@ -88,9 +94,12 @@ class Fetcher:
         return await _first_good(urls, ask)
 
     async def _standard(self, partner: Partner, state: CAState, url: str) -> Taken:
-        text = (await self._download(url, _context(partner, state))).decode("utf-8-sig", "replace")
         try:
-            found = read_bundle(text)
+            answer = await self._download(url, _context(partner, state))
+        except NotVerified as exc:
+            raise ValueError(f"{exc}; {_TO_VERIFY[partner.endpoint.profile]}") from None
+        try:
+            found = read_bundle(answer.decode("utf-8-sig", "replace"))
         except ValueError as exc:
             raise ValueError(f"the answer {exc}") from None
         before = partner.bundle.sequence

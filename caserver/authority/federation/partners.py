@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import structlog
+from cryptography import x509
 from msgspec.structs import replace
 
 from caserver.acl.gate import Gate, admit
@@ -16,7 +17,7 @@ from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
 from caserver.operations.federation import ChangePartner, Federate, PartnerChanged
 from caserver.operations.table import Handlers
-from caserver.pki.certificates import load_certificate, public_key_der
+from caserver.pki.certificates import extension, load_certificate, public_key_der
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
 from caserver.pki.spiffe_bundle import read_file
@@ -27,10 +28,7 @@ from caserver.state.log import Log, commit_once
 from caserver.state.model import CAState
 from caserver.text.quoting import first_few, printable
 
-_AFTER_REMOVAL = (
-    "open connections stay open, so restart the services that the partner may have called",
-    "the file federated/{}.pem goes away; a program whose configuration names it cannot reload, and keeps trusting it",
-)
+_AFTER_REMOVAL = "open connections stay open, so restart the services that the partner may have called"
 
 _log = structlog.get_logger("caserver.authority.federation")
 
@@ -88,7 +86,7 @@ class Partners:
         command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
         index = await self._commit(caller, command, "removed" if services is None else "changed")
         has_lost = set(present.services) - set(services or ())
-        return PartnerChanged(index, tuple(each.format(domain) for each in _AFTER_REMOVAL if has_lost))
+        return PartnerChanged(index, (_AFTER_REMOVAL,) if has_lost else ())
 
     async def _commit(self, caller: Caller, command: PartnerCommand, event: str) -> int:
         index = await commit_once(self._log, command)
@@ -120,11 +118,13 @@ def _wanted(request: Federate, present: Partner | None) -> Partner:
     endpoint = request.endpoint
     check_endpoint(endpoint)
     serves_itself = domain_of(endpoint.spiffe_id) == request.trust_domain
-    if bool(request.bundle) != (endpoint.profile == "file" or serves_itself) or (serves_itself and endpoint.ca_pem):
+    if bool(request.bundle) != (needs_bundle := endpoint.profile == "file" or serves_itself):
         raise InvalidRequest(
-            "give a bundle for the profile file, and for https_spiffe if the endpoint's ID is in the same trust domain; "
-            "then give no other CAs"
+            f"{'give' if needs_bundle else 'leave out'} the bundle (-bundle); it belongs to the profile file, and to "
+            "https_spiffe with an endpoint of the partner's own trust domain"
         )
+    if serves_itself and endpoint.ca_pem:
+        raise InvalidRequest("leave out the CAs of the endpoint (-endpoint-ca); the bundle verifies it")
     try:
         bundle = stored(read_file(request.bundle)) if request.bundle else Bundle()
     except ValueError as exc:
@@ -153,13 +153,28 @@ def _added_at(partner: Partner | None) -> int:
     return partner.added_at if partner else 0
 
 
+def _domains_in(root: x509.Certificate) -> list[str]:
+    names = extension(root, x509.SubjectAlternativeName)
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier) if names else []
+    return [each.removeprefix("spiffe://").partition("/")[0].lower() for each in uris if each.startswith("spiffe://")]
+
+
 def _warnings(state: CAState, partner: Partner, now: int) -> Iterator[str]:
     domain, end = partner.trust_domain, expires_at(partner)
     if not partner.services:
         yield f"no service gets the bundle yet; run: caserver connect ca partner set -service=NAME {domain}"
     if end is None or end <= now:
         yield "the bundle has no valid root, so no leaf of the partner is accepted"
-    theirs = {public_key_der(load_certificate(encode_pem("CERTIFICATE", each))) for each in partner.bundle.roots}
+    roots = [load_certificate(encode_pem("CERTIFICATE", each)) for each in partner.bundle.roots]
+    named = {name for root in roots for name in _domains_in(root)}
+    if named and domain not in named:
+        yield (
+            f"its roots belong to the trust domain {printable(min(named)[:255])}; if the name or the file is wrong, run: "
+            f"caserver connect ca partner remove {domain}"
+        )
+    if partner.remote is not None and partner.remote.confirmed is None:
+        yield "it does not trust this cluster yet; give it the output of: caserver connect ca partner string"
+    theirs = {*map(public_key_der, roots)}
     if any(public_key_der(load_certificate(each.pem)) in theirs for each in state.roots):
         yield (
             "both trust domains have the same root, so each can sign the identities of the other, with or without "

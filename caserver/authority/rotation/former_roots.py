@@ -17,7 +17,7 @@ from caserver.authority.ca_keys import CAKeys, open_root_key
 from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.rotation.returning_root import way_to_return
 from caserver.environment import Clock, epoch_seconds, wait_at_most
-from caserver.errors import Conflict, InvalidConfig
+from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
 from caserver.pki.chain import named, will_accept
@@ -33,7 +33,7 @@ from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
-from caserver.state.partner_views import CONFIRMED_WITHIN, lacking_root, withdrawal_warnings
+from caserver.state.partner_views import CONFIRMED_WITHIN, lacking_root, polling_time, withdrawal_warnings
 from caserver.state.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
 from caserver.state.revocation import revoked_roots
@@ -168,9 +168,16 @@ class FormerRoots:
         return await self._tasks.run(partial(self._change, caller, request, admit))
 
     async def _await_partners(self) -> None:
-        """Give partners the time to confirm a root that is only seconds old. Without it, they reject shortened chains."""
-        if (active := self._log.state.active_root) is not None and lacking_root(self._log.state):
-            left = min(CONFIRMED_WITHIN, active.activated_at + CONFIRMED_WITHIN - epoch_seconds(self._clock))
+        """Give partners the time to fetch a root that is only seconds old; RateLimited if that is too long for a request.
+
+        Without the root, they reject shortened chains. With https_spiffe, that includes the chain of our bundle endpoint.
+        """
+        state = self._log.state
+        age = epoch_seconds(self._clock) - state.active_root.activated_at if state.active_root else -1
+        if 0 <= age < polling_time(state):
+            raise RateLimited("partners may not have fetched the new root yet", retry_after=polling_time(state) - age)
+        if lacking_root(state):
+            left = min(CONFIRMED_WITHIN, CONFIRMED_WITHIN - age)
             await wait_at_most(self._clock, max(0, left), self._log.changed(_is_confirmed, False))
 
     async def _change(self, caller: Caller, request: RootRequest, admit: Callable[[], None]) -> Plan:
@@ -285,6 +292,11 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
         found.append(
             f"{named(load_certificate(chain[0]))} stays valid for every program that trusts this root itself: ask the owner of "
             f"the root to revoke it. This cluster gives up the root: {way_to_return(state, root.pem)}"
+        )
+    if state.jwt and state.jwt.keys:
+        found.append(
+            "all JWT-SVIDs end with their keys; make verifiers outside the mesh fetch the new keys, as by writing "
+            "auth/jwt/config in OpenBao"
         )
     if root.custody.is_at_provider:
         found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -124,13 +124,25 @@ def _prepare_withdrawal(parsed: Parsed, environ: Mapping[str, str], step: str, f
     api = API(parsed, environ)
     query = {**api.query, "root": parsed.arguments[0], step: "true"}
     try:
-        answer = api.client.call("PUT", "/v1/connect/ca/withdraw", query=query)
+        answer = patiently(partial(api.client.call, "PUT", "/v1/connect/ca/withdraw", query=query), pause)
     except ClientError as exc:
         if isinstance(exc, UnexpectedResponse) and exc.status in _REFUSED:  # the withdrawal reports a wrong request
             return {}
         again = f"the root is still trusted, so repeat the command in {_SHORTEN_WAIT} s"
         raise CommandFailed(described(exc, f"{failure}; {again}")) from exc
     return escaped(answer.json()) if answer.body else {}
+
+
+def patiently(send: Callable[[], Answer], pause: Callable[[float], None]) -> Answer:
+    """Send a request, and once more if the leader asks for time."""
+    try:
+        return send()
+    except UnexpectedResponse as exc:
+        if exc.status != HTTPStatus.TOO_MANY_REQUESTS or not exc.retry_after:
+            raise
+        complain(f"Waiting {exc.retry_after:g} s: {escaped(exc.text.strip())}.")
+        pause(exc.retry_after)
+    return send()
 
 
 def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, body: bytes | None = None) -> int:
@@ -284,7 +296,7 @@ _FORMAT = format_flag("text", "json")
 _FILE = Flag("config-file", "File with the new configuration, in JSON.", placeholder="file")
 _NOW = Flag(
     "now",
-    f"Do not warn first, or shorten chains {_SHORTEN_WAIT} s before. Java services may then reject peers for a moment.",
+    f"Do not warn first, wait for partners, or shorten chains {_SHORTEN_WAIT} s before. Java services may then reject peers for a moment.",
     takes=Takes.NOTHING,
 )
 _ALLOW_WITHDRAWN = Flag(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 from urllib.parse import quote
 
@@ -53,6 +53,8 @@ def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if "service" not in parsed.given and not parsed.switch("replace"):
         raise UsageError("name the services that get the bundle with -service")
     for word in parsed.arguments:
+        if not word.startswith("@") and "caserver-partner" not in word.lower():
+            raise UsageError("this is no partner string; for a file, write @FILE")
         document["String"] = text_of(word[1:], "file") if word.startswith("@") else word
     document |= {"Services": _services(parsed), "Replace": parsed.switch("replace")}
     answer = API(parsed, environ).call("Error adding the partner", "PUT", _PARTNERS, body=json.dumps(document).encode())
@@ -63,7 +65,9 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if "service" not in parsed.given:
         raise UsageError("name the services that get the bundle with -service")
     path, body = _path(parsed), json.dumps({"Services": _services(parsed)}).encode()
-    _report(parsed, API(parsed, environ).call("Error changing the partner", "PUT", path, body=body).json())
+    _report(
+        parsed, API(parsed, environ).call("Error changing the partner", "PUT", path, body=body).json(), _services_text
+    )
 
 
 def _remove(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -92,10 +96,14 @@ def _path(parsed: Parsed) -> str:
     return f"/v1/connect/ca/partner/{quote(domain, safe='', errors='surrogateescape')}"
 
 
-def _report(parsed: Parsed, result: Any) -> None:
-    show(parsed, result, lambda found: _text([found["Partner"]]) if "Partner" in found else "Partner removed.")
+def _report(parsed: Parsed, result: Any, text: Callable[[Any], str] = lambda partner: _text([partner])) -> None:
+    show(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
     for each in escaped(result["Warnings"]):
         complain(f"Warning: {each}")
+
+
+def _services_text(partner: Any) -> str:
+    return f"Services that get the bundle of {partner['TrustDomain']}: {', '.join(partner['Services']) or _NONE}"
 
 
 def _text(partners: Iterable[Any]) -> str:

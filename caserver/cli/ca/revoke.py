@@ -220,7 +220,9 @@ def _plan_text(report: Report, *, force: bool) -> str:
 
 def _result_text(report: Report) -> str:
     if report["RootIDs"]:
-        repair = f"Repair these holders (caserver help host-problem). Then run:\n  {_CONTINUE}\n"
+        has_partner = any(each["Service"] == "(all)" for each in report["Behind"])
+        partners = ", and the way from those partners to these servers" if has_partner else ""
+        repair = f"Repair these holders (caserver help host-problem){partners}. Then run:\n  {_CONTINUE}\n"
         check = "Check that your services have new leaves, as with `caserver connect ca doctor -tls`.\n"
         force = f"To cut off those that are left, until they have new leaves, run:\n  {_CONTINUE} -force"
         advice = (repair if report["Behind"] else "") + (check if report["Unknown"] else "") + force

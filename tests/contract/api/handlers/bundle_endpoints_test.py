@@ -20,7 +20,7 @@ from caserver.state.federation import PARTNERS_MAX
 from caserver.state.federation_apply import refresh_partner
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
-from tests.contract.acl_world import get, guarded
+from tests.contract.acl_world import get, guarded, put
 from tests.contract.partners import Side, internet
 from tests.contract.revoking import read
 from tests.testkit.builders.web_certs import WebCA
@@ -99,6 +99,29 @@ async def test_a_bundle_without_keys_ends_all_trust(net):
     assert us.foreign_roots == set()
 
 
+async def test_chains_are_not_shortened_before_other_programs_have_had_time_for_the_new_root(net):
+    us = await net.cluster("us")
+    serve(net, document(EU))
+    read(await us.add(**WEB))
+    path = f"/v1/connect/ca/withdraw?shorten&root={us.state.active_root.id}"
+    await us.do("distrust")
+    await net.clock.advance(5)
+
+    early = await put(us.world, path, None)
+    assert (early.status, early.headers["Retry-After"]) == (429, "70")
+
+    await net.clock.advance(70)
+    assert read(await put(us.world, path, None))["Effect"] == "store"
+
+
+async def test_roots_of_another_trust_domain_get_a_warning(net):
+    us = await net.cluster("us")
+
+    answer = read(await us.add(TrustDomain="eu.exmaple", Profile="file", Bundle=document(EU)))
+
+    assert "belong to the trust domain eu.example" in answer["Warnings"][0]
+
+
 async def test_revoke_gives_other_programs_the_time_of_a_refresh_hint(net):
     us = await net.cluster("us")
     serve(net, document(EU))
@@ -137,7 +160,7 @@ async def endpoint(context, text):
         (EU.leaf(SERVER), EU, ""),
         (EU.leaf("spiffe://eu.example/web"), EU, "the server is spiffe://eu.example/web"),
         (EU.leaf(SERVER, is_ca=True), EU, "that of a CA"),
-        (OTHER.leaf(SERVER), EU, "certificate verify failed"),
+        (OTHER.leaf(SERVER), EU, "give its present bundle"),
         (EU.leaf(SERVER), NEXT, "certificate verify failed"),
     ],
 )
@@ -177,7 +200,7 @@ async def test_https_web_verifies_the_host_name_and_has_limits(tmp_path, host, p
     pair = authority.issue("server", hosts=(host,))
     context.load_cert_chain(pair.cert, pair.key)
     async with endpoint(context, document(EU) + " " * size) as (us, url):
-        assert "certificate verify failed" in (await us.add(**WEB | {"URL": url + path})).text
+        assert "-endpoint-ca" in (await us.add(**WEB | {"URL": url + path})).text
 
         answer = await us.add(**WEB | {"URL": url + path}, EndpointCA=authority.file.read_text())
 
@@ -190,8 +213,8 @@ async def test_parameters_must_fit_the_profile(net):
         "begins with https://": [WEB | {"URL": "http://127.0.0.1/"}, WEB | {"URL": "https://user@eu.test/"}],
         "needs a URL": [WEB | {"URL": ""}],
         "takes no URL": [WEB | {"Profile": "file"}],
-        "needs the SPIFFE ID": [WEB | {"Profile": "https_spiffe"}, WEB | {"EndpointID": SERVER}],
-        "give a bundle": [WEB | {"Profile": "https_spiffe", "EndpointID": SERVER}, WEB | {"Bundle": document(EU)}],
+        "(-endpoint-id)": [WEB | {"Profile": "https_spiffe"}, WEB | {"EndpointID": SERVER}],
+        "(-bundle)": [WEB | {"Profile": "https_spiffe", "EndpointID": SERVER}, WEB | {"Bundle": document(EU)}],
         "no usable root or key": [{"TrustDomain": "eu.example", "Profile": "file", "Bundle": document()}],
         "certificates in PEM": [WEB | {"EndpointCA": "x"}],
         "single dots": [WEB | {"TrustDomain": each} for each in ("../x", ".", "a b", "eu.example/web")],

@@ -322,7 +322,7 @@ async def test_a_repeated_addition_acts_once(net):
 async def test_a_removed_partner_stays_removed_through_restores(net):
     us, eu = await net.pair()
     with_partner = await us.backup()
-    assert "keeps trusting it" in read(await us.delete(f"partner/{eu.domain}"))["Warnings"][1]
+    assert "restart the services" in read(await us.delete(f"partner/{eu.domain}"))["Warnings"][0]
     without = await us.backup()
 
     report = await us.restore(with_partner)
@@ -418,7 +418,7 @@ async def test_adding_a_partner_with_our_root_warns(net):
 
     answer = read(await us.add(TrustDomain="eu.example", Profile="file", Bundle=pem["RootCert"]))
 
-    assert "each can sign the identities of the other" in answer["Warnings"][0]
+    assert "each can sign the identities of the other" in answer["Warnings"][-1]
 
 
 async def test_the_jwt_keys_of_a_partner_arrive_apart_from_ours(net):

@@ -236,6 +236,10 @@ async def test_distrusting_a_former_root_replaces_the_keys_but_a_rotation_does_n
     assert before.isdisjoint(await published(us))
 
 
+async def test_distrust_says_that_the_tokens_end(us):
+    assert "all JWT-SVIDs end" in " ".join((await us.do("distrust"))["Warnings"])
+
+
 async def test_a_restore_does_not_turn_them_on_again(us):
     backup = await us.backup()
     read(await us.delete("jwt-issuer"))

@@ -6,6 +6,8 @@ import jwt
 import pytest
 import pytest_asyncio
 
+from caserver.cli.ca.change import patiently
+from caserver.client import UnexpectedResponse
 from tests.contract.cli import hosts_test
 from tests.contract.partners import ROUND_TRIP, internet
 
@@ -45,6 +47,17 @@ async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, r
     assert await run("connect ca partner list") == "There is no partner.\n"
 
 
+def test_a_withdrawal_waits_once_as_long_as_the_leader_asks():
+    pauses = []
+
+    def send():
+        if not pauses:
+            raise UnexpectedResponse(429, "partners", 70)
+        return "answer"
+
+    assert (patiently(send, pauses.append), pauses) == ("answer", [70])
+
+
 async def test_an_exported_bundle_is_a_file_for_a_partner(net, run, tmp_path):
     us = net.hosts["us.test"]
     await run("connect ca jwt-issuer enable")
@@ -78,6 +91,8 @@ async def test_settings_of_the_issuer_stay_without_their_flag(run):
         ("partner add caserver-partner-1/x", "with -service"),
         ("partner add -service=web -trust-domain=a.example", "-profile with one of"),
         ("partner add -service=web -trust-domain=a.example -profile=file -bundle=/missing", "no such file"),
+        ("partner add -service=web eu.partner", "write @FILE"),
+        ("jwt -audience=db spiffe://a.example/web", "not its SPIFFE ID"),
         ("partner set -service= a.example", "-service=none"),
         ("partner set a.example", "with -service"),
         ("partner remove a.example", "there is none"),
