@@ -1,4 +1,5 @@
 # A sidecar. The service "shop" connects to port 8446; the application reaches "web" at 127.0.0.1:9000.
+# With partners, use the secret ALL in place of ROOTCA, and exact with whole IDs: a suffix also fits their services.
 node: {id: orders, cluster: orders}  # Envoy requires both; any name will do
 static_resources:
   listeners:
@@ -22,7 +23,7 @@ static_resources:
               validation_context_sds_secret_config: {name: ROOTCA, sds_config: *agent}
               default_validation_context:
                 match_typed_subject_alt_names:  # without this, every service of the mesh may connect
-                - {san_type: URI, matcher: {exact: "spiffe://mesh.internal/ns/default/dc/dc1/svc/shop"}}
+                - {san_type: URI, matcher: {suffix: /svc/shop}}
       filters:
       - name: tcp
         typed_config:
@@ -56,8 +57,7 @@ static_resources:
           combined_validation_context:
             validation_context_sds_secret_config: {name: ROOTCA, sds_config: *agent}
             default_validation_context:
-              match_typed_subject_alt_names:  # whole IDs: a suffix would also fit the services of a partner
-              - {san_type: URI, matcher: {exact: "spiffe://mesh.internal/ns/default/dc/dc1/svc/web"}}
+              match_typed_subject_alt_names: [{san_type: URI, matcher: {suffix: /svc/web}}]
   - name: caserver  # the workload agent
     load_assignment:
       cluster_name: caserver
