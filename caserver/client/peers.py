@@ -96,7 +96,8 @@ def _without_namesakes(partners: Sequence[TrustBundle], leaf: Leaf, ours: TrustB
     our_names = {*_our_names(leaf, ours)} if partners else set()
     for partner in partners:
         usable = {der for der in partner.roots if der in roots}
-        taken = our_names | {_subject(roots[der]) for der in owners - usable}
+        others = {der for each in partners if each is not partner for der in each.roots}
+        taken = our_names | {_subject(roots[der]) for der in owners & others}
         distinct = {der for der in usable if _is_distinct(roots[der], our_names if der in owners else taken)}
         kept = tuple(der for der in partner.roots if der in distinct or der in ours.roots)
         if kept != partner.roots:

@@ -106,6 +106,15 @@ def test_a_root_with_the_name_of_another_partners_does_not_break_its_peers(name)
     assert [accepts(context, each) for each in (B.leaf(B_DB), copy.leaf(B_DB))] == [True, False]
 
 
+def test_a_copy_is_ignored_beside_the_original_too():
+    copy = Domain("a.example", like=B.root)
+    source, context = web(B)
+    partners = {copy.name: replace(copy.partner("web"), roots=(copy.root, B.root)), B.name: B.partner("web")}
+    source.identities = replace(source.identities, version=9, bundles=Bundles(partners=partners))
+
+    assert accepts(context, B.leaf())
+
+
 def test_a_key_id_of_rfc_7093_belongs_to_its_root():
     point = private_key("ec-521").public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
     owner = Domain("b.example", "ec-521", key_id=sha256(point).digest()[:20])
