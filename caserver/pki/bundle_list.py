@@ -23,9 +23,9 @@ class ForeignBundle(Struct, frozen=True, rename="pascal"):
     added_at: Annotated[int, Meta(description="Epoch seconds; the partner counts only if that is after its removal.")]
     is_from_backup: Annotated[bool, Meta(description="A restore brought it, so a copy on a host may be newer.")]
     withdrawals: Annotated[
-        dict[str, int],
-        Meta(description="Beginning of a root's fingerprint, with its withdrawals and returns; odd means withdrawn."),
-    ] = {}
+        dict[str, int] | None,
+        Meta(description="From a caserver: the beginning of a root's fingerprint, with a count; odd means withdrawn."),
+    ] = None
 
 
 class BundleList(Struct, frozen=True, rename="pascal"):

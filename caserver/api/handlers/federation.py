@@ -24,7 +24,7 @@ from caserver.errors import InvalidQuery, InvalidRequest
 from caserver.operations.federation import ChangePartner, Federate, Fetched, ReadPartners
 from caserver.pki.bundle_list import NAME_LENGTH, WITHDRAWALS_MAX, BundleList, ForeignBundle
 from caserver.pki.partner_string import PartnerString, parse_partner
-from caserver.state.federation import FEDERATION_LEVEL, Endpoint, Federation
+from caserver.state.federation import FEDERATION_LEVEL, Endpoint, Federation, Remote
 from caserver.state.federation_apply import bundles_version, partners_of
 from caserver.state.levels import require_level
 from caserver.state.model import CAState
@@ -104,6 +104,10 @@ async def _changed(node: NodeView, call: Call, request: Federate | ChangePartner
     return json_reply(node, call, PartnerResult(answer.warnings, Partner.of(partner, state, fetched)))
 
 
+def _latest_withdrawals(remote: Remote) -> dict[str, int]:
+    return {name[:NAME_LENGTH]: count for name, count in remote.withdrawals[-WITHDRAWALS_MAX:]}
+
+
 async def read_bundles(node: NodeView, call: Call) -> Reply:
     """Return the keys of JWT-SVIDs, and the bundles of the partners of some services.
 
@@ -122,10 +126,7 @@ async def read_bundles(node: NodeView, call: Call) -> Reply:
             jwt_keys=each.bundle.jwt_keys,
             added_at=each.added_at,
             is_from_backup=each.is_from_backup,
-            withdrawals={
-                name[:NAME_LENGTH]: count
-                for name, count in (each.remote.withdrawals if each.remote else ())[-WITHDRAWALS_MAX:]
-            },
+            withdrawals=None if each.remote is None else _latest_withdrawals(each.remote),
         )
         for each in partners_of(state)
         if each.trust_domain in known or not allowed.isdisjoint(each.services)

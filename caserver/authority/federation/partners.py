@@ -28,7 +28,10 @@ from caserver.state.log import Log, commit_once
 from caserver.state.model import CAState
 from caserver.text.quoting import first_few, printable
 
-_AFTER_REMOVAL = "open connections stay open, so restart the services that the partner may have called"
+_AFTER_REMOVAL = (
+    "open connections stay open, so restart the services that the partner may have called",
+    "take federated/{}.pem out of the configuration of programs: it trusts nobody now, and is gone after a reboot",
+)
 
 _log = structlog.get_logger("caserver.authority.federation")
 
@@ -86,7 +89,7 @@ class Partners:
         command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
         index = await self._commit(caller, command, "removed" if services is None else "changed")
         has_lost = set(present.services) - set(services or ())
-        return PartnerChanged(index, (_AFTER_REMOVAL,) if has_lost else ())
+        return PartnerChanged(index, tuple(each.format(domain) for each in _AFTER_REMOVAL if has_lost))
 
     async def _commit(self, caller: Caller, command: PartnerCommand, event: str) -> int:
         index = await commit_once(self._log, command)

@@ -164,10 +164,10 @@ class FormerRoots:
         ``admit`` checks the caller's permission again after the wait for other tasks.
         """
         if isinstance(request, ShortenChains) and not request.dry_run:
-            await self._await_partners()
+            await self._await_partners(request.root_id)
         return await self._tasks.run(partial(self._change, caller, request, admit))
 
-    async def _await_partners(self) -> None:
+    async def _await_partners(self, root_id: str) -> None:
         """Give partners the time to fetch a root that is only seconds old; RateLimited if that is too long for a request.
 
         Without the root, they reject shortened chains. With https_spiffe, that includes the chain of our bundle endpoint.
@@ -175,6 +175,7 @@ class FormerRoots:
         state = self._log.state
         age = epoch_seconds(self._clock) - state.active_root.activated_at if state.active_root else -1
         if 0 <= age < polling_time(state):
+            _inactive(state, root_id)  # a mistake need not wait
             raise RateLimited("partners may not have fetched the new root yet", retry_after=polling_time(state) - age)
         if lacking_root(state):
             left = min(CONFIRMED_WITHIN, CONFIRMED_WITHIN - age)

@@ -84,7 +84,8 @@ def _updated(held: Partner, offered: ForeignBundle, *, is_refused: bool) -> Part
 
 def _partner(offered: ForeignBundle, known: Mapping[str, int]) -> Partner:
     """Leave out withdrawn roots. If both clusters have begun anew from backups, only hosts remember them."""
-    counts = {**known, **{name: max(count, known.get(name, 0)) for name, count in offered.withdrawals.items()}}
+    counts = {} if offered.withdrawals is None else dict(known)  # another source could never count a return
+    counts |= {name: max(count, known.get(name, 0)) for name, count in (offered.withdrawals or {}).items()}
     roots = {der for der in offered.roots if counts.get(fingerprint(der)[:NAME_LENGTH], 0) % 2 == 0}
     latest = dict([*counts.items()][-WITHDRAWALS_MAX:])
     return Partner(offered.services, tuple(sorted(roots)), offered.jwt_keys, offered.added_at, latest)

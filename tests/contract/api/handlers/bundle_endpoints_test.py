@@ -107,6 +107,7 @@ async def test_chains_are_not_shortened_before_other_programs_have_had_time_for_
     await us.do("distrust")
     await net.clock.advance(5)
 
+    assert (await put(us.world, f"{path}0", None)).status == 400
     early = await put(us.world, path, None)
     assert (early.status, early.headers["Retry-After"]) == (429, "70")
 

@@ -63,7 +63,7 @@ def test_a_root_that_the_partner_has_withdrawn_returns_only_with_a_higher_count(
     name, both = fingerprint(OLD.root)[:16], replace(NEW.offer("web"), roots=(OLD.root, NEW.root))
     held = learned(Bundles(), answer(replace(NEW.offer("web"), withdrawals={name: 1})))
 
-    held = learned(held, answer(both))
+    held = learned(held, answer(replace(both, withdrawals={})))
     assert held.partners["a.example"].roots == (NEW.root,)
 
     held = learned(held, answer(replace(both, withdrawals={name: 2})))
@@ -78,3 +78,9 @@ def test_a_removal_with_a_future_time_gives_way_to_its_repetition(now, is_taken)
     after = learned(held, answer(OLD.offer("web", added_at=401), removed={"a.example": 400}), now)
 
     assert bool(after.partners) == is_taken
+
+
+def test_the_withdrawals_of_a_partner_end_with_a_source_that_counts_none():
+    held = learned(Bundles(), answer(replace(NEW.offer("web"), withdrawals={fingerprint(OLD.root)[:16]: 1})))
+
+    assert learned(held, answer(OLD.offer("web", added_at=101))).partners["a.example"].roots == (OLD.root,)
