@@ -8,21 +8,19 @@ The word ``only`` before the servers keeps the host from learning others.
 from __future__ import annotations
 
 import re
-import zlib
 from pathlib import Path
 
 from msgspec import Struct
 
 from caserver.client.client import ClientError
+from caserver.text.checked_word import checked_word, find_fields
 from caserver.text.fields import Secret
 from caserver.text.text_files import Unreadable, read_text
 
 NEW_ONE = "create another one with `caserver acl join-token create`"
-_PREFIX = "caserver-join-"
 _ONLY = "only,"
 _SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):([0-9]{1,5})")
-_WORD = re.compile(rf"{_PREFIX}[0-9]+/[\w.:,/\[\]-]*", re.ASCII)
-_FIELDS = re.compile(rf"{_PREFIX}1/({_ONLY})?([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
+_FIELDS = re.compile(rf"({_ONLY})?([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
 
 
 class JoinString(Struct, frozen=True):
@@ -39,8 +37,8 @@ class JoinString(Struct, frozen=True):
     def reveal(self) -> str:
         """Return the string, which contains the secret."""
         lists = "/".join(map(",".join, (self.servers, self.fingerprints, self.services)))
-        body = f"{_PREFIX}1/{_ONLY if self.fixed else ''}{lists}/{self.host}/{self.expires_at}/{self.secret.reveal()}"
-        return f"{body}/{_checksum(body)}"
+        only = _ONLY if self.fixed else ""
+        return checked_word("join", f"{only}{lists}/{self.host}/{self.expires_at}/{self.secret.reveal()}")
 
 
 def is_server(text: str) -> bool:
@@ -51,17 +49,7 @@ def is_server(text: str) -> bool:
 
 def parse_join(text: str) -> JoinString:
     """Return the join string in a text, which may be the whole output of the command; ValueError without its secret."""
-    words = set(_WORD.findall(text))
-    if len(words) != 1:
-        raise ValueError(f'has {"several join strings" if words else "no join string"} ("{_PREFIX}1/...")')
-    word = words.pop()
-    if not word.startswith(f"{_PREFIX}1/"):
-        raise ValueError("has the join string of a later release of caserver")
-    body, _, checksum = word.rpartition("/")
-    found = _FIELDS.fullmatch(body)
-    if found is None or checksum != _checksum(body):
-        raise ValueError("has a join string that was cut or changed")
-    only, *lists, host, expires_at, secret = found.groups()
+    only, *lists, host, expires_at, secret = find_fields(text, "join", _FIELDS).groups()
     servers, fingerprints, services = (tuple(filter(None, each.split(","))) for each in lists)
     return JoinString(servers, fingerprints, services, host, int(expires_at), Secret(secret), bool(only))
 
@@ -75,7 +63,3 @@ def read_join(path: Path) -> JoinString:
     except ValueError as exc:
         remedy = 'save the whole line "Join:" of `caserver acl join-token create` there, without a line break'
         raise ClientError(f"{path} {exc}", remedy) from None
-
-
-def _checksum(body: str) -> str:
-    return f"{zlib.crc32(body.encode()):08x}"
