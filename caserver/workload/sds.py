@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
-from datetime import UTC, datetime
-from functools import cache
+from ssl import PEM_cert_to_DER_cert
 from typing import Any
 
 import structlog
-from cryptography.hazmat.primitives.serialization import Encoding
 
+from caserver.client.foreign_files import NO_ROOT
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.client.spiffe_messages import (
     SECRET_TYPE,
@@ -24,9 +23,7 @@ from caserver.client.spiffe_messages import (
     SpiffeValidator,
     read_discovery_request,
 )
-from caserver.environment import SystemEntropy
 from caserver.errors import InvalidRequest, Unavailable
-from caserver.pki.certificates import load_certificate, make_root
 from caserver.pki.spiffe import foreign_domain_problem, signing_uri
 from caserver.workload.attestation import Caller, Granted
 
@@ -35,6 +32,7 @@ ROOTS = "ROOTCA"
 ALL_ROOTS = "ALL"  # of all trust domains, so always for Envoy's SPIFFE validator
 _PLAIN_ROOTS = "disable_spiffe_cert_validation"  # in the metadata of the node: roots for Envoy's ordinary validator
 NAMES_MAX = 256  # secrets on one stream
+_NOBODY = PEM_cert_to_DER_cert(NO_ROOT)  # Envoy refuses a trust domain without roots
 _SCHEME = signing_uri("")
 _SHOWN_MAX = 200  # characters of a text from the client
 
@@ -167,7 +165,7 @@ def _roots(name: str, granted: Granted, *, wants_plain: bool) -> Any:
     if name not in (ROOTS, _roots_name(granted)):
         domain = name.removeprefix(_SCHEME)
         found = [each for each in granted.foreign if each.trust_domain == domain]
-        return _for_validator(name, found or [TrustBundle(domain, (_root_without_key(),))])
+        return _for_validator(name, found or [TrustBundle(domain, (_NOBODY,))])
     if wants_plain:
         return Secret(name=name, validation_context={"trusted_ca": {"inline_bytes": granted.bundle.pem.encode()}})
     return _for_validator(name, [granted.bundle])
@@ -178,17 +176,3 @@ def _for_validator(name: str, bundles: Iterable[TrustBundle]) -> Any:
     typed = {"type_url": SPIFFE_VALIDATOR_TYPE, "value": SpiffeValidator(trust_domains=domains).SerializeToString()}
     extension = {"name": "envoy.tls.cert_validator.spiffe", "typed_config": typed}
     return Secret(name=name, validation_context={"custom_validator_config": extension})
-
-
-@cache
-def _root_without_key() -> bytes:
-    """Return a root that accepts nobody, because its key is thrown away. Envoy refuses a trust domain without roots."""
-    key, begins, ends = (
-        SystemEntropy().private_key("ec", 256),
-        datetime(2020, 1, 1, tzinfo=UTC),
-        datetime(9999, 1, 1, tzinfo=UTC),
-    )
-    root = make_root(
-        key, trust_domain="nobody.invalid", common_name="nobody", serial=1, not_before=begins, not_after=ends
-    )
-    return load_certificate(root).public_bytes(Encoding.DER)
