@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from hashlib import sha256
 from typing import Any, assert_never
 
 import structlog
@@ -12,6 +11,7 @@ from msgspec import structs, to_builtins
 
 from caserver.acl.auth_methods import public_part
 from caserver.internode.keyring import Keyring
+from caserver.pki.certificates import der_fingerprint
 from caserver.state.acl import ACLState, Policy, Token
 from caserver.state.commands import (
     AbortChange,
@@ -53,6 +53,7 @@ from caserver.state.commands import (
 from caserver.state.configuration import secret_purpose
 from caserver.state.device_keys import keys_in_use
 from caserver.state.federation import Partner
+from caserver.state.federation_apply import partner_named
 from caserver.state.grants import NO_GRANT, grants_of
 from caserver.state.login import AuthMethod, BindingRule, Claim, Host
 from caserver.state.model import CAState
@@ -130,7 +131,7 @@ def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str
     if isinstance(command, LoginCommand):
         return _login_settings(command, state.acl)
     if isinstance(command, PartnerCommand | RefreshPartner):
-        return _partner(state.federation.partners.get(command.trust_domain) if state.federation else None)
+        return _partner(partner_named(state, command.trust_domain))
     match command:
         case SetToken() | ACLBootstrap() | DeleteToken():
             return _token(state.acl.tokens.get(_subject(command)["token"]))
@@ -204,10 +205,10 @@ def _partner(partner: Partner | None) -> Mapping[str, object]:
     return {
         "services": partner.services,
         "profile": partner.endpoint.profile,
-        "urls": tuple(each.partition("?")[0] for each in partner.endpoint.urls),  # a query may be secret
+        "urls": partner.endpoint.shown_urls,
         "endpoint_id": partner.endpoint.spiffe_id or None,
         "authorities": partner.remote and partner.remote.authorities,
-        "roots": tuple(sha256(each).hexdigest() for each in partner.bundle.roots),
+        "roots": tuple(map(der_fingerprint, partner.bundle.roots)),
         "jwt_keys": tuple(each.id for each in partner.bundle.jwt_keys),
     }
 

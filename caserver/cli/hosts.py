@@ -9,7 +9,7 @@ from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_comman
 from caserver.cli.flags import CommandFailed, Flag, Takes, UsageError
 from caserver.cli.login import labelled
 from caserver.cli.names import given_names, name_flags
-from caserver.cli.output import complain, escaped, say, table
+from caserver.cli.output import complain, say, table, warn
 from caserver.text.fields import go_duration
 
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
@@ -102,8 +102,7 @@ def _create_join_token(acl: ACL) -> None:
 
 
 def _warn_of_owners(host: Document) -> None:
-    for each in escaped(host.get("Warnings", [])):
-        complain(f"Warning: {each}")
+    warn(host.get("Warnings", []))
 
 
 def _warn_of_names(servers: Iterable[str], certified: set[str]) -> None:

@@ -31,6 +31,12 @@ def complain(text: str) -> None:
     sys.stderr.write(printable_lines(text.removesuffix("\n") + "\n"))
 
 
+def warn(warnings: list[str]) -> None:
+    """Print the warnings of a server."""
+    for each in escaped(warnings):
+        complain(f"Warning: {each}")
+
+
 def format_flag(*formats: str) -> Flag:
     """Return the ``-format`` flag of a command; the first format is the default."""
     return Flag("format", f"Output format. The default is {formats[0]}.", choices=formats)

@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 import msgspec
-from cryptography.exceptions import UnsupportedAlgorithm
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError
 from caserver.client.model.bundles import Bundles
 from caserver.client.servers import Servers, is_outage
 from caserver.errors import InvalidConfig
-from caserver.pki import jws
 from caserver.pki.bundle_list import PATH, BundleList
 from caserver.pki.certificates import load_certificate
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_svid import JWTKey, is_usable
 from caserver.pki.keys import encode_pem
 from caserver.text.fields import Secret
 
@@ -72,13 +70,4 @@ def _is_certificate(der: bytes) -> bool:
 
 
 def _usable(keys: Iterable[JWTKey]) -> tuple[JWTKey, ...]:
-    return tuple(filter(_is_key, keys))
-
-
-def _is_key(key: JWTKey) -> bool:
-    try:
-        jws.key_of_der(key.der, key.id)
-        jws.public_jwk(key.der)
-    except (ValueError, UnsupportedAlgorithm):
-        return False
-    return bool(key.id)
+    return tuple(each for each in keys if each.id and is_usable(each))

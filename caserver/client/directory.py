@@ -28,7 +28,7 @@ from caserver.client.model.trust import Stamp
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.errors import CaserverError
 from caserver.pki import tls
-from caserver.pki.certificates import extension, format_time, load_certificate, uri_sans
+from caserver.pki.certificates import extension, format_time, load_certificate, named_domains
 from caserver.pki.keys import load_private_key
 from caserver.text import pem
 from caserver.text.fields import Secret
@@ -234,7 +234,7 @@ def _read_any(text: str) -> tuple[bytes, ...]:
 def _is_foreign(bundle: TrustBundle, leaf: Leaf) -> bool:
     """Whether all roots belong to other trust domains. A root of a company names none, and two clusters can share a root."""
     for root in map(x509.load_der_x509_certificate, bundle.roots):
-        named = {uri.split("/")[2] for uri in map(str.lower, uri_sans(root)) if uri.startswith("spiffe://")}
+        named = named_domains(root)
         if not named or bundle.trust_domain in named:
             return False
     return not bundle.accepts(leaf)

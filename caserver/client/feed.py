@@ -262,7 +262,7 @@ class Feed:
                 self._is_permitted = True
                 self._changed.notify_all()
                 self._changed.wait_for(
-                    lambda: self._closed or self._problems.get(_PARTNERS) or self._refused.isdisjoint(services), _TICK
+                    lambda: self._closed or self.bundles_problem or self._refused.isdisjoint(services), _TICK
                 )
 
     # -- leaves
@@ -288,7 +288,7 @@ class Feed:
 
         The first attempt for the bundles must have ended, too, so that the first files are complete.
         """
-        is_early = self._memory.shown_ca.bundles_version is None and not self._problems.get(_PARTNERS)
+        is_early = self._memory.shown_ca.bundles_version is None and not self.bundles_problem
         return None if is_early or self._problems.get(_BUNDLE) else self._memory.shown
 
     def _due(self) -> list[str]:

@@ -186,6 +186,16 @@ def uri_sans(certificate: x509.Certificate) -> tuple[str, ...]:
     return () if names is None else tuple(names.get_values_for_type(x509.UniformResourceIdentifier))
 
 
+def named_domains(root: x509.Certificate) -> set[str]:
+    """Return the trust domains of its SPIFFE IDs, in lower case."""
+    return {uri.split("/")[2] for uri in map(str.lower, uri_sans(root)) if uri.startswith("spiffe://")}
+
+
+def der_fingerprint(der: bytes) -> str:
+    """Return the SHA-256 of a certificate in hex."""
+    return hashlib.sha256(der).hexdigest()
+
+
 def key_id(certificate: x509.Certificate) -> bytes | None:
     """Return the subject key identifier, or None."""
     value = extension(certificate, x509.SubjectKeyIdentifier)

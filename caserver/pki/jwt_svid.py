@@ -23,6 +23,16 @@ class JWTKey(Struct, frozen=True, forbid_unknown_fields=True, rename={"id": "ID"
     der: bytes  # SubjectPublicKeyInfo
 
 
+def is_usable(key: JWTKey) -> bool:
+    """Return whether a key can verify tokens, and be written as a JWK."""
+    try:
+        jws.key_of_der(key.der, key.id)
+        jws.public_jwk(key.der)
+    except ValueError:
+        return False
+    return True
+
+
 def key_set(keys: Iterable[JWTKey], use: Literal["jwt-svid", "sig"]) -> list[dict[str, str]]:
     """Return the keys as JWKs. SPIFFE demands the use ``jwt-svid``, and clients of OIDC ignore all but ``sig``."""
     return [{"use": use, "kid": each.id, **jws.public_jwk(each.der)} for each in keys]

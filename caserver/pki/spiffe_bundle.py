@@ -27,7 +27,7 @@ from caserver.pki import jws, tls
 from caserver.pki.certificates import extension, load_certificate, public_key_der, read_all
 from caserver.pki.chain import named
 from caserver.pki.der import elements
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_svid import JWTKey, is_usable
 from caserver.pki.keys import encode_pem, public_key_fault
 from caserver.pki.name_constraints import form_problems, is_readable
 from caserver.pki.paths import oid_problems
@@ -135,11 +135,8 @@ def _jwt_key(entry: Mapping[str, Any]) -> JWTKey:
 def _check_key(key: JWTKey) -> None:
     if not (0 < len(key.id) <= _KEY_ID_MAX and key.id.isprintable() and key.id.strip()):
         raise ValueError(f"has a JWT key whose kid is not 1 to {_KEY_ID_MAX} printable characters")
-    try:
-        jws.key_of_der(key.der)
-        jws.public_jwk(key.der)
-    except ValueError:
-        raise ValueError("has a JWT key that is not P-256, P-384, P-521 or RSA of 2048 bits or more") from None
+    if not is_usable(key):
+        raise ValueError("has a JWT key that is not P-256, P-384, P-521 or RSA of 2048 bits or more")
 
 
 @lru_cache(maxsize=4096)  # each fetch has the same roots

@@ -27,6 +27,11 @@ class Endpoint(Value, frozen=True):
     spiffe_id: str = ""  # of the server, with https_spiffe
     ca_pem: str = ""  # verifies the server, in place of the system's CAs or a bundle
 
+    @property
+    def shown_urls(self) -> tuple[str, ...]:
+        """The URLs without their queries, which may be secret."""
+        return tuple(each.partition("?")[0] for each in self.urls)
+
 
 class Bundle(Value, frozen=True):
     """The last good bundle of a partner."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from datetime import datetime
 from typing import Annotated
 
@@ -11,6 +10,7 @@ from msgspec import UNSET, Meta, UnsetType
 from caserver.api.documents.ca import PEM, Count, Document, instant
 from caserver.authority.federation.refresh import expires_at
 from caserver.operations.federation import Fetched
+from caserver.pki.certificates import der_fingerprint
 from caserver.state import federation
 from caserver.state.federation import SERVICES_MAX, Profile
 from caserver.state.model import CAState
@@ -59,13 +59,12 @@ class Partner(Document, frozen=True):
     def of(cls, partner: federation.Partner, state: CAState, fetched: Fetched) -> Partner:
         """Build the document."""
         end, learned = expires_at(partner), partner.remote.servers if partner.remote else ()
-        given = (each.partition("?")[0] for each in partner.endpoint.urls)  # a query may be secret
         return cls(
             trust_domain=partner.trust_domain,
             services=partner.services,
             profile=partner.endpoint.profile,
-            urls=tuple(dict.fromkeys((*given, *(f"https://{each}" for each in learned)))),
-            roots=tuple(hashlib.sha256(each).hexdigest() for each in partner.bundle.roots),
+            urls=tuple(dict.fromkeys((*partner.endpoint.shown_urls, *(f"https://{each}" for each in learned)))),
+            roots=tuple(map(der_fingerprint, partner.bundle.roots)),
             expires_at=None if end is None else instant(end),
             jwt_key_ids=tuple(each.id for each in partner.bundle.jwt_keys),
             sequence=partner.bundle.sequence,

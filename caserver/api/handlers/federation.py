@@ -25,7 +25,7 @@ from caserver.operations.federation import ChangePartner, Federate, Fetched, Rea
 from caserver.pki.bundle_list import NAME_LENGTH, WITHDRAWALS_MAX, BundleList, ForeignBundle
 from caserver.pki.partner_string import PartnerString, parse_partner
 from caserver.state.federation import FEDERATION_LEVEL, Endpoint, Federation, Remote
-from caserver.state.federation_apply import bundles_version, partners_of
+from caserver.state.federation_apply import bundles_version, partner_named, partners_of
 from caserver.state.levels import require_level
 from caserver.state.model import CAState
 
@@ -98,7 +98,7 @@ async def _changed(node: NodeView, call: Call, request: Federate | ChangePartner
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.index)
     state = node.log.state
-    if (partner := (state.federation or Federation()).partners.get(request.trust_domain)) is None:
+    if (partner := partner_named(state, request.trust_domain)) is None:
         return json_reply(node, call, PartnerResult(answer.warnings))
     fetched = Fetched(epoch_seconds(node.clock) if isinstance(request, Federate) and partner.endpoint.urls else 0)
     return json_reply(node, call, PartnerResult(answer.warnings, Partner.of(partner, state, fetched)))

@@ -6,7 +6,6 @@ asker follows a change of the cluster secret as hosts do. Later releases may add
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 from typing import Annotated
 
@@ -17,7 +16,7 @@ from msgspec.structs import astuple
 
 from caserver.client.join_string import is_server
 from caserver.pki.ca_list import CAList, fingerprint
-from caserver.pki.certificates import load_certificate
+from caserver.pki.certificates import der_fingerprint, load_certificate
 from caserver.pki.jwt_svid import JWTKey
 from caserver.pki.spiffe_bundle import checked
 from caserver.state import partner_views
@@ -94,7 +93,7 @@ def offer_of(state: CAState, asker: str, servers: Sequence[str]) -> bytes:
 
 def _stored(partner: Partner) -> _Stored:
     """Describe the copy of a partner's bundle. One from a file may have more than any caserver, so it is cut to the limits."""
-    roots = tuple(map(_fingerprint, partner.bundle.roots[:_STORED_MAX]))
+    roots = tuple(map(der_fingerprint, partner.bundle.roots[:_STORED_MAX]))
     keys = tuple(each.id for each in partner.bundle.jwt_keys[:_STORED_MAX])
     return _Stored(roots, keys, partner.remote.authorities if partner.remote else ())
 
@@ -113,7 +112,7 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
     counts = dict(before.withdrawals)
     counts |= {name: max(count, counts.get(name, 0)) for name, count in offer.withdrawals.items()}
     lost, lost_at = _lost(partner, before, offer, now)
-    roots = [each for each in (*offer.roots, *lost) if counts.get(_fingerprint(each), 0) % 2 == 0]
+    roots = [each for each in (*offer.roots, *lost) if counts.get(der_fingerprint(each), 0) % 2 == 0]
     lost = tuple(each for each in roots if each not in offer.roots)
     bundle, fault = _usable(roots, offer.jwt_keys, partner.bundle)
     remote = Remote(
@@ -176,7 +175,3 @@ def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[s
 
 def _total(offer: _Offer) -> int:
     return sum(count % 2 for count in offer.withdrawals.values())
-
-
-def _fingerprint(der: bytes) -> str:
-    return hashlib.sha256(der).hexdigest()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import structlog
-from cryptography import x509
 from msgspec.structs import replace
 
 from caserver.acl.gate import Gate, admit
@@ -17,7 +16,7 @@ from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
 from caserver.operations.federation import ChangePartner, Federate, PartnerChanged
 from caserver.operations.table import Handlers
-from caserver.pki.certificates import extension, load_certificate, public_key_der
+from caserver.pki.certificates import load_certificate, named_domains, public_key_der
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
 from caserver.pki.spiffe_bundle import read_file
@@ -156,12 +155,6 @@ def _added_at(partner: Partner | None) -> int:
     return partner.added_at if partner else 0
 
 
-def _domains_in(root: x509.Certificate) -> list[str]:
-    names = extension(root, x509.SubjectAlternativeName)
-    uris = names.get_values_for_type(x509.UniformResourceIdentifier) if names else []
-    return [each.removeprefix("spiffe://").partition("/")[0].lower() for each in uris if each.startswith("spiffe://")]
-
-
 def _warnings(state: CAState, partner: Partner, now: int) -> Iterator[str]:
     domain, end = partner.trust_domain, expires_at(partner)
     if not partner.services:
@@ -169,7 +162,7 @@ def _warnings(state: CAState, partner: Partner, now: int) -> Iterator[str]:
     if end is None or end <= now:
         yield "the bundle has no valid root, so no leaf of the partner is accepted"
     roots = [load_certificate(encode_pem("CERTIFICATE", each)) for each in partner.bundle.roots]
-    named = {name for root in roots for name in _domains_in(root)}
+    named = {name for root in roots for name in named_domains(root)}
     if named and domain not in named:
         yield (
             f"its roots belong to the trust domain {printable(min(named)[:255])}; if the name or the file is wrong, run: "

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, UsageError
 from caserver.cli.names import given_names, name_flags
-from caserver.cli.output import complain, escaped, format_flag, show, table
+from caserver.cli.output import complain, escaped, format_flag, show, table, warn
 
 _FAILURE = "Error changing the service"
 _FORMAT = format_flag("text", "json")
@@ -59,8 +59,7 @@ def _plan(parsed: Parsed) -> dict[str, str]:
 def _report(parsed: Parsed, result: Any, heading: str = "") -> None:
     ending = ["This is a dry run: nothing was changed."] if _plan(parsed) else []
     show(parsed, result, lambda found: heading + "\n".join([*found["Effects"], *ending]))
-    for each in escaped(result["Warnings"]):
-        complain(f"Warning: {each}")
+    warn(result["Warnings"])
 
 
 def _table(grants: Iterable[Any]) -> str:

@@ -8,7 +8,7 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Flag, Parsed, Takes, UsageError
-from caserver.cli.output import complain, escaped, format_flag, show, table
+from caserver.cli.output import format_flag, show, table, warn
 
 _ISSUER = "/v1/connect/ca/jwt-issuer"
 _FAILURE = "Error changing the issuer"
@@ -54,8 +54,7 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _report(parsed: Parsed, issuer: Any) -> None:
     show(parsed, issuer, _text)
-    for each in escaped(issuer["Warnings"]):
-        complain(f"Warning: {each}")
+    warn(issuer["Warnings"])
 
 
 def _text(issuer: Any) -> str:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, escaped, format_flag, say, show, table
+from caserver.cli.output import as_json, format_flag, say, show, table, warn
 
 _PARTNERS = "/v1/connect/ca/partners"
 _FORMAT = format_flag("text", "json")
@@ -98,8 +98,7 @@ def _path(parsed: Parsed) -> str:
 
 def _report(parsed: Parsed, result: Any, text: Callable[[Any], str] = lambda partner: _text([partner])) -> None:
     show(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
-    for each in escaped(result["Warnings"]):
-        complain(f"Warning: {each}")
+    warn(result["Warnings"])
 
 
 def _services_text(partner: Any) -> str:
