@@ -1,4 +1,4 @@
-"""Where a service finds the roots of its partners: one file for each trust domain."""
+"""The files with the roots of a service's partners, one for each trust domain."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which peers a TLS context accepts.
+"""Checks the peers of a TLS context.
 
 OpenSSL has one store for the roots of all trust domains. So a check after the handshake ties each peer to the roots of its
 own domain, and a partner cannot speak for us or for another partner (X509-SVID 5.1, Federation 4.2).

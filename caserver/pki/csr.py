@@ -34,7 +34,7 @@ _ECDSA = {
 }
 # Attributes that contain extensions: PKCS#9 extensionRequest and Microsoft's variant.
 _EXTENSION_REQUESTS = frozenset(map(x509.ObjectIdentifier, ("1.2.840.113549.1.9.14", "1.3.6.1.4.1.311.2.1.14")))
-# DER (X.690, RFC 5280): tags, the flag of a length with several bytes, and OIDs of extensions.
+# DER (X.690, RFC 5280): tags, and OIDs of extensions.
 _BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _IP_TAG = 0x01, 0x30, 0x81, 0x82, 0x86, 0x87
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")

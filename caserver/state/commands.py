@@ -330,7 +330,7 @@ class AddPartner(_PartnerCommand, frozen=True):
 
     @property
     def trust_domain(self) -> str:
-        """That of the partner."""
+        """The trust domain of the partner."""
         return self.partner.trust_domain
 
 

@@ -51,7 +51,7 @@ class Confirmed(Value, frozen=True):
 
 
 class Remote(Value, frozen=True):
-    """What the answers of another caserver have said beside its bundle."""
+    """The servers, CAs, withdrawals and confirmations of another caserver."""
 
     authorities: tuple[str, ...]  # fingerprints of its CAs of HTTPS, the current one first; one signs the next answer
     cluster_id: str = ""
@@ -89,6 +89,5 @@ class BundleSequence(Value, frozen=True):
     """The part of ``spiffe_sequence`` that comes from the time. It keeps the number rising where the index falls."""
 
     base: int
-    is_due: bool = (
-        False  # a new cluster was restored without a clock, so no number is valid until its leader raises this
-    )
+    # A new cluster was restored without a clock, so no number is valid until its leader raises this.
+    is_due: bool = False

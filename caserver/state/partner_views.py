@@ -1,4 +1,4 @@
-"""What partners have confirmed of this cluster's bundle, and the sentences of plans about it. Pure functions.
+"""The confirmations of this cluster's bundle by partners, and the warnings of plans about them. Pure functions.
 
 Only another caserver confirms anything. ``apply`` must not use this module: certificates are parsed here.
 """

@@ -80,7 +80,7 @@ class Fetcher:
         self._preferred = ""
 
     async def fetch(self, partner: Partner, state: CAState) -> Taken:
-        """Return what to store for the partner; FetchFailed."""
+        """Fetch the bundle of the partner; FetchFailed."""
         if partner.remote is None:
             (url,) = partner.endpoint.urls
             return await _explained(url, partial(self._standard, partner, state))

@@ -46,7 +46,7 @@ class SignedOffer(Struct, frozen=True, rename="pascal"):
 
 
 class Taken(Struct, frozen=True):
-    """What to store for a partner after a fetch."""
+    """The result of a fetch from a partner."""
 
     bundle: Bundle
     remote: Remote | None = None
@@ -99,7 +99,7 @@ def _stored(partner: Partner) -> _Stored:
 
 
 def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> Taken:
-    """Return what to store after an answer; ValueError unless it is a good one of this partner, to this question."""
+    """Return the result of an answer; ValueError unless it is a good one of this partner, to this question."""
     before = partner.remote or Remote(())
     offer, authorities = _verified(answer, before, nonce)
     if (offer.trust_domain, offer.asker) != (partner.trust_domain, asker):

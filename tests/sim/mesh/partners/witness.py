@@ -34,7 +34,7 @@ _PASSING = 15.0  # seconds from the servers to the hosts, without faults
 
 @dataclass
 class Known:
-    """What one disk must know. Times are those of ``MeshLoop.lived``."""
+    """The expected knowledge of one disk. Times are those of ``MeshLoop.lived``."""
 
     ours: float = -inf  # all changes of its own servers until then
     theirs: float = -inf  # all changes of the partner until then

@@ -1,4 +1,4 @@
-"""What a client keeps of the bundles that servers offer."""
+"""A client's memory of partners, removals and withdrawals."""
 
 from __future__ import annotations
 
