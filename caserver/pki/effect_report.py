@@ -1,0 +1,78 @@
+"""The report of a holder: which trust bundle and which leaf are in effect for its services, and what is in the way.
+
+Only the holder knows that, because a leaf that was sent is not yet in use. A report grants nothing, and has no free text:
+the servers choose the words and the remedy.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from enum import StrEnum
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+PATH = "/v1/connect/ca/report"
+# Beside the roots, and in the answer to a report. It is absent while the servers take no reports. If the value beside the
+# roots differs from that in the last answer, the server may lack the reports, so the holder sends all of them again.
+HEADER = "X-Caserver-Reports"
+REPORTER = "reporter"  # parameter of an order for leaves, by which a holder says that a report will follow
+SERVICES_MAX = 100  # in one report
+ROOTS_MAX = 64  # for one service
+DUE_MAX = 3600  # seconds, like exec_roots_spread
+REPEAT_AFTER = 60.0  # seconds after which a holder repeats a report with an obstacle
+TAG_LENGTH = 16
+
+Tag = Annotated[str, Meta(pattern=f"^[0-9a-f]{{{TAG_LENGTH}}}$", max_length=TAG_LENGTH)]
+Tags = Annotated[tuple[Tag, ...], Meta(max_length=ROOTS_MAX)]
+
+
+class Obstacle(StrEnum):
+    """Why a service does not use the newest identity of its holder. Of several, a report names the first in this order."""
+
+    WRITE_FAILED = "WriteFailed"  # the files cannot be written
+    COMMAND_FAILED = "CommandFailed"  # ``exec`` or ``exec_roots``
+    SOCKET_FAILED = "SocketFailed"  # the socket cannot be opened
+    SECRET_REJECTED = "SecretRejected"  # by Envoy
+    NOT_LOADED = "NotLoaded"  # ``check`` finds that the program has another leaf or other roots
+    CHECK_FAILED = "CheckFailed"  # ``check`` gets no handshake
+    WRONG_CLOCK = "WrongClock"  # the newest leaf is invalid by the clock of the host
+    NO_LEAF = "NoLeaf"  # the order of a new leaf fails
+    RESTART_DUE = "RestartDue"  # ``exec_roots`` waits for its time; this is no failure
+    LOADING = "Loading"  # a command or a client is slow; this is no failure yet
+
+
+class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
+    """The identity that the programs of one service use. If they differ, it is the oldest one."""
+
+    service: str
+    expires_at: Annotated[
+        int, Meta(ge=0, description="Epoch seconds; of the newest leaf that the holder has received.")
+    ]
+    roots: Annotated[Tags, Meta(description="The trust bundle in effect; empty if it is unknown.")]
+    path: Annotated[
+        Tags,
+        Meta(description="The roots that have signed a certificate of the chain in effect, that of the leaf first."),
+    ]
+    confirmed: Annotated[bool, Meta(description="A program has taken them; otherwise they are only written.")]
+    obstacle: Annotated[str, Meta(max_length=32, description="A code; empty if nothing is in the way.")] = ""
+    due_in: Annotated[int, Meta(ge=0, le=DUE_MAX, description="With RestartDue: the seconds until then.")] = 0
+    serves_bundle: Annotated[bool, Meta(description="Other trust domains can read the roots at this service.")] = False
+
+
+class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):
+    """The services of a holder whose state has changed. The others keep their last report."""
+
+    reporter: Annotated[Tag, Meta(description="Tells the processes of one holder apart.")]
+    services: Annotated[tuple[ServiceReport, ...], Meta(max_length=SERVICES_MAX)]
+    is_last: Annotated[bool, Meta(description="The process ends now, so no further report follows.")] = False
+
+
+def tag_of_root(der: bytes) -> str:
+    """Return the name of a root in a report: the beginning of its ID, without colons."""
+    return hashlib.sha1(der, usedforsecurity=False).hexdigest()[:TAG_LENGTH]
+
+
+def tag_of_id(root_id: str) -> str:
+    """Return the same name from the ID of a root."""
+    return root_id.replace(":", "")[:TAG_LENGTH]
