@@ -33,7 +33,7 @@ class Obstacle(StrEnum):
     WRITE_FAILED = "WriteFailed"  # the files cannot be written
     COMMAND_FAILED = "CommandFailed"  # ``exec`` or ``exec_roots``
     SOCKET_FAILED = "SocketFailed"  # the socket cannot be opened
-    SECRET_REJECTED = "SecretRejected"  # by Envoy
+    SECRET_REJECTED = "SecretRejected"  # noqa: S105 - a code; Envoy has refused the secret
     NOT_LOADED = "NotLoaded"  # ``check`` finds that the program has another leaf or other roots
     CHECK_FAILED = "CheckFailed"  # ``check`` gets no handshake
     WRONG_CLOCK = "WrongClock"  # the newest leaf is invalid by the clock of the host
