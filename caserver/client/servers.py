@@ -174,6 +174,7 @@ class Servers:
         self._unawaited = WeakSet[Client]()
         self._call_ended = runtime.condition()
         self._kept, self._closed = Kept(), False
+        self._expected: list[Callable[[], float]] = []
         for each in self.addresses:
             self._client(each, None, 0)
 
@@ -218,6 +219,14 @@ class Servers:
         # Refused roots explain more than an error of a server, and that more than no answer.
         raise min(failures.values(), key=lambda each: (isinstance(each, ConnectionFailed), is_outage(each), str(each)))
 
+    def expect(self, source: Callable[[], float]) -> None:
+        """End blocking queries in time for the calls that ``source`` announces, so that they need no second connection.
+
+        ``source`` returns the seconds until its owner will probably call: 0 while a change is pending, ``inf`` if nothing is
+        planned. The thread of the query asks it, while it holds no lock; it must return at once.
+        """
+        self._expected.append(source)
+
     def newer_roots(self, index: int) -> Answer:
         """Return the roots after a change or a while. If the server fails, return those of any other."""
         with self._call_ended:  # a second connection costs a handshake, just when the servers are slow
@@ -227,7 +236,8 @@ class Servers:
             try:
                 # Roots need no token, but servers prefer clients with one.
                 client = self._client(at, self._token, self._wait + _LATE)
-                answer = self._roots_of(client, at, {"index": str(index), "wait": f"{self._wait}s"})
+                wait = max(round(min([self._wait, *(each() for each in self._expected)])), 1)
+                answer = self._roots_of(client, at, {"index": str(index), "wait": f"{wait}s"})
                 if not self.authorities.is_outdated(answer):
                     self._follow_list(at, answer)
                     return answer
