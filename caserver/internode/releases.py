@@ -11,7 +11,7 @@ from msgspec import Struct
 from caserver.environment import release
 
 FIRST_LEVEL = 1
-HIGHEST_LEVEL = 3  # that this release knows
+HIGHEST_LEVEL = 4  # that this release knows
 UNKNOWN = "unknown"  # in the place of a version
 
 

@@ -37,7 +37,7 @@ from caserver.state.model import CAState, KeyName, PendingKey, RootID, Stolen
 from tests.testkit.builders import acl_states, partner_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
-RELEASED = 2  # levels up to this one are never recorded again
+RELEASED = 3  # levels up to this one are never recorded again
 RUNS, STEPS = 100, 100
 _FAULTS_MAX, _MORE_ROUNDS = 3, 10
 _UNSET = " (may be unset)"
