@@ -6,7 +6,7 @@ next leaf. So it gets no certificate that is known to become invalid before that
 
 from __future__ import annotations
 
-from caserver.authority.rotation.former_roots import compromised_roots
+from caserver.authority.rotation.cross_signers import compromised_roots
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import load_certificate, read_all, to_pem
 from caserver.pki.chain import leads_to

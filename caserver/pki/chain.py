@@ -6,8 +6,9 @@ Step 9 of a leaf: sign the leaves.
 from __future__ import annotations
 
 import functools
-from collections import Counter, deque
-from collections.abc import Iterable, Sequence
+import math
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 
 from cryptography import x509
@@ -184,6 +185,9 @@ class _CrossSigned(Struct, frozen=True):
         return leads_to(self.certificate, authority)
 
 
+_Path = tuple[_CrossSigned, ...]
+
+
 def intermediates_for(
     new_root_pem: str,
     previous: Sequence[tuple[str, Sequence[str]]],
@@ -208,7 +212,8 @@ def intermediates_for(
         pool.insert(0, _CrossSigned("", new_root, load_certificate(planned_issuer)))
     anchors = [load_certificate(pem) for pem, _ in previous]
     anchors = [anchor for anchor in anchors if time_fault(anchor, at) is None and not same_authority(anchor, new_root)]
-    paths = [path for anchor in anchors if (path := _shortest_path(new_root, anchor, pool))]
+    reached = _paths(new_root, pool, at_most)
+    paths = [path for anchor in anchors if (path := _shortest_path(reached, anchor))]
     kept = dict[str, None]()
     for path in sorted(paths, key=len):
         wanted = kept | dict.fromkeys(link.pem for link in path)
@@ -224,14 +229,26 @@ def accepts(old_root_pem: str, new_root_pem: str, carried: Sequence[str], at: da
 
 def will_accept(old_root_pem: str, new_root_pem: str, carried: Sequence[str], since: datetime) -> bool:
     """Like ``accepts``, at ``since`` or any later time: a certificate from a clock that was ahead will become valid."""
-    beginnings = {max(since, load_certificate(pem).not_valid_before_utc) for pem in (old_root_pem, *carried)}
-    return any(accepts(old_root_pem, new_root_pem, carried, at) for at in beginnings)
+    return bool(accepting_roots([old_root_pem], new_root_pem, carried, since))
+
+
+def accepting_roots(
+    old_root_pems: Collection[str], new_root_pem: str, carried: Collection[str], since: datetime
+) -> frozenset[str]:
+    """Return the old roots for which ``will_accept`` holds. One search serves all of them."""
+    new_root, found = load_certificate(new_root_pem), set[str]()
+    anchors = {pem: anchor for pem in old_root_pems if not same_authority(anchor := load_certificate(pem), new_root)}
+    for at in {max(since, load_certificate(pem).not_valid_before_utc) for pem in (*anchors, *carried)}:
+        pool = [_CrossSigned(pem, load_certificate(pem)) for pem in unexpired(carried, at)]
+        reached = _paths(new_root, pool, CROSS_SIGNED_MAX)
+        found.update(pem for pem in unexpired(anchors, at) if _shortest_path(reached, anchors[pem]))
+    return frozenset(found)
 
 
 def path_between(start_pem: str, root_pem: str, pems: Iterable[str]) -> tuple[str, ...]:
     """Return the shortest chain in ``pems`` from the CA of ``start_pem`` up to a root, without it. Times do not count."""
     pool = [_CrossSigned(pem, load_certificate(pem)) for pem in pems]
-    path = _shortest_path(load_certificate(start_pem), load_certificate(root_pem), pool)
+    path = _shortest_path(_paths(load_certificate(start_pem), pool), load_certificate(root_pem))
     return tuple(link.pem for link in path or ())
 
 
@@ -240,36 +257,35 @@ def beyond_reach(
 ) -> tuple[str, ...]:
     """Return the roots that the ``known`` cross-signed certificates connect to the new root, but the ``carried`` ones do not."""
     new_root = load_certificate(new_root_pem)
-    near = [_CrossSigned(pem, load_certificate(pem)) for pem in carried]
-    far = [_CrossSigned(pem, load_certificate(pem)) for pem in known]
+    near = _paths(new_root, [_CrossSigned(pem, load_certificate(pem)) for pem in carried])
+    far = _paths(new_root, [_CrossSigned(pem, load_certificate(pem)) for pem in known])
     anchors = [(pem, load_certificate(pem)) for pem in root_pems]
     return tuple(
         pem
         for pem, anchor in anchors
         if not same_authority(anchor, new_root)
-        and _shortest_path(new_root, anchor, near) is None
-        and _shortest_path(new_root, anchor, far) is not None
+        and _shortest_path(near, anchor) is None
+        and _shortest_path(far, anchor) is not None
     )
 
 
-def _shortest_path(
-    start: x509.Certificate, anchor: x509.Certificate, pool: Sequence[_CrossSigned]
-) -> tuple[_CrossSigned, ...] | None:
-    """Return the shortest path from the root ``start`` to ``anchor`` (breadth-first search), or None."""
-    open_paths: deque[tuple[_CrossSigned, ...]] = deque(
-        (link,) for link in pool if same_authority(link.certificate, start)
-    )
+def _shortest_path(paths: Iterable[_Path], anchor: x509.Certificate) -> _Path | None:
+    """Return the first result of ``_paths`` that leads to ``anchor``, or None."""
+    return next((path for path in paths if path[-1].leads_to(anchor)), None)
+
+
+def _paths(start: x509.Certificate, pool: Sequence[_CrossSigned], at_most: float = math.inf) -> list[_Path]:
+    """Return a path from the root ``start`` to each certificate within ``at_most`` steps, shortest first."""
+    paths: list[_Path] = [(link,) for link in pool if same_authority(link.certificate, start)]
     entered = [start]
-    while open_paths:
-        path = open_paths.popleft()
-        last = path[-1]
-        if last.leads_to(anchor):
-            return path
-        for link in pool:
-            if last.leads_to(link.certificate) and not any(same_authority(link.certificate, each) for each in entered):
+    for path in paths:  # grows: a breadth-first search
+        if len(path) >= at_most:
+            break
+        for link in (each for each in pool if path[-1].leads_to(each.certificate)):
+            if not any(same_authority(link.certificate, each) for each in entered):
                 entered.append(link.certificate)
-                open_paths.extend((*path, twin) for twin in pool if same_authority(twin.certificate, link.certificate))
-    return None
+                paths.extend((*path, twin) for twin in pool if same_authority(twin.certificate, link.certificate))
+    return paths
 
 
 @functools.lru_cache(maxsize=4096)  # searches repeat the same pairs, and verifying a signature is slow

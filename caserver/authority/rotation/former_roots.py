@@ -6,7 +6,6 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from datetime import UTC, datetime
 from functools import partial
 
 import structlog
@@ -15,12 +14,13 @@ from msgspec.structs import replace
 from caserver.acl.permissions import Caller
 from caserver.authority.ca_keys import CAKeys, open_root_key
 from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.authority.rotation.cross_signers import compromised_roots, vouching
 from caserver.authority.rotation.returning_root import way_to_return
 from caserver.environment import Clock, epoch_seconds, wait_at_most
 from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
-from caserver.pki.chain import named, will_accept
+from caserver.pki.chain import named
 from caserver.raft.ports import Leadership
 from caserver.state import commands
 from caserver.state.commands import Applied, DropLinks, PruneRoots, Refused
@@ -35,8 +35,7 @@ from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
 from caserver.state.partner_views import CONFIRMED_WITHIN, lacking_root, polling_time, withdrawal_warnings
 from caserver.state.pods import OLD_ROOTS, PodReceipt, PodWait
-from caserver.state.removals import REMOVALS_LEVEL, known_intermediates, withdrawn_ids
-from caserver.state.revocation import revoked_roots
+from caserver.state.removals import REMOVALS_LEVEL, withdrawn_ids
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
@@ -121,26 +120,6 @@ def without_own_root(stored: CAConfiguration, *, without_cross_signing: bool) ->
         root_cert=None,
         force_without_cross_signing=without_cross_signing,
     )
-
-
-def vouching(state: CAState, root: CARoot, now: int) -> tuple[CARoot, ...]:
-    """Return the other roots whose cross-signed certificates make proxies accept leaves of ``root``."""
-    pool, at = known_intermediates(state), datetime.fromtimestamp(now, UTC)
-    return tuple(each for each in state.roots if each.id != root.id and will_accept(each.pem, root.pem, pool, at))
-
-
-def leaving(state: CAState, roots: list[CARoot], now: int) -> list[CARoot]:
-    """Return these roots, and all others under which proxies accept their leaves."""
-    found = list(roots)
-    for root in found:  # grows
-        found += [each for each in vouching(state, root, now) if each not in found]
-    return found
-
-
-def compromised_roots(state: CAState, now: int) -> list[CARoot]:
-    """Return the roots whose withdrawal must follow: distrusted and revoked ones, with their cross-signers."""
-    revoked = revoked_roots(state)
-    return leaving(state, [each for each in state.roots if each.distrusted_at is not None or each in revoked], now)
 
 
 def complete_id(state: CAState, root_id: str) -> str:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from math import ceil
 
-from caserver.authority.rotation.former_roots import ending_with, leaving
+from caserver.authority.rotation.cross_signers import leaving
+from caserver.authority.rotation.former_roots import ending_with
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
 from caserver.pki.granted_names import is_address
