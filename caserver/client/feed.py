@@ -39,9 +39,11 @@ from caserver.client.model.step import (
     step,
     time_problem,
 )
+from caserver.client.reports import Reporter
 from caserver.client.servers import Servers, is_outage
 from caserver.environment import Clock, Entropy, PrivateKey
 from caserver.pki.csr import make_csr
+from caserver.pki.effect_report import REPORTER
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.spiffe import ServiceID
 from caserver.text.fields import Secret
@@ -92,14 +94,16 @@ class Feed:
         entropy: Entropy | None = None,
         step: Step = step,
         holder: str = "",
+        reporter: Reporter | None = None,
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
         With ``renew``, their leaves are due at once. With ``trust_domain``, only servers of that trust domain are used, also
         if the earlier identities have another one. ``holder`` names this client in plans, in place of its address.
+        ``reporter`` learns each change, and ends with the feed.
         """
         self._servers, self._step = servers, step
-        self._sign_path = "/v1/connect/ca/sign" + (f"?{urlencode({'holder': holder})}" if holder else "")
+        self._holder, self._reporter = {"holder": holder} if holder else {}, reporter
         self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
         self._checked_at = now = self._now()
         self._memory = begin(services, start_with, now, wanted=trust_domain, renew=renew)
@@ -148,6 +152,13 @@ class Feed:
             invalid = time_problem(self._memory, service, self._now()) or root_problem(self._memory, service)
             return failure or invalid or self.bundles_problem
 
+    def next_leaf_in(self, leaf: Leaf) -> float:
+        """Return the seconds until the successor of a leaf is ordered; 0 if that has happened."""
+        memory = self._memory
+        if memory.identities.leaves.get(leaf.service, leaf).chain[0] != leaf.chain[0]:
+            return 0.0
+        return max(0.0, memory.due.get(leaf.service, inf) - self._clock.monotonic()) if self._shown() else inf
+
     @property
     def bundles_problem(self) -> str:
         """Why the last attempt to get the bundles of partners and JWT-SVIDs failed; empty if it did not."""
@@ -158,6 +169,8 @@ class Feed:
         with self._changed:
             self._closed = True
             self._changed.notify_all()
+        if self._reporter is not None:
+            self._reporter.close()
         self._servers.close()
 
     def _keep(self, work: Callable[[], None]) -> None:
@@ -362,9 +375,11 @@ class Feed:
         """Order new leaves; return whether any has arrived."""
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
         csrs = [make_csr(key, _spiffe_id(shown, service)) for service, key in private_keys.items()]
+        query = urlencode(self._holder | ({REPORTER: "true"} if self._reporter and shown.reports else {}))
+        path = "/v1/connect/ca/sign" + (query and f"?{query}")
         try:
             self._granted_to = self._granted_to or self._servers.log_in()
-            answer = self._servers.call("PUT", self._sign_path, body=msgspec.json.encode({"CSRs": csrs}))
+            answer = self._servers.call("PUT", path, body=msgspec.json.encode({"CSRs": csrs}))
             results = _read_signed(answer, len(csrs))
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
@@ -416,6 +431,12 @@ class Feed:
             self._changed.notify_all()
             for callback in self._subscribers if self.identities.version > before.version else ():
                 callback(self.identities)
+            self._tell_reporter()
+
+    def _tell_reporter(self) -> None:
+        if self._reporter is not None:
+            failing = {each for each, problem in self._problems.items() if problem}
+            self._reporter.follow(self._memory, self._now(), failing=failing, is_connected=_BUNDLE not in failing)
 
     def _note(self, problems: Mapping[str, str]) -> None:
         """Remember the last problem of some services. Log the changes in one line, with the problem of the first one."""
@@ -424,6 +445,7 @@ class Feed:
             self._problems |= changed
             if changed:
                 self._changed.notify_all()
+                self._tell_reporter()
         if changed and not self._closed:
             first, problem = next(iter(changed.items()))
             what = first[1:] if first.startswith("/") else f"certificates for {_listed([*changed])}"

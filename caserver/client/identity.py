@@ -21,6 +21,7 @@ from caserver.client.directory import Directory
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
 from caserver.client.peers import Peers, whole_id
+from caserver.client.reports import OwnReporter
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state, write_state
 from caserver.environment import Clock, SystemClock
@@ -133,6 +134,19 @@ class Identity:
         self.close()
 
 
+class _ReportingFeed(Feed):
+    """A feed that tells the servers that its identity is in effect, and when it ends."""
+
+    def __init__(self, servers: Servers, service: str, **options: Any) -> None:
+        self._own = OwnReporter(servers)
+        super().__init__(servers, [service], reporter=self._own, **options)
+
+    def close(self) -> None:
+        """Send the last report, and end the threads."""
+        self._own.leave()
+        super().close()
+
+
 def _source(
     service: str, socket: str, servers: Sequence[str], trust_domain: str, state_file: str | Path, timeout: float
 ) -> Source:
@@ -142,9 +156,9 @@ def _source(
         saved = read_state(Path(state_file)) if state_file else None
         if saved and saved.trust and trust_domain not in ("", saved.trust.trust_domain):
             saved = None
-        feed = Feed(
+        feed = _ReportingFeed(
             Servers.from_environ(os.environ, servers),
-            [service],
+            service,
             start_with=saved,
             trust_domain=trust_domain,
             subscribers=[partial(_save, Path(state_file).absolute())] if state_file else [],

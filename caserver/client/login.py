@@ -7,6 +7,7 @@ A token has the permissions of the time of its login. So a refusal causes earlie
 
 from __future__ import annotations
 
+import base64
 import errno
 import json
 import logging
@@ -67,10 +68,22 @@ class AuthMethodLogin:
     def __init__(self, auth_method: str, bearer_token_file: Path) -> None:
         self._auth_method = auth_method
         self._file = bearer_token_file
+        self.caller: object = None  # issuer and subject of the last JWT
 
     def members(self) -> Mapping[str, str]:
         """Return auth method and JWT."""
-        return {"AuthMethod": self._auth_method, "BearerToken": _text(self._file)}
+        jwt = _text(self._file)
+        self.caller = _subject(jwt)
+        return {"AuthMethod": self._auth_method, "BearerToken": jwt}
+
+
+def _subject(jwt: str) -> object:
+    """Return whom a JWT claims to name, without any check. The servers decide whether that is true."""
+    try:
+        claims = json.loads(base64.urlsafe_b64decode(jwt.split(".")[1] + "=="))
+        return claims["iss"], claims["sub"]
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return jwt
 
 
 class HostLogin:
@@ -91,6 +104,7 @@ class HostLogin:
         self._clock, self._entropy = clock or SYSTEM.clock, entropy or SYSTEM.entropy
         self._spent = ""  # a join token that is not tried again while the key works
         self._proved_at = 0  # by ``members``
+        self.caller = 0  # counts the joins; each makes this machine another host
 
     def members(self) -> Mapping[str, str]:
         """Return a new proof and the join token, for programs that send them. Only ``send`` is safe on a copied disk."""
@@ -131,6 +145,7 @@ class HostLogin:
             problem = f"the login was refused: the join token in {self._token_file} is used, deleted or expired"
             raise ClientError(f"{problem}; {proofs.clocks or 'replace or remove that file'}")
         adopt(self._key_file, joined[0])
+        self.caller += 1
         return joined[1]
 
 
@@ -183,6 +198,7 @@ class Login:
         self._refusals: dict[tuple[str, str], tuple[float, float]] = {}  # the first and the last time, by permission
         self._refusals_lock = runtime.lock()  # never held during a request
         self._former: tuple[Secret | None, float] = None, -inf  # the token before the present one, and its end
+        self.caller: object = None  # changes when a token names another caller than the former one
 
     def token(self) -> Secret | None:
         """Return a valid token, after a login if necessary, or None while ACLs are off; ClientError if there is none."""
@@ -260,7 +276,7 @@ class Login:
         except ClientError as exc:
             self._problem = exc
             if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.UNAUTHORIZED:  # ACLs are off
-                self._secret, self._renew_at = None, now + _WITHOUT_ACLS
+                self._secret, self.caller, self._renew_at = None, None, now + _WITHOUT_ACLS
                 self._ends_at = self._renew_at
 
     def _send(self) -> Answer:
@@ -280,4 +296,5 @@ class Login:
         self._backoff.reset()
         self._former = self._secret, self._ends_at
         self._secret, self._life = secret, life
+        self.caller = getattr(self._request, "caller", secret)
         self._renew_at, self._ends_at = now + life / 2, now + life

@@ -260,6 +260,11 @@ class Servers:
         self._token = self._credentials.token()
         return self._token
 
+    @property
+    def caller(self) -> object:
+        """A value that changes when the last token names another caller. A routine login keeps it."""
+        return getattr(self._credentials, "caller", self._token)
+
     def forbidden(self, permission: str, name: str) -> None:
         """Note that the token lacks a permission, so that credentials with a login try another token."""
         if self._renewable is not None:
@@ -279,11 +284,13 @@ class Servers:
         timeout: float | None = None,
         anonymous: bool = False,
         is_awaited: bool = True,
+        may_move: bool = True,
     ) -> Answer:
         """Send a request to one server, and after a failure to the next; ClientError of the last one if all fail.
 
         Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds. Unless
         ``is_awaited``, the next blocking query opens a second connection, and does not wait for that of this call.
+        Unless ``may_move``, a failure ends only this call, and the server stays in use.
         """
         token = None if anonymous else self.log_in()
         for _ in self.addresses:
@@ -298,7 +305,7 @@ class Servers:
                     self._credentials.refused(token)
                 elif not anonymous and isinstance(exc, UnexpectedResponse):
                     self.note_refusal(exc.text)
-                if self._closed or not _is_of_one_server(exc, self.runtime.clock.now().timestamp()):
+                if self._closed or not may_move or not _is_of_one_server(exc, self.runtime.clock.now().timestamp()):
                     raise
                 failure = exc
                 if isinstance(exc.__cause__, TimeoutError):

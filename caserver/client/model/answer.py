@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError
 from caserver.errors import InvalidConfig
-from caserver.pki import bundle_list, diagnosis
+from caserver.pki import bundle_list, diagnosis, effect_report
 from caserver.pki.certificates import load_certificate
 from caserver.pki.spiffe import is_chosen
 
@@ -74,6 +74,7 @@ class Shown(Struct, frozen=True, rename="pascal"):
     returns: Mapping[str, int] = {}  # name as in ``withdrawn`` -> how often the root has returned from a withdrawal
     grants: str = ""  # changes with the grant of any service or host; empty if the CA has never had one
     bundles: str = ""  # changes with the partners and the keys of JWT-SVIDs; empty if the CA has never had any
+    reports: str = ""  # changes if the server may have lost reports; empty if it takes none
 
     @property
     def active(self) -> Root:
@@ -135,6 +136,7 @@ def read_shown(answer: Answer) -> Shown:
             naming=(headers["X-Caserver-Leaf-Domains"] + " " + headers.get("X-Caserver-Leaf-Subject", "")).strip(),
             grants=headers.get("X-Caserver-Grants", ""),
             bundles=headers.get(bundle_list.HEADER, ""),
+            reports=headers.get(effect_report.HEADER, ""),
             returns={name: int(count) for name, count in (each.split("=") for each in returned)},
         )
     except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None

@@ -119,9 +119,14 @@ def failed(service: Service, now: Now, chance: float, retry_after: float | None,
 def following(service: Service, signing: Signing, window: float, now: Now) -> Service:
     """Return the service after a change of the CA. A leaf with another issuer or other names is due within the window."""
     held = service.newest
-    if held is None or Signing(_issuer(held.issued), held.stamp.naming) == signing:
+    if held is None or not is_outdated(held, signing):
         return service
     return _due_within(service, held, window, now)
+
+
+def is_outdated(held: Held, signing: Signing) -> bool:
+    """Return whether new leaves have another issuer or other names."""
+    return Signing(_issuer(held.issued), held.stamp.naming) != signing
 
 
 def granted(service: Service, revision: str | None, window: float, now: Now) -> Service:

@@ -17,9 +17,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
+import msgspec
 from msgspec.structs import replace
 
 from caserver.environment import Clock, SystemClock
+from caserver.pki import effect_report
 from caserver.pki.certificates import LeafTemplate, describe
 from caserver.pki.csr import read_csr
 from caserver.pki.dns_names import dns_names
@@ -29,6 +31,7 @@ from tests.testkit.keys import private_key
 
 LOOPBACK = "127.0.0.1"
 GRANTS = "/v1/connect/ca/grants"
+REPORT = effect_report.PATH
 ROOTS = "/v1/connect/ca/roots"
 SIGN = "/v1/connect/ca/sign"
 
@@ -73,6 +76,7 @@ class FakeCA:
         self.headers: dict[str, str] = {}  # of every answer
         self.keeps_connections = False  # otherwise it closes each one after its answer, without a warning
         self.opened = self.closed = 0  # connections
+        self.reports: list[effect_report.Report] = []
         self._serial = 0
 
     def rotate(self, key_name: str = "ec-384", *, keep: bool = True) -> None:
@@ -93,6 +97,42 @@ class FakeCA:
         with self.changed:
             self.index += 1
             self.changed.notify_all()
+
+    def take_reports(self, header: str = "1") -> None:
+        """Take reports, unlike an older server. Another ``header`` asks for all of them again."""
+        with self.changed:
+            self.routes[REPORT], self.headers[effect_report.HEADER] = self._report, header
+            self.wake()
+
+    def _report(self, body: bytes, _token: str) -> bytes:
+        self.reports.append(msgspec.json.decode(body, type=effect_report.Report))
+        return b""
+
+    def reported(self, service: str = "web", **members: object) -> effect_report.ServiceReport:
+        """Wait until the last report for a service has these members."""
+
+        def last() -> effect_report.ServiceReport | None:
+            found = [each for report in self.reports for each in report.services if each.service == service]
+            return found[-1] if found and all(getattr(found[-1], k) == v for k, v in members.items()) else None
+
+        with self.changed:
+            found = self.changed.wait_for(last, 40)
+        assert found, (members, self.reports)
+        return found
+
+    def tags(self) -> tuple[str, ...]:
+        """Return the names of the roots in reports, the active one first."""
+        return tuple(effect_report.tag_of_id(describe(each.pem).id) for each in reversed(self.roots))
+
+    def shorten(self) -> None:
+        """Let leaves carry no cross-signed certificate any more."""
+        self.roots[-1].intermediates = []
+        self.wake()
+
+    def withdraw(self) -> None:
+        """Remove the former roots."""
+        self.roots = self.roots[-1:]
+        self.shorten()
 
     def await_request(self, path: str, count: int = 1) -> None:
         """Wait until ``count`` requests for ``path`` have arrived."""

@@ -1,0 +1,277 @@
+"""Tell the servers which identities are in effect, in a background thread.
+
+The owner says what its programs use, and the feed what it has from the servers. A report has only the services that have
+changed. It waits for a change that is under way, so that each step of a rotation costs one request. A failure never waits.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Collection, Mapping, Sequence
+from http import HTTPStatus
+from itertools import islice
+from math import ceil, inf
+from urllib.parse import urlencode
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.backoff import Backoff
+from caserver.client.client import UnexpectedResponse
+from caserver.client.effect import Effect, History, first_of, is_failure
+from caserver.client.model.answer import Shown
+from caserver.client.model.clocks import SKEW, Now
+from caserver.client.model.leaves import is_outdated
+from caserver.client.model.step import Memory
+from caserver.client.servers import Servers, is_outage
+from caserver.pki.effect_report import (
+    DUE_MAX,
+    HEADER,
+    PATH,
+    REPEAT_AFTER,
+    SERVICES_MAX,
+    TAG_LENGTH,
+    Obstacle,
+    Report,
+    ServiceReport,
+)
+
+THREAD = "caserver reports"
+SOON = 3.5  # seconds; a leaf that is due within this time is awaited, as all are in the revocation of a small fleet
+_GATHER = 1.0  # seconds for which a report waits for other services of the host
+_RETRY = (1.0, 5.0)  # seconds until the first and the last repetition while the servers fail
+_REFUSED_RETRY = (2.0, 60.0)  # the same while they refuse the report
+_TIMEOUT = 10.0  # seconds
+_CLOSE_WITHIN = 1.0  # seconds for the last report of a program
+
+_log = logging.getLogger("caserver.client")
+
+
+class _Supply(Struct, frozen=True):
+    """What the feed knows of one service that has a leaf."""
+
+    expires_at: int
+    obstacle: Obstacle | None
+    is_due: bool  # its next leaf comes at once
+    is_moving: bool  # it comes within the reissue window, after a change of the CA
+
+
+class _State(Struct, frozen=True):
+    """A report for one service, without the members that time alone changes."""
+
+    expires_at: int
+    effect: Effect
+
+
+class _Sent(Struct, frozen=True):
+    state: _State
+    at: float  # monotonic
+    header: str  # of the answer
+    caller: object
+
+
+class Reporter:
+    """Sends the reports of one feed. Threads can share it."""
+
+    def __init__(self, servers: Servers, name: str, *, holder: str = "", only_last: bool = False) -> None:
+        """``name`` tells this process from others of the same holder. With ``only_last``, only ``finish`` sends a report."""
+        self._servers, self._name, self._only_last = servers, name, only_last
+        self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
+        self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
+        self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
+        self._changed = servers.runtime.condition()  # guards everything below
+        self._shown: Shown | None = None  # None while the servers fail
+        self._caller: object = None
+        self._supplies: Mapping[str, _Supply] = {}
+        self._effects: Mapping[str, Effect] = {}
+        self._version = self._effects_version = 0  # of the identities
+        self._sent: dict[str, _Sent] = {}
+        self._ready_since, self._retry_at = inf, -inf  # monotonic
+        self._call_at = inf  # monotonic; the probable time of the next report
+        self._has_failed = self._is_ending = self._closed = False
+        self._has_started = False  # the thread; older servers need none
+        servers.expect(lambda: max(0.0, self._call_at - self._clock.monotonic()))
+
+    def update(self, version: int, effects: Mapping[str, Effect]) -> None:
+        """Take what is in effect for each service, while the identities of this version are the newest."""
+        with self._changed:
+            if (version, effects) != (self._effects_version, self._effects):
+                self._effects_version, self._effects = version, effects
+                self._changed.notify_all()
+
+    def follow(self, memory: Memory, now: Now, *, failing: Collection[str], is_connected: bool) -> None:
+        """Take the state of the feed. ``failing`` are the services whose last order has failed."""
+        shown = memory.shown if is_connected and memory.shown and memory.shown.reports else None
+        supplies = _supplies(memory, shown, now, failing) if shown else {}
+        version, caller = memory.identities.version, self._servers.caller
+        with self._changed:
+            if shown is self._shown and (supplies, version, caller) == (self._supplies, self._version, self._caller):
+                return
+            if caller != self._caller:  # for the servers, this is another holder
+                self._sent = {name: each for name, each in self._sent.items() if each.caller == caller}
+                self._retry_at = -inf
+            if shown is not None and shown is not self._shown:
+                self._sent = {name: each for name, each in self._sent.items() if each.header == shown.reports}
+            self._shown, self._supplies, self._version, self._caller = shown, supplies, version, caller
+            self._changed.notify_all()
+            if shown is not None and not self._has_started:
+                self._has_started = True
+                self._servers.runtime.start_thread(self._run, THREAD)
+
+    def finish(self, timeout: float) -> None:
+        """Send the last report, with one attempt. Wait for it for ``timeout`` seconds at most."""
+        with self._changed:
+            self._is_ending = True
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: self._closed or not self._has_started, timeout)
+
+    def close(self) -> None:
+        """End the thread."""
+        with self._changed:
+            self._closed = True
+            self._changed.notify_all()
+
+    def _run(self) -> None:
+        while states := self._next():
+            self._send(states, is_last=False)
+        with self._changed:
+            last = [*self._states().items()] if not self._closed else []
+        for start in range(0, len(last), SERVICES_MAX):
+            self._send(dict(last[start : start + SERVICES_MAX]), is_last=True)
+        self.close()
+
+    def _next(self) -> dict[str, _State]:
+        """Wait until a report is due, and return its services; none at the end."""
+        with self._changed:
+            while not (self._closed or self._is_ending):
+                now = self._clock.monotonic()
+                states, at = ({}, inf) if self._only_last else self._plan(now)
+                if at <= now:
+                    return dict(islice(states.items(), SERVICES_MAX))
+                self._changed.wait(None if at == inf else at - now)
+            return {}
+
+    def _states(self) -> dict[str, _State]:
+        return {
+            name: _State(
+                each.expires_at, replace(effect, obstacle=first_of((effect.obstacle, each.obstacle)), is_pending=False)
+            )
+            for name, each in self._supplies.items()
+            if (effect := self._effects.get(name))
+        }
+
+    def _plan(self, now: float) -> tuple[dict[str, _State], float]:
+        """Return the services that need a report, and the time at which to send it or to look again."""
+        ready, at, is_pending = dict[str, _State](), inf, False
+        for name, state in self._states().items():
+            sent, supply, obstacle = self._sent.get(name), self._supplies[name], state.effect.obstacle
+            is_loading = self._effects[name].is_pending or self._effects_version < self._version
+            is_pending |= is_loading
+            if sent is not None and sent.state == state:
+                repeat_at = sent.at + REPEAT_AFTER if obstacle else inf
+                if repeat_at > now:
+                    at = min(at, repeat_at)
+                    continue
+            elif not is_failure(obstacle):
+                awaits_leaf = supply.is_due or (supply.is_moving and sent is not None)
+                if awaits_leaf or (is_loading and obstacle != Obstacle.LOADING):
+                    continue
+            ready[name] = state
+        self._ready_since = min(self._ready_since, now) if ready else inf
+        if ready:
+            gathers = is_pending and not any(each.effect.obstacle for each in ready.values())
+            at = self._ready_since + _GATHER if gathers else now
+        self._call_at = max(now if is_pending else at, self._retry_at)
+        return ready, max(at, self._retry_at)
+
+    def _send(self, states: Mapping[str, _State], *, is_last: bool) -> None:
+        now = self._clock.monotonic()
+        report = Report(self._name, tuple(_written(*each, now) for each in states.items()), is_last)
+        try:
+            self._servers.log_in()
+            caller = self._servers.caller
+            # The blocking query finds out whether the server is gone. Leaving it here would also end an order.
+            answer = self._servers.call(
+                "PUT", self._path, body=msgspec.json.encode(report), timeout=_TIMEOUT, may_move=False
+            )
+        except Exception as exc:  # noqa: BLE001 - none may end the reports
+            self._failed([*states], exc)
+            return
+        with self._changed:
+            if caller == self._servers.caller:
+                header = answer.headers.get(HEADER, "")
+                self._sent |= {name: _Sent(each, now, header, caller) for name, each in states.items()}
+            had_failed, self._has_failed = self._has_failed, False
+        self._outages.reset()
+        self._refusals.reset()
+        if had_failed:
+            _log.info("the servers take reports again")
+
+    def _failed(self, services: Sequence[str], error: Exception) -> None:
+        answer = error if isinstance(error, UnexpectedResponse) else None
+        is_refusal = answer is not None and not is_outage(answer) and answer.status != HTTPStatus.TOO_MANY_REQUESTS
+        pause = (self._refusals if is_refusal else self._outages).next()
+        with self._changed:
+            for each in services:  # the server may have taken the report
+                self._sent.pop(each, None)
+            self._retry_at = self._clock.monotonic() + max(pause, (answer and answer.retry_after) or 0.0)
+            is_news, self._has_failed = not (self._has_failed or self._closed), True
+        if is_news:
+            _log.warning("cannot report which certificates are in use: %s", error)
+
+
+class OwnReporter(Reporter):
+    """Reports for a program that uses the identities of its own feed, so the newest ones are always in effect."""
+
+    def __init__(self, servers: Servers) -> None:
+        super().__init__(servers, servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex())
+        self._histories: dict[str, History] = {}
+        self._process = os.getpid()
+
+    def follow(self, memory: Memory, now: Now, *, failing: Collection[str], is_connected: bool) -> None:
+        """Take the state of the feed."""
+        identities, effects = memory.identities, dict.fromkeys(memory.services, Effect())
+        for name, leaf in identities.leaves.items():
+            if identities.bundle is not None:
+                history = self._histories.setdefault(name, History())
+                history.add(leaf, identities.bundle)
+                effects[name] = Effect(*history.oldest([history.chain], [history.roots]), confirmed=True)
+        with self._changed:
+            self.update(identities.version, effects)
+            super().follow(memory, now, failing=failing, is_connected=is_connected)
+
+    def leave(self) -> None:
+        """Send the last report if that is quick. The child of a fork does not speak for its parent."""
+        if os.getpid() == self._process:
+            self.finish(_CLOSE_WITHIN)
+
+
+def _supplies(memory: Memory, shown: Shown, now: Now, failing: Collection[str]) -> dict[str, _Supply]:
+    found, time = {}, memory.clock.at(now)
+    for name, service in memory.services.items():
+        if (held := service.newest) is None:
+            continue
+        obstacle = Obstacle.NO_LEAF if name in failing else None
+        if held.is_valid(time, SKEW) and not held.is_valid(now.wall):
+            obstacle = Obstacle.WRONG_CLOCK
+        left = memory.due[name] - now.monotonic
+        is_moving = left <= shown.window and is_outdated(held, shown.signing)
+        found[name] = _Supply(held.issued.not_after, obstacle, left <= SOON, is_moving)
+    return found
+
+
+def _written(service: str, state: _State, now: float) -> ServiceReport:
+    effect = state.effect
+    left = effect.restart_at - now if effect.restart_at is not None and effect.obstacle == Obstacle.RESTART_DUE else 0
+    return ServiceReport(
+        service=service,
+        expires_at=state.expires_at,
+        roots=effect.roots,
+        path=effect.path,
+        confirmed=effect.confirmed,
+        obstacle=effect.obstacle or "",
+        due_in=min(max(ceil(left), 0), DUE_MAX),
+        serves_bundle=effect.serves_bundle,
+    )

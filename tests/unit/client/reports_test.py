@@ -1,0 +1,236 @@
+"""The reports of a feed, against a small CA in this process."""
+
+from __future__ import annotations
+
+import base64
+import json
+import logging
+from contextlib import ExitStack, closing, contextmanager
+from datetime import timedelta
+
+import pytest
+
+from caserver.client import Identity
+from caserver.client.effect import Effect
+from caserver.client.feed import Feed
+from caserver.client.login import AuthMethodLogin, Login
+from caserver.client.reports import OwnReporter, Reporter
+from caserver.client.runtime import Runtime
+from caserver.client.servers import Servers, TokenFile
+from caserver.pki.effect_report import HEADER, REPEAT_AFTER, SERVICES_MAX, Obstacle
+from tests.testkit.doubles.fake_ca import REPORT, ROOTS, SIGN, FakeCA, Refusal, serving
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.processes.cluster import wait_for
+
+NAME = "0123456789abcdef"
+
+
+@pytest.fixture
+def ca():
+    found = FakeCA()
+    found.window = 1
+    found.take_reports()
+    return found
+
+
+@contextmanager
+def feeding(ca, *services, reporter=OwnReporter, holder="", **options):
+    with serving(ca) as address:
+        servers = Servers([address], **options)
+        reporting = reporter(servers)
+        with closing(Feed(servers, services or ["web"], reporter=reporting, holder=holder)) as feed:
+            yield feed, reporting
+
+
+def asked(ca, path):
+    return [each for each in ca.asked if each[1].startswith(path)]
+
+
+def next_roots(ca):
+    """Let the feed take one more answer with the roots."""
+    for _ in range(2):
+        ca.wake()
+        ca.await_request(f"index={ca.index}")
+
+
+def test_each_step_of_a_revocation_costs_one_report(ca):
+    with feeding(ca) as (feed, _):
+        (old,) = ca.tags()
+        assert ca.reported(confirmed=True).expires_at == feed.identities.leaves["web"].not_after
+        ca.rotate()
+        new, both = ca.tags()[0], tuple(sorted(ca.tags()))
+        ca.reported(path=(new, old))
+        ca.shorten()
+        ca.reported(path=(new,))
+        ca.withdraw()
+        ca.reported(roots=(new,))
+        next_roots(ca)
+
+    assert [(each.roots, each.path) for (each,) in (report.services for report in ca.reports)] == [
+        ((old,), (old,)),
+        (both, (new, old)),
+        (both, (new,)),
+        ((new,), (new,)),
+    ]
+    assert {each[1] for each in asked(ca, SIGN)} == {f"{SIGN}?reporter=true"}
+
+
+def test_a_renewal_within_a_long_window_does_not_hold_back_a_report(ca):
+    ca.rotate()
+    ca.window, ca.ttl = 3600, timedelta(minutes=30)
+    with feeding(ca):
+        ca.reported()
+        ca.withdraw()
+        ca.reported(roots=ca.tags())
+
+
+def test_an_older_server_gets_no_report_until_it_takes_them():
+    ca = FakeCA()
+    with feeding(ca) as (feed, _):
+        wait_for("a leaf", lambda: feed.identities.leaves or None)
+        next_roots(ca)
+        assert ([each[1] for each in asked(ca, SIGN)], asked(ca, REPORT)) == ([SIGN], [])
+        ca.take_reports()
+        ca.reported(confirmed=True)
+
+
+def test_only_changes_are_sent_until_the_server_asks_for_all(ca):
+    services = [f"s{number}" for number in range(SERVICES_MAX + 1)]
+    with feeding(ca, *services):
+        for each in services:
+            ca.reported(each)
+        ca.reports.clear()
+        ca.ttl *= 2
+        ca.change_grant("s7")
+        ca.reported("s7")
+        assert [len(each.services) for each in ca.reports] == [1]
+        ca.reports.clear()
+        ca.take_reports("2")
+        for each in services:
+            ca.reported(each)
+        assert [len(each.services) for each in ca.reports] == [SERVICES_MAX, 1]
+
+
+def test_a_header_that_always_differs_costs_one_report_for_each_answer_with_roots(ca):
+    take = ca.routes[REPORT]
+
+    def report(body, token):
+        ca.headers[HEADER] = "of another server"
+        return take(body, token)
+
+    ca.routes[REPORT] = report
+    with feeding(ca):
+        for count in (1, 2, 3):
+            ca.await_request(REPORT, count)
+            with ca.changed:
+                assert len(ca.reports) == count
+                ca.headers[HEADER] = "1"
+            wait_for("the next query", lambda: f"index={ca.index}" in asked(ca, ROOTS)[-1][1] or None)
+            ca.wake()
+
+
+def test_another_token_gets_all_reports_again(ca, tmp_path):
+    (file := tmp_path / "token").write_text("first")
+    with feeding(ca, credentials=TokenFile(file)):
+        ca.reported()
+        (tmp_path / "new").write_text("second")
+        (tmp_path / "new").replace(file)
+        wait_for("a report", lambda: asked(ca, REPORT)[-1][2] == "second" or None)
+
+
+def test_only_a_login_of_another_subject_names_another_caller(ca, tmp_path):
+    def log_in(subject, number):
+        claims = base64.urlsafe_b64encode(json.dumps({"iss": "k8s", "sub": subject, "jti": number}).encode())
+        file.write_text(f"e30.{claims.decode().rstrip('=')}.signature")
+        login.renew()
+        wait_for("a login", lambda: servers.log_in().reveal() == str(number) or None)
+        return servers.caller
+
+    def token(*_):
+        times = {"CreateTime": "2030-01-01T00:00:00Z", "ExpirationTime": "2030-01-01T01:00:00Z"}
+        return json.dumps({"SecretID": str(len(asked(ca, "/v1/acl/login"))), **times}).encode()
+
+    file, ca.routes["/v1/acl/login"] = tmp_path / "jwt", token
+    ca.routes["/v1/acl/logout"] = lambda *_: b"true"
+    with serving(ca) as address:
+        login = Login(Servers([address]).call, AuthMethodLogin("k8s", file))
+        servers = Servers([address], credentials=login)
+        assert log_in("web", 1) == log_in("web", 2) != log_in("db", 3)
+
+
+@pytest.mark.parametrize("status", [403, 404, 409, 429, 500])
+def test_a_failed_report_is_logged_once_repeated_and_moves_no_server(ca, status, caplog):
+    ca.refusals[REPORT], other = Refusal(status, "no"), FakeCA()
+    with ExitStack() as stack, caplog.at_level(logging.WARNING):
+        servers = Servers([stack.enter_context(serving(each)) for each in (ca, other)])
+        feed = stack.enter_context(closing(Feed(servers, ["web"], reporter=OwnReporter(servers))))
+        ca.await_request(REPORT)
+        other.asked.clear()
+        ca.await_request(REPORT, 2)
+        del ca.refusals[REPORT]
+        ca.reported(confirmed=True)
+        assert (feed.problem("web"), other.asked) == ("", [])
+    assert caplog.text.count("cannot report") == 1
+
+
+def test_a_failing_order_is_reported_with_the_withdrawn_root(ca):
+    with feeding(ca):
+        ca.reported(obstacle="")
+        old, ca.denied["web"] = ca.tags(), "Permission denied"
+        ca.rotate(keep=False)
+        ca.reported(obstacle=Obstacle.NO_LEAF, roots=ca.tags(), path=old)
+        ca.denied.clear()
+        ca.reported(obstacle="", path=ca.tags())
+
+
+def test_a_service_without_a_leaf_is_not_reported(ca):
+    ca.denied["db"] = "Permission denied"
+    with feeding(ca, "web", "db"):
+        ca.reported()
+        next_roots(ca)
+    assert [each.service for report in ca.reports for each in report.services] == ["web"]
+
+
+def test_a_leaf_that_the_clock_of_the_host_rejects_is_reported():
+    ca, clock = FakeCA(ManualClock()), ManualClock()
+    ca.take_reports()
+    clock.set_wall(-3600)
+    with feeding(ca, runtime=Runtime(clock)):
+        ca.reported(obstacle=Obstacle.WRONG_CLOCK)
+
+
+def test_an_obstacle_is_repeated_with_the_time_that_is_left():
+    ca = FakeCA(clock := ManualClock())
+    ca.take_reports()
+    options = {"reporter": lambda servers: Reporter(servers, NAME, holder="a b"), "runtime": Runtime(clock)}
+    with feeding(ca, holder="a b", **options) as (_, reporter):
+        reporter.update(99, {"web": Effect(obstacle=Obstacle.RESTART_DUE, restart_at=clock.monotonic() + 100)})
+        ca.reported(due_in=100)
+        clock.jump(REPEAT_AFTER)
+        ca.wake()
+        ca.reported(due_in=100 - REPEAT_AFTER)
+    assert {each[1] for each in ca.asked if not each[1].startswith(ROOTS)} == {
+        f"{REPORT}?holder=a+b",
+        f"{SIGN}?holder=a+b&reporter=true",
+    }
+
+
+def test_a_report_waits_for_a_pending_change_and_a_failure_does_not(ca):
+    with feeding(ca, reporter=lambda servers: Reporter(servers, NAME)) as (feed, reporter):
+        reporter.update(99, {"web": Effect(is_pending=True)})
+        wait_for("a leaf", lambda: feed.identities.leaves or None)
+        next_roots(ca)
+        assert not ca.reports
+        reporter.update(99, {"web": Effect(obstacle=Obstacle.COMMAND_FAILED, is_pending=True)})
+        ca.reported(obstacle=Obstacle.COMMAND_FAILED)
+
+
+def test_each_identity_has_its_own_name_and_says_when_it_ends(ca):
+    with serving(ca) as address:
+        for _ in range(2):
+            with Identity("web", servers=[address]):
+                pass
+            wait_for("the last report", lambda: (ca.reports and ca.reports[-1].is_last) or None)
+    last = [each for each in ca.reports if each.is_last]
+    assert len({each.reporter for each in last}) == len(last) == 2
+    assert {(each.services[0].path, each.services[0].confirmed) for each in last} == {(ca.tags(), True)}
