@@ -36,6 +36,12 @@ EXEC_FLAGS = (
         "Time of this host within the spread, such as 1m. Give each member of a cluster its own. The default is random.",
         key="exec_roots_offset",
     ),
+    Flag(
+        "check",
+        "Address at which the program accepts TLS, such as 127.0.0.1:8443. The agent looks there whether it has its new files.",
+        placeholder="host:port",
+        key="check",
+    ),
 )
 _SERVICE = (
     Flag("service", "Name of a service that runs on this host. Describe several services in a file."),
@@ -91,7 +97,7 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
     workload |= {each.key: parsed.text(each.name) for each in EXEC_FLAGS if parsed.text(each.name)}
     service = parsed.text("service")
     if workload and not service:
-        raise UsageError("-out, -socket, -exec and -exec-roots need -service")
+        raise UsageError("-out, -socket, -exec, -exec-roots and -check need -service")
     return read_settings(
         parsed.texts("config-file"),
         flags=flags,

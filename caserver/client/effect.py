@@ -64,7 +64,7 @@ class History:
         tags = tuple(map(tag_of_root, bundle.roots))
         before = self._paths.pop(leaf.chain, ())
         # A leaf may arrive before its root, so a path can grow.
-        self._paths[leaf.chain] = _path(leaf.chain, bundle) if {*before} <= {*tags} else before
+        self._paths[leaf.chain] = path_of(leaf.chain, bundle) if {*before} <= {*tags} else before
         self._bundles.pop(roots, None)
         self._bundles[roots] = tuple(sorted(tags)) if len(tags) <= ROOTS_MAX else ()
 
@@ -74,7 +74,7 @@ class History:
         return _oldest(self._bundles, bundles), _oldest(self._paths, chains)
 
 
-def _path(chain: Chain, bundle: TrustBundle) -> Tags:
+def path_of(chain: Chain, bundle: TrustBundle) -> Tags:
     """Name the roots that have signed a certificate of the chain. Roots with one key and name all have; the newest leads."""
     roots = {tag_of_root(der): x509.load_der_x509_certificate(der) for der in reversed(bundle.roots)}
     certificates = map(x509.load_der_x509_certificate, chain)

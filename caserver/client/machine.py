@@ -20,6 +20,11 @@ def describe_machine(key_file: Path) -> dict[str, str]:
     return {"label": label, "release": release(), "disk": disk, "boot": boot and _mark(boot)}
 
 
+def machine_mark() -> str:
+    """Return a hash of the ID of this machine."""
+    return _mark(_text("/etc/machine-id"))
+
+
 def _text(path: str) -> str:
     with suppress(OSError):
         return Path(path).read_text(encoding="ascii", errors="replace").strip()

@@ -15,9 +15,11 @@ from caserver.errors import InvalidConfig
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.diagnosis import Check, Root, TrustBundle
+from caserver.text.fields import Secret
 from caserver.text.pem import certificates
 
 Chain = Sequence[x509.Certificate]  # the leaf first
+Credential = tuple[Chain, Secret]  # with its key
 
 _NAME = "peer roots"
 _RESTART = (
@@ -67,6 +69,53 @@ def check_peer_roots(
     return list({"active": unknown, **found}.values())
 
 
+def without_roots(served: Chain, given: Chain, roots: Chain) -> Chain:
+    """Return a served chain without the roots that OpenSSL adds from its store, in the order of the given one."""
+    rest = [each for each in served[1:] if each not in given and each not in roots and each.subject != each.issuer]
+    return [served[0], *(each for each in given[1:] if each in served), *rest]
+
+
+def names_roots(request: bytes, roots: Chain, gone: Chain, others: Chain) -> bool | None:
+    """Return whether a CertificateRequest names exactly these roots of ours; None if its names do not tell.
+
+    ``gone`` are roots that we had before. ``others`` are those of partners, which the server may also trust.
+    """
+    names, former = ([each.subject.public_bytes() for each in part] for part in (roots, gone))
+    allowed = b"".join([*names, *(each.subject.public_bytes() for each in others)])
+    clusters = {each.split(".")[-2] for each in generated_names(b"".join([*names, *former]))}
+    generated = (each.encode() for cluster in clusters for each in generated_names(request, cluster))
+    if any(each in request and each not in allowed for each in (*former, *generated)):
+        return False
+    named = [each in request for each in names]
+    if any(named) and not all(named):
+        return False
+    is_unique = len({*names, *former}) == len(names) + len(former)  # own roots may share their name
+    return True if any(named) and is_unique else None
+
+
+def verifies_with(
+    roots: Chain, gone: Chain, own: Credential, earlier: Sequence[Credential], accepts: Callable[[Chain, Secret], bool]
+) -> bool | None:
+    """Return whether a server verifies clients with ``roots``, and not with ``gone``; None if its handshakes do not tell.
+
+    ``earlier`` are leaves of the same service. A server may refuse this service for its name, so only a difference between
+    two ways to a root counts.
+    """
+    (chain, key), direct = own, _up_to(roots, own[0])
+    if not direct or accepts([_with_wrong_signature(chain[0]), *direct[1:]], key):
+        return None
+    if not accepts(direct, key):
+        others = (each for each in (own, *earlier) if each[0][-1].issuer != direct[-1].issuer)
+        return False if any(accepts(*each) for each in others) else None
+    stale = ((_up_to(gone, each), its_key) for each, its_key in earlier)
+    return not any(accepts(each, its_key) for each, its_key in stale if each and not _up_to(roots, each))
+
+
+def _up_to(roots: Chain, chain: Chain) -> Chain:
+    """Return the part of a chain that leads to the nearest of these roots; nothing if it leads to none."""
+    return chain[: min(filter(None, (_steps_to(each, chain) for each in roots)), default=0)]
+
+
 def _read(pem: str) -> Chain:
     try:
         return [load_certificate(each) for each in certificates(pem)]
@@ -110,7 +159,11 @@ def _by_handshakes(
 
 def _length_to(root: Root, chain: Chain) -> int:
     """Return how many certificates of a chain lead to the root; 0 if it has signed none."""
-    return next((number for number, each in enumerate(chain, 1) if leads_to(each, load_certificate(root.pem))), 0)
+    return _steps_to(load_certificate(root.pem), chain)
+
+
+def _steps_to(root: x509.Certificate, chain: Chain) -> int:
+    return next((number for number, each in enumerate(chain, 1) if leads_to(each, root)), 0)
 
 
 def _outdated(active: Root, needed: Chain, now: datetime) -> Check:

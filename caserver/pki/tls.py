@@ -102,6 +102,13 @@ def unverified_context() -> ssl.SSLContext:
     return context
 
 
+def probing_context(cert_chain_pem: str, key_pem: Secret | None) -> ssl.SSLContext:
+    """Create a context that accepts any server, to look at it. It has no CAs, so OpenSSL adds none to the chain."""
+    context = client_context(cert_chain_pem, key_pem, ca_pems=(), minimum=TLS12)
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
 def endpoint_context(ca_pems: Iterable[str], spiffe_id: str) -> ssl.SSLContext:
     """Create a context for an event loop that accepts only the server with this X509-SVID, under any host name."""
 

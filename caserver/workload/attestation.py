@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from caserver.client.leaf import Foreign, Identities, Leaf, TrustBundle, foreign_of
 from caserver.client.model.bundles import Bundles
 from caserver.errors import PermissionDenied, Unavailable
 from caserver.net.unix_socket import UnixSocket
+from caserver.workload.streams import Streams
 
 Services = Callable[[int], frozenset[str]]  # user ID -> services
 
@@ -35,6 +36,7 @@ class ServedSocket(Struct, frozen=True):
 
     where: UnixSocket
     services: Services
+    streams: Streams = field(default_factory=Streams)
 
 
 class Source(Protocol):
@@ -71,6 +73,7 @@ class Caller(Struct, frozen=True):
     user: int
     services: Services
     source: Source
+    streams: Streams = field(default_factory=Streams)
 
     def granted(self, *, needs_leaf: bool = True) -> Granted:
         """Decide which identities the caller may have; PermissionDenied if there are none, Unavailable until they arrive.

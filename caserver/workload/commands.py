@@ -27,8 +27,8 @@ from caserver.environment import Clock, SystemClock, wait_at_most, within
 Command = tuple[str, ...]
 
 TIMEOUT = 30.0  # seconds for one run
-_PAUSE = 5.0  # seconds between the end of a run and the next one
-_RETRY = (5.0, 300.0)  # seconds until the first and the last repetition; doubled each time
+PAUSE = 5.0  # seconds between the end of a run and the next one
+RETRY = (5.0, 30.0)  # seconds until the first and the last repetition; doubled each time
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -39,6 +39,7 @@ class _Reload:
     service: str
     at: float  # monotonic; the earliest time
     done: Callable[[], None]
+    has_failed: bool = False
 
 
 @dataclass(slots=True)
@@ -47,14 +48,27 @@ class _Restart:
     change: str
     at: float  # monotonic; the latest time, or infinity while it runs
     done: Callable[[], None]
+    has_failed: bool = False
+
+
+@dataclass(slots=True)
+class Progress:
+    """The state of the commands for which one service waits. Times are monotonic."""
+
+    busy_since: float | None  # of the command that runs now; all others wait for it
+    has_failed: bool = False
+    restart_at: float | None = None
 
 
 class Commands:
     """The commands that have to run."""
 
-    def __init__(self, clock: Clock, execute: Callable[[Command], Awaitable[str]]) -> None:
-        """``execute`` runs a command and returns why it failed, or an empty text."""
-        self._clock = clock
+    def __init__(
+        self, clock: Clock, execute: Callable[[Command], Awaitable[str]], on_change: Callable[[], object] = lambda: None
+    ) -> None:
+        """``execute`` runs a command and returns why it failed, or an empty text. ``on_change`` concerns ``progress``."""
+        self._clock, self._on_change = clock, on_change
+        self._busy_since: float | None = None
         self._execute = execute
         self._reloads: list[_Reload] = []
         self._restarts: dict[str, _Restart] = {}  # by service
@@ -68,6 +82,16 @@ class Commands:
         now = self._clock.monotonic()
         restarts = [each.command for each in self._restarts.values() if each.at <= now or each.command in self._tried]
         return tuple(dict.fromkeys(restarts + [each.command for each in self._reloads]))
+
+    def progress(self) -> dict[str, Progress]:
+        """Return the services that wait for a command."""
+        found = {
+            service: Progress(self._busy_since, each.has_failed, None if each.at == math.inf else each.at)
+            for service, each in self._restarts.items()
+        }
+        for each in self._reloads:
+            found.setdefault(each.service, Progress(self._busy_since)).has_failed |= each.has_failed
+        return found
 
     def keep(self, commands: Collection[Command]) -> None:
         """Drop the commands that the settings do not have any more."""
@@ -83,6 +107,7 @@ class Commands:
                 each.at = at
         self._reloads.append(_Reload(command, service, at, done))
         self._added.set()
+        self._on_change()
 
     def restart(self, command: Command, done: Callable[[], None], *, service: str, change: str, delay: float) -> None:
         """Run a command once for a ``change`` of the roots: after ``delay``, unless an earlier run is planned."""
@@ -90,8 +115,9 @@ class Commands:
         at = min(now + delay, before.at if before else math.inf)
         if before is None or before.change != change:
             _log.info("roots changed", service=service, command=shlex.join(command), run_after=max(0, round(at - now)))
-        self._restarts[service] = _Restart(command, change, at, done)
+        self._restarts[service] = _Restart(command, change, at, done, before is not None and before.has_failed)
         self._added.set()
+        self._on_change()
 
     async def run(self) -> None:
         """Run the commands when they are due, until cancelled."""
@@ -132,9 +158,13 @@ class Commands:
         reloads = [each for each in self._reloads if each.command == command or each.service in restarts]
         for restart in restarts.values():
             restart.at = math.inf
-        backoff = self._tried.setdefault(command, Backoff(*_RETRY))
+        backoff = self._tried.setdefault(command, Backoff(*RETRY))
+        self._busy_since = self._clock.monotonic()
+        self._on_change()
         problem = await self._execute(command)
-        self._free[command] = self._clock.monotonic() + _PAUSE
+        self._busy_since = None
+        self._on_change()  # its readers run after this call has ended
+        self._free[command] = self._clock.monotonic() + PAUSE
         if problem:
             self._postpone(command, pause := backoff.next())
             _log.warning("command failed", command=shlex.join(command), problem=problem, retry_after=pause)
@@ -154,7 +184,7 @@ class Commands:
         pending: list[_Reload | _Restart] = [*self._reloads, *self._restarts.values()]
         for each in pending:
             if each.command == command:
-                each.at = self._clock.monotonic() + pause
+                each.at, each.has_failed = self._clock.monotonic() + pause, True
 
 
 async def execute(command: Command, limit: float = TIMEOUT) -> str:

@@ -5,20 +5,24 @@ from __future__ import annotations
 import asyncio
 import os
 import zlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import structlog
 from msgspec import Struct
+from msgspec.structs import replace
 
+from caserver.client.effect import Chain, Roots
 from caserver.client.leaf import Foreign, Identities, Leaf, TrustBundle
 from caserver.client.model.answer import fingerprint
+from caserver.client.reports import SOON
 from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.certificates import format_time
 from caserver.text.text_files import Unreadable
 from caserver.workload.attestation import Source
-from caserver.workload.commands import Commands
+from caserver.workload.commands import Command, Commands
 from caserver.workload.files import (
     are_written,
     is_applied,
@@ -35,6 +39,7 @@ CHECK = 5.0  # seconds between two comparisons of the files with the identities
 HANGS_AFTER = 10.0  # seconds
 _HANGS = f"the disk has not answered for {HANGS_AFTER:g} seconds"
 _LEAF_TIME = 1.0  # seconds that a command waits for the successor of a rejected leaf; a second run must wait longer
+_ORDER_TIME = 2.0  # seconds that a command waits for a leaf that is due, from its order
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -54,10 +59,27 @@ class Held(Struct, frozen=True):
         return self.bundle, self.foreign
 
 
+class Content(Struct, frozen=True):
+    """A chain and a trust bundle; None where they are unknown."""
+
+    chain: Chain | None = None
+    roots: Roots | None = None
+
+
 class Delivery:
     """Keeps the files of all services equal to their identities."""
 
-    def __init__(self, source: Source, commands: Commands, *, clock: Clock, workers: Workers) -> None:
+    def __init__(
+        self,
+        source: Source,
+        commands: Commands,
+        *,
+        clock: Clock,
+        workers: Workers,
+        next_leaf_in: Callable[[Leaf], float] = lambda _: inf,
+        on_change: Callable[[], object] = lambda: None,
+    ) -> None:
+        """``next_leaf_in`` returns the seconds until the order of the successor of a leaf."""
         # May be changed at any time; a new version of the identities must follow.
         self.workloads: Sequence[Workload] = ()
         self.outdated: Collection[Leaf] = ()  # leaves that do not count as the newest
@@ -66,7 +88,10 @@ class Delivery:
         self._source = source
         self._commands = commands
         self._clock, self._workers = clock, workers
+        self._next_leaf_in, self._on_change = next_leaf_in, on_change
         self._held: dict[Workload, Held] = {}
+        self._written: dict[str, Content] = {}  # by service
+        self._loaded: dict[str, Content] = {}
         self._revisions: dict[str, str] = {}  # of the roots in the files of each service
         self._refused: set[str] = set()  # services whose password file is refused
         self._warnings: dict[str, str] = {}  # about the password file of each service
@@ -92,6 +117,25 @@ class Delivery:
     def held(self, workload: Workload) -> Held:
         """Return what a service had at the last check."""
         return self._held.get(workload, Held())
+
+    def written(self, workload: Workload) -> Content:
+        """Return what this process has last written for a service, or found in place."""
+        return self._written.get(workload.service, Content())
+
+    def loaded(self, workload: Workload) -> Content:
+        """Return what the files had when the commands of a service last succeeded."""
+        return self._loaded.get(workload.service, Content())
+
+    def repeat(self, workload: Workload, command: Command) -> None:
+        """Run a command of a service again, because its program has not loaded the files. A restart keeps its time."""
+        if workload.service in self._commands.progress():  # newer files have just ordered one
+            return
+        if command == workload.roots_command:
+            own = fingerprint(b"".join(self.written(workload).chain or ()))  # differs between hosts
+            wait = _until_restart(workload, own, self._clock.now().timestamp())
+            self._commands.restart(command, lambda: None, service=workload.service, change="not loaded", delay=wait)
+        else:
+            self._commands.add(command, lambda: None, service=workload.service)
 
     def seconds_left(self, workload: Workload) -> int:
         """Return for how long the leaf of a service is valid; 0 without one."""
@@ -125,7 +169,12 @@ class Delivery:
         held = {each: task.result() for each, task in started.items() if task.done()}
         for each in started.keys() - held.keys():
             _log.error("cannot write the files", service=each.service, directory=each.directory, error=_HANGS)
-        self._held = {each: held.get(each) or Held(self.held(each).leaf, error=_HANGS) for each in workloads}
+        held = {each: held.get(each) or Held(self.held(each).leaf, error=_HANGS) for each in workloads}
+        if held != self._held:
+            self._held, services = held, {each.service for each in workloads if each.directory}
+            self._written = {name: each for name, each in self._written.items() if name in services}
+            self._loaded = {name: each for name, each in self._loaded.items() if name in services}
+            self._on_change()
 
     async def _deliver(self, workload: Workload, identities: Identities) -> Held:
         leaf, bundle, before = identities.leaves.get(workload.service), identities.bundle, self.held(workload)
@@ -183,6 +232,8 @@ class Delivery:
             is_first = before.leaf is None and await self._workers.run(read_files, workload) is None
             version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision, foreign)
             written = Held(leaf, bundle, bundle.accepts(leaf), foreign=foreign)
+            self._written[workload.service] = Content(leaf.chain, frozenset(bundle.roots))
+            self._on_change()
             self._order_commands(workload, directory, version, written, is_first=is_first)
         except (OSError, ValueError) as exc:
             return str(exc)
@@ -195,19 +246,39 @@ class Delivery:
         self, workload: Workload, directory: Path, version: str, written: Held, *, is_first: bool
     ) -> None:
         """Order the commands that have not succeeded for a version of the files."""
-        before, delay = self.held(workload), 0.0 if written.is_sound else _LEAF_TIME
+        before, content, delay = self.held(workload), self.written(workload), self._delay(written)
         if change := roots_change(directory) if workload.roots_command else "":
             # The first files usually come before the program starts; a later restart would be needless.
             wait = 0.0 if is_first else _until_restart(workload, change, self._clock.now().timestamp())
-            done = partial(set_applied, directory, version, change)
+            done = partial(self._succeeded, workload, content, partial(set_applied, directory, version, change))
             self._commands.restart(
                 workload.roots_command, done, service=workload.service, change=change, delay=max(wait, delay)
             )
             if before.leaf == written.leaf and before.bundle is not None and before.roots != written.roots:
                 return  # only the roots are new
-        if workload.command and not is_applied(directory, version):
-            done = partial(set_applied, directory, version)
+            content = replace(content, roots=None)  # a reload does not read them
+        elif workload.roots_command:
+            self._note_loaded(workload, Content(roots=content.roots))
+        if is_applied(directory, version):
+            self._note_loaded(workload, content)
+        elif workload.command:
+            done = partial(self._succeeded, workload, content, partial(set_applied, directory, version))
             self._commands.add(workload.command, done, service=workload.service, delay=delay)
+
+    def _delay(self, written: Held) -> float:
+        """Return the seconds for which a command waits for the next leaf. A second run would come only after a pause."""
+        due_in = self._next_leaf_in(written.leaf) if written.leaf else inf
+        if due_in <= SOON and written.is_sound:
+            return due_in + _ORDER_TIME
+        return 0.0 if written.is_sound else _LEAF_TIME
+
+    def _succeeded(self, workload: Workload, content: Content, mark: Callable[[], None]) -> None:
+        mark()
+        self._note_loaded(workload, content)
+
+    def _note_loaded(self, workload: Workload, content: Content) -> None:
+        before = self.loaded(workload)
+        self._loaded[workload.service] = Content(content.chain or before.chain, content.roots or before.roots)
 
 
 def _until_restart(workload: Workload, change: str, now: float) -> float:

@@ -69,6 +69,7 @@ class Server:
 
     def __init__(self, source: Source, served: ServedSocket, tokens: Tokens | None) -> None:
         self.source, self.services, self.where = source, served.services, served.where
+        self.streams = served.streams
         self.listening = Listening(served.where, connection=partial(_Connection, self), limits=_LIMITS, tls=None)
         self.methods = dict(_METHODS)
         if tokens is not None:
@@ -162,7 +163,9 @@ class _Connection(H2Protocol, AbstractHandler):
         """Find out who the client is, and begin."""
         super().connection_made(transport)
         self.transport, server = transport, self._server
-        self.caller = Caller(user_of(transport.get_extra_info("socket")), server.services, server.source)
+        self.caller = Caller(
+            user_of(transport.get_extra_info("socket")), server.services, server.source, server.streams
+        )
         server.connections.add(self)
         self.processor.processors |= {
             DataReceived: self._receive,

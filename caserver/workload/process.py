@@ -7,12 +7,15 @@ Envoy's SDS. Without any server of the CA, everything goes on with what is there
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import signal
+import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
+from math import inf
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
@@ -22,14 +25,18 @@ from msgspec.structs import replace
 from caserver.backoff import Backoff
 from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.effect import is_failure
 from caserver.client.feed import Feed
-from caserver.client.leaf import Identities
+from caserver.client.leaf import Identities, Leaf
+from caserver.client.machine import machine_mark
+from caserver.client.probe import Probe
+from caserver.client.reports import Reporter
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, Servers, is_outage
 from caserver.environment import DetachedWorkers, Workers, first, wait_at_most, within
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify, release_reloads
-from caserver.net.unix_socket import UnixSocket
+from caserver.pki.effect_report import TAG_LENGTH
 from caserver.telemetry.metrics import (
     WORKLOAD_COMMANDS,
     WORKLOAD_EXPIRY,
@@ -41,6 +48,7 @@ from caserver.telemetry.metrics import (
 from caserver.workload.access import (
     Access,
     ClocksDiffer,
+    HostKey,
     JoinedHost,
     check_tls,
     configure_logs,
@@ -48,16 +56,17 @@ from caserver.workload.access import (
     leaf_hashes,
     servers_of,
 )
-from caserver.workload.attestation import ServedSocket, of_everyone, of_users
 from caserver.workload.commands import Command, Commands, execute
 from caserver.workload.delivery import CHECK, Delivery
+from caserver.workload.effects import Effects
 from caserver.workload.restart import recall, recall_in_time, remember
 from caserver.workload.settings import Settings, Workload
+from caserver.workload.sockets import Sockets
 
 if TYPE_CHECKING:
     from caserver.net.listening import Listening
     from caserver.workload.bundle_endpoint import BundleEndpoints
-    from caserver.workload.grpc_server import Server
+    from caserver.workload.check import Prober
     from caserver.workload.jwt_cache import Tokens
 
 EXIT_FAILED = 1
@@ -66,8 +75,7 @@ ONCE_WITHIN = 60.0  # seconds in which ``once`` must get all certificates
 JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
 _REJOIN_PAUSE_MAX = 20.0  # seconds between two attempts of a running agent
 _JOIN_PAUSE = 2.0
-_LEAVE_WITHIN = 3.0  # seconds that an ephemeral agent waits for the servers at its end
-_Key = tuple[UnixSocket, str]  # a socket and its service; no service for the shared socket
+_LEAVE_WITHIN = 3.0  # seconds that an ephemeral agent or ``once`` waits for the servers at its end
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -168,13 +176,14 @@ class Machine:
     execute: Callable[[Command], Awaitable[str]] = execute
     configure_logs: Callable[[Settings], None] = configure_logs
     feed: Callable[..., Feed] = Feed
+    probe: Callable[[tuple[str, int]], Prober] = Probe
 
 
 class Newest:
     """The newest identities, for readers on the event loop."""
 
-    def __init__(self) -> None:
-        self.identities = Identities()
+    def __init__(self, on_update: Callable[[Identities], object] = lambda _: None) -> None:
+        self.identities, self._on_update = Identities(), on_update
         self._newer = asyncio.Event()
 
     async def changed(self, seen: int) -> None:
@@ -186,6 +195,7 @@ class Newest:
         """Take identities, unless newer ones are known."""
         if identities.version > self.identities.version:
             self.identities = identities
+            self._on_update(identities)
             newer, self._newer = self._newer, asyncio.Event()
             newer.set()
 
@@ -193,17 +203,28 @@ class Newest:
 class Agent:
     """The parts of the process, as the present settings want them."""
 
-    _settings: Settings  # both are set with each feed
+    _settings: Settings  # these are set with each feed
     _ca: Servers
+    _reporter: Reporter
 
     def __init__(self, read: Callable[[], Settings], environ: Mapping[str, str], machine: Machine) -> None:
         self._read, self._environ = lambda: _joined(read(), machine.runtime), environ
         self._machine, self._clock, self._workers = machine, machine.runtime.clock, machine.workers
-        self._newest = Newest()
-        self._commands = Commands(self._clock, machine.execute)
-        self._delivery = Delivery(self._newest, self._commands, clock=self._clock, workers=self._workers)
-        self._owners: dict[str, int] = {}  # of the services at the shared socket; changed in place
-        self._servers: dict[_Key, Server] = {}
+        clock, workers, changed = self._clock, self._workers, asyncio.Event()
+        self._newest = Newest(lambda identities: self._effects.note(identities))  # noqa: PLW0108 - it is made below
+        self._commands = Commands(clock, machine.execute, changed.set)
+        self._delivery = Delivery(
+            self._newest,
+            self._commands,
+            clock=clock,
+            workers=workers,
+            next_leaf_in=self._next_leaf_in,
+            on_change=changed.set,
+        )
+        self._sockets = Sockets(self._newest, lambda: self.tokens, changed.set, clock=clock, workers=workers)
+        self._effects: Effects = Effects(
+            self._delivery, self._commands, self._sockets, changed, probe=machine.probe, clock=clock, workers=workers
+        )
         self._metrics: tuple[tuple[str, int], Listening] | None = None
         self._tokens: Tokens | None = None  # from the first socket on
         self._endpoints: BundleEndpoints | None = None  # from the first ``bundle_endpoint`` on
@@ -223,7 +244,7 @@ class Agent:
     def tokens(self) -> Tokens:
         """The JWT-SVIDs that the sockets serve. They outlast a reload."""
         if self._tokens is None:
-            from caserver.workload.jwt_cache import PATH, Tokens  # noqa: PLC0415 - as in ``_serve``
+            from caserver.workload.jwt_cache import PATH, Tokens  # noqa: PLC0415 - files need no tokens
 
             self._tokens = Tokens(
                 self._newest,
@@ -243,7 +264,13 @@ class Agent:
 
     def is_ready(self) -> bool:
         """Whether every service has an identity that works."""
-        return all(map(self._delivery.is_ready, self._delivery.workloads))
+        return all(map(self._is_ready, self._delivery.workloads))
+
+    def _is_ready(self, workload: Workload) -> bool:
+        return self._delivery.is_ready(workload) and not self._sockets.has_failed(workload.service)
+
+    def _next_leaf_in(self, leaf: Leaf) -> float:
+        return self._feed.next_leaf_in(leaf) if self._feed else inf
 
     def problem(self, service: str) -> str:
         """Return why a service gets no new leaf; empty if nothing has failed."""
@@ -260,7 +287,8 @@ class Agent:
                 state_file=settings.state_path,
             )
             work = self._delivery.run(), self._commands.run(), self._notify_ready(), self._follow_reloads()
-            await first(self._stopping.wait(), self._keep_state(), *work)
+            reports = self._effects.run(lambda *found: self._reporter.update(*found))  # noqa: PLW0108 - it changes
+            await first(self._stopping.wait(), self._keep_state(), self._sockets.run(), reports, *work)
             await self._leave()
         finally:
             notify(self._environ, "STOPPING=1")
@@ -272,7 +300,7 @@ class Agent:
         """Write the files of all services and run each command once; return 1 if anything failed, which is logged."""
         found = recall(settings, Identities())
         self._delivery.workloads, self._delivery.outdated = settings.workloads, tuple(found.leaves.values())
-        self._start_feed(settings, found, renew=True)
+        self._start_feed(settings, found, once=True)
         delivering = asyncio.create_task(self._delivery.run())
         try:
             began = self._clock.monotonic()
@@ -282,11 +310,21 @@ class Agent:
                 _log.error("services have no new certificate yet", services=missing, waited_seconds=waited)
             await self._save_state()
             succeeded = await self._commands.run_once()  # also for roots alone
+            await self._report_once()
             lacks_bundles = self._feed is not None and self._feed.bundles_problem
             return EXIT_FAILED if missing or lacks_bundles or self._is_unsaved or not succeeded else 0
         finally:
             delivering.cancel()
             await self._close()
+
+    async def _report_once(self) -> None:
+        """Tell the servers what was written. Nobody follows the next change, so it does not count as confirmed."""
+        effects = {
+            name: replace(each, confirmed=False, obstacle=each.obstacle if is_failure(each.obstacle) else None)
+            for name, each in self._effects.derive().items()
+        }
+        self._reporter.update(self.identities.version, effects)
+        await self._workers.run(self._reporter.finish, _LEAVE_WITHIN)
 
     async def _leave(self) -> None:
         """Tell the servers that the services of an ephemeral agent have ended."""
@@ -388,14 +426,14 @@ class Agent:
             before = self._feed.identities  # may be newer than those that the event loop has seen
         self._delivery.workloads = settings.workloads
         self._commands.keep({command for each in settings.workloads for command in (each.command, each.roots_command)})
-        self._owners.clear()
-        self._owners.update(settings.owners)
+        self._sockets.owners.clear()
+        self._sockets.owners.update(settings.owners)
         self._start_feed(settings, await recall_in_time(settings, before, self._clock, self._workers))
-        await self._serve(dict(_sockets(settings, self._owners)))
+        await self._sockets.serve(settings)
         await self._serve_metrics(settings.metrics)
         await self._serve_workloads(settings.workloads)
 
-    def _start_feed(self, settings: Settings, start_with: Identities, *, renew: bool = False) -> None:
+    def _start_feed(self, settings: Settings, start_with: Identities, *, once: bool = False) -> None:
         """Follow the identities of all services; ``start_with`` are those of an earlier time."""
         access, before = settings.access, self._access and self._access[0]
         self._saved_servers = access.servers
@@ -412,7 +450,8 @@ class Agent:
         on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
         self._settings = settings
         self._ca = servers_of(access, self._access[1], self._authorities, on_list, self._machine.runtime)
-        renew = renew or (settings.ephemeral and self._feed is None)  # a former process may have released its leaves
+        self._reporter = Reporter(self._ca, _reporter_name(settings), holder=settings.holder, only_last=once)
+        renew = once or (settings.ephemeral and self._feed is None)  # a former process may have released its leaves
         renew = renew or any(each in access.inherited for each in leaf_hashes(start_with))
         self._feed = self._machine.feed(
             self._ca,
@@ -421,6 +460,7 @@ class Agent:
             renew=renew,
             trust_domain=settings.trust_domain,
             holder=settings.holder,
+            reporter=self._reporter,
         )
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)
@@ -428,17 +468,6 @@ class Agent:
     def _send_login(self, method: str, path: str, *, body: bytes) -> Answer:
         """Send a login to a server that the present feed has checked. Credentials outlive a reload."""
         return self._ca.call(method, path, body=body, anonymous=True)
-
-    async def _serve(self, wanted: Mapping[_Key, ServedSocket]) -> None:
-        """Open and close sockets; those that stay keep their connections."""
-        for key in self._servers.keys() - wanted.keys():
-            await self._servers.pop(key).close()
-        for key in wanted.keys() - self._servers.keys():
-            # Imported here because it loads slowly, and files need no sockets.
-            from caserver.workload.grpc_server import serve  # noqa: PLC0415
-
-            key[0].path.parent.mkdir(parents=True, exist_ok=True)
-            self._servers[key] = await serve(self._newest, wanted[key], self.tokens)
 
     async def _serve_workloads(self, workloads: Sequence[Workload]) -> None:
         """Open and close the bundle endpoints, and forget the tokens of other services."""
@@ -479,23 +508,21 @@ class Agent:
             leaf = self._delivery.held(each).leaf
             yield Reading(WORKLOAD_LIFETIME, leaf.not_after - leaf.not_before if leaf else 0, labels)
             problem = self._delivery.held(each).error or self.problem(each.service)
-            yield Reading(
-                WORKLOAD_PROBLEM, bool(problem) or self._is_unsaved or not self._delivery.is_ready(each), labels
-            )
+            has_failed = self._is_unsaved or self._effects.has_failed(each.service)
+            yield Reading(WORKLOAD_PROBLEM, bool(problem) or has_failed or not self._is_ready(each), labels)
 
     async def _close(self) -> None:
         if self._feed is not None:
             self._feed.close()
-        await self._serve({})
+        await self._sockets.serve(None)
         await self._serve_metrics(None)
         await self._serve_workloads(())
 
 
-def _sockets(settings: Settings, owners: Mapping[str, int]) -> Iterator[tuple[_Key, ServedSocket]]:
-    """Yield the shared socket, and those of single services."""
-    if settings.socket is not None:
-        where = UnixSocket(settings.socket, 0o666)  # everybody may ask; the user decides about the answer
-        yield (where, ""), ServedSocket(where, of_users(owners))
-    for each in settings.workloads:
-        if each.own_socket is not None:
-            yield (each.own_socket, each.service), ServedSocket(each.own_socket, of_everyone(each.service))
+def _reporter_name(settings: Settings) -> str:
+    """Return a name that outlasts a restart, and differs between the agents that share a holder.
+
+    A host that has joined is a holder of its own, so it keeps the name in a new container with another host name.
+    """
+    label = "" if isinstance(settings.access.credentials, JoinedHost | HostKey) else socket.gethostname()
+    return hashlib.sha256(os.fsencode(f"{settings.state_path} {machine_mark()} {label}")).hexdigest()[:TAG_LENGTH]

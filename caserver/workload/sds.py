@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from contextlib import ExitStack
 from ssl import PEM_cert_to_DER_cert
 from typing import Any
 
@@ -26,6 +27,7 @@ from caserver.client.spiffe_messages import (
 from caserver.errors import InvalidRequest, Unavailable
 from caserver.pki.spiffe import foreign_domain_problem, signing_uri
 from caserver.workload.attestation import Caller, Granted
+from caserver.workload.streams import Message, Stream
 
 DEFAULT = "default"  # the default identity of the caller
 ROOTS = "ROOTCA"
@@ -42,7 +44,8 @@ _log = structlog.get_logger("caserver.workload")
 class Subscription:
     """State of one stream: the secrets that the client wants, and the last answer."""
 
-    def __init__(self, user: int) -> None:
+    def __init__(self, user: int, stream: Stream) -> None:
+        self._stream = stream
         self._user = user  # for the log
         self._names: frozenset[str] | None = None  # empty: all secrets of the caller
         self._wants_plain_roots = False
@@ -62,6 +65,8 @@ class Subscription:
         if request.HasField("error_detail") and not self._is_refused:
             self._is_refused = True
             _log.warning("Envoy refused a secret", user=self._user, error=request.error_detail.message[:_SHOWN_MAX])
+        if self._stream.is_waiting:  # later requests repeat the nonce
+            self._stream.reject() if self._is_refused else self._stream.take()
         names = frozenset(filter(None, request.resource_names))
         if len(names) > NAMES_MAX:
             raise InvalidRequest(f"the request names {len(names)} secrets; the limit is {NAMES_MAX}")
@@ -78,8 +83,12 @@ class Subscription:
         if not names:
             raise Unavailable("the workload agent has no certificate for the caller yet")
         secrets = [self._secret(name, granted) for name in names]
+        self._stream.serve(granted.services)
         if secrets == self._sent:
             return None
+        leaves = (_leaf(name, granted) for name in names if not _names_roots(name, granted))
+        has_roots = not {ROOTS, ALL_ROOTS, _roots_name(granted)}.isdisjoint(names)
+        self._stream.send(Message(tuple(leaves), granted.bundle if has_roots else None))
         self._sent, self._answers = secrets, self._answers + 1
         self._nonce, self._is_refused = str(self._answers), False
         return DiscoveryResponse(
@@ -92,16 +101,14 @@ class Subscription:
     def _secret(self, name: str, granted: Granted) -> Any:
         if _names_roots(name, granted):
             return _roots(name, granted, wants_plain=self._wants_plain_roots)
-        for leaf in granted.leaves:
-            if name in (leaf.spiffe_id, DEFAULT):
-                return _certificate(name, leaf)
-        raise InvalidRequest(f"the caller has no secret {name[:_SHOWN_MAX]!r}")
+        return _certificate(name, _leaf(name, granted))
 
 
 async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
     """Answer the first request, each request for other names, and each change."""
     caller.granted(needs_leaf=False)  # do not read the requests of others
-    subscription = Subscription(caller.user)
+    ending = ExitStack()
+    subscription = Subscription(caller.user, ending.enter_context(caller.streams.opened()))
     asked = asyncio.ensure_future(anext(requests, None))
     changed: asyncio.Future[None] | None = None
     try:
@@ -121,6 +128,7 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
             if (answer := subscription.answer(granted)) is not None:
                 yield answer
     finally:
+        ending.close()
         asked.cancel()
         if changed is not None:
             changed.cancel()
@@ -130,11 +138,18 @@ async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Async
     """Answer one request."""
     granted = caller.granted(needs_leaf=False)
     request = read_discovery_request(await anext(requests, b""))
-    subscription = Subscription(caller.user)
+    subscription = Subscription(caller.user, Stream(lambda: None))  # it ends at once, so it is no client to wait for
     subscription.receive(request)
     answer = subscription.answer(granted)
     answer.nonce = ""
     yield answer
+
+
+def _leaf(name: str, granted: Granted) -> Leaf:
+    for leaf in granted.leaves:
+        if name in (leaf.spiffe_id, DEFAULT):
+            return leaf
+    raise InvalidRequest(f"the caller has no secret {name[:_SHOWN_MAX]!r}")
 
 
 def _roots_name(granted: Granted) -> str:

@@ -57,6 +57,7 @@ class Workload(Struct, frozen=True):
     roots_spread: float = 0.0  # seconds that it waits at most
     roots_offset: float | None = None  # its time in each period of that length; None: at random
     bundle_endpoint: tuple[str, int] | None = None  # host and port at which its leaf serves the SPIFFE bundle
+    check: tuple[str, int] | None = None  # host and port at which its program shows its leaf
 
     @property
     def own_socket(self) -> UnixSocket | None:
@@ -177,6 +178,7 @@ def _workload(service: str, fields: Fields) -> Workload:
         roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
         roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
         bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
+        check=read_address(fields, "check", "127.0.0.1:8443"),
     )
     _check_spread(workload, fields)
     try:

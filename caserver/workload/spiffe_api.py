@@ -14,6 +14,7 @@ from caserver.client.spiffe_messages import SECURITY_HEADER, X509BundlesResponse
 from caserver.errors import CaserverError, InvalidRequest
 from caserver.pki.spiffe import signing_uri
 from caserver.workload.attestation import Caller, Granted
+from caserver.workload.streams import Message
 
 
 class Unimplemented(CaserverError):
@@ -33,13 +34,18 @@ async def follow(
     """Yield the answer now, and again after each change; end with PermissionDenied when the caller has lost its identity."""
     check_header(metadata)
     last = None
-    while True:
-        granted = caller.granted(needs_leaf=answer is x509_svids)
-        message = answer(granted)
-        if message != last:  # clients build new TLS contexts for each message
-            yield message
-        last = message
-        await caller.source.changed(granted.version)
+    with caller.streams.opened() as stream:
+        while True:
+            granted = caller.granted(needs_leaf=answer is x509_svids)
+            message = answer(granted)
+            if answer in (x509_svids, x509_bundles):
+                stream.serve(granted.services)
+            if message != last:  # clients build new TLS contexts for each message
+                stream.send(Message(granted.leaves if answer is x509_svids else (), granted.bundle))
+                yield message
+                stream.take()  # this API has no acknowledgement, but sending waits for a client that does not read
+            last = message
+            await caller.source.changed(granted.version)
 
 
 def x509_svids(granted: Granted) -> Any:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import socket
 import sys
 from collections.abc import Iterator, Mapping
 from datetime import datetime
@@ -19,11 +18,10 @@ from caserver.client import UnexpectedResponse
 from caserver.text.fields import Secret
 
 if TYPE_CHECKING:
+    from caserver.client.probe import Probe
     from caserver.pki.diagnosis import Check, TrustBundle
 
-_TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
-_REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 
 
@@ -179,7 +177,8 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     if bool(parsed.text("cert")) != (key is not None):
         raise UsageError("to present a certificate to -tls, give both -cert and -key")
     address, own = parsed.text("tls"), _read(parsed, "cert") if key else ""
-    chain, request, error = _connect(parsed, own, key)
+    probe = _probe(parsed)
+    chain, request, error = _connect(parsed, probe, own, key)
     if error is not None and not chain:
         return [diagnosis.check_connection(error, address)]
     checks = diagnosis.check_certificate(chain, bundle, now, server_name=_server_name(parsed))
@@ -188,7 +187,9 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
         acceptance = [diagnosis.check_acceptance(error, address, now, diagnosis.check_certificate(own, bundle, now))]
 
     def accepts(other: peer_roots.Chain) -> bool:
-        again, _, refusal = _connect(parsed, "".join(each.public_bytes(Encoding.PEM).decode() for each in other), key)
+        again, _, refusal = _connect(
+            parsed, probe, "".join(each.public_bytes(Encoding.PEM).decode() for each in other), key
+        )
         if refusal is not None and not again:  # it has not seen our chain
             raise refusal
         return refusal is None
@@ -207,40 +208,30 @@ def _server_name(parsed: Parsed) -> str:
     return parsed.text("server-name") or parsed.text("tls").rpartition(":")[0].strip("[]")
 
 
-def _connect(parsed: Parsed, own: str, key: Secret | None) -> tuple[str, bytes, OSError | None]:
+def _probe(parsed: Parsed) -> Probe:
+    from caserver.client.probe import Probe  # noqa: PLC0415 - as above
+    from caserver.config.servers import PORT_MAX  # noqa: PLC0415
+
+    host, _, port = parsed.text("tls").rpartition(":")
+    if "/" in host or not (port.isdecimal() and 0 < int(port) <= PORT_MAX):  # the system would wrap a larger one
+        raise UsageError(f'cannot connect to "{parsed.text("tls")}": use -tls=host:port')
+    return Probe((host.strip("[]"), int(port)))
+
+
+def _connect(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> tuple[str, bytes, OSError | None]:
     """Return the certificates (PEM) that a TLS server presents, its request for ours, and why it ended the connection."""
-    from caserver.config.servers import PORT_MAX  # noqa: PLC0415 - as above
-    from caserver.pki.tls import backend_context, certificate_requests, presented_chain  # noqa: PLC0415 - as above
+    from caserver.client.probe import UnusableIdentity  # noqa: PLC0415 - as above
 
     try:
-        context = backend_context(cert_chain_pem=own, key_pem=key, verify=False)
-    except (OSError, ValueError) as exc:
+        found = probe.shake(_server_name(parsed), own, key, waits=key is not None)
+    except UnusableIdentity as exc:
         raise CommandFailed(f"Cannot use -cert with -key: {exc}\nCheck them first, without -tls") from exc
-    address, requests = parsed.text("tls"), certificate_requests(context)
-    host, _, port = address.rpartition(":")
-    host = host.strip("[]")
-    if "/" in host or not (port.isdecimal() and 0 < int(port) <= PORT_MAX):  # the system would wrap a larger one
-        raise UsageError(f'cannot connect to "{address}": use -tls=host:port')
-    try:
-        plain = socket.create_connection((host, int(port)), _TIMEOUT)
-        connection = context.wrap_socket(plain, server_hostname=_server_name(parsed), do_handshake_on_connect=False)
-    except OSError as exc:
-        return "", b"", exc
     except ValueError as exc:
         name = (
             f', and a valid name in -server-name="{parsed.text("server-name")}"' if parsed.text("server-name") else ""
         )
-        raise UsageError(f'cannot connect to "{address}": use -tls=host:port{name}') from exc
-    with connection:
-        try:
-            connection.do_handshake()
-            if key is not None:
-                connection.settimeout(_REFUSAL_WAIT)
-                with contextlib.suppress(TimeoutError):  # the server waits for our request
-                    connection.recv(1)
-        except OSError as exc:
-            return presented_chain(connection), b"".join(requests), exc
-        return presented_chain(connection), b"".join(requests), None
+        raise UsageError(f'cannot connect to "{parsed.text("tls")}": use -tls=host:port{name}') from exc
+    return found.chain, found.request, found.error
 
 
 def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:

@@ -54,6 +54,16 @@ class Host:
         self._crossed = [mesh.crossed(self._roots[-1], old=self._roots[-2], old_key=old, start=self._now)]
         self.trust()
 
+    def shorten(self) -> None:
+        """Publish the leaves without their cross-signed certificate."""
+        self._crossed = []
+        leaves = {name: replace(each, chain=each.chain[:1]) for name, each in self.identities.leaves.items()}
+        self.publish(replace(self.identities, leaves=leaves))
+
+    def withdraw(self) -> None:
+        """Publish only the active root."""
+        self.publish(replace(self.identities, bundle=TrustBundle(mesh.TRUST_DOMAIN, self.identities.bundle.roots[-1:])))
+
     def federate(self, partners: dict[str, Partner], *jwt_keys: JWTKey) -> None:
         """Publish these partners, and our keys of JWT-SVIDs."""
         self.publish(replace(self.identities, bundles=Bundles(jwt_keys, partners)))

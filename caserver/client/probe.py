@@ -1,0 +1,85 @@
+"""Look at a running program from outside, with TLS handshakes. ``doctor -tls`` and ``check`` of the agent use it."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import struct
+
+from msgspec import Struct
+
+from caserver.pki.tls import certificate_requests, presented_chain, probing_context
+from caserver.text.fields import Secret
+
+_TIMEOUT = 5.0  # seconds to connect, and for the handshake
+_REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
+_SSL_REQUEST = struct.pack(">II", 8, 80877103)  # PostgreSQL begins TLS after this message, and its answer "S"
+_HUNG_UP = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionResetError)
+
+
+class UnusableIdentity(Exception):
+    """Our own certificate and key cannot be presented."""
+
+
+class Handshake(Struct, frozen=True):
+    """What a server has shown in one connection."""
+
+    chain: str = ""  # PEM
+    request: bytes = b""  # its message CertificateRequest; empty if it asks for no certificate
+    error: OSError | None = None
+    is_closed: bool = False  # it ended the connection without an error; some servers refuse a client so
+
+
+class Probe:
+    """Connects to one TLS server, or to PostgreSQL. It sends no data of an application, and trusts nothing that it sees."""
+
+    def __init__(self, address: tuple[str, int]) -> None:
+        self._address = address
+        self._is_postgresql = False
+
+    def shake(
+        self, server_name: str, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
+    ) -> Handshake:
+        """Make one handshake, and present a chain if there is one. ``waits`` gives the server time to refuse it.
+
+        ValueError for an invalid host or name, and UnusableIdentity.
+        """
+        try:
+            context = probing_context(chain_pem, key)
+        except (OSError, ValueError) as exc:
+            raise UnusableIdentity(str(exc)) from exc
+        found = self._attempt(context, server_name, waits=waits, is_postgresql=self._is_postgresql)
+        # PostgreSQL hangs up at a direct handshake. Only such a server gets its request, so it confuses no other program.
+        if not found.chain and isinstance(found.error, _HUNG_UP):
+            other = self._attempt(context, server_name, waits=waits, is_postgresql=not self._is_postgresql)
+            if other.chain:
+                self._is_postgresql = not self._is_postgresql
+                return other
+        return found
+
+    def _attempt(self, context: ssl.SSLContext, server_name: str, *, waits: bool, is_postgresql: bool) -> Handshake:
+        requests = certificate_requests(context)
+        try:
+            with socket.create_connection(self._address, _TIMEOUT) as plain:
+                if is_postgresql:
+                    plain.sendall(_SSL_REQUEST)
+                    if plain.recv(1) != b"S":
+                        raise ConnectionResetError("the server refuses the TLS request of PostgreSQL")
+                connection = context.wrap_socket(plain, server_hostname=server_name, do_handshake_on_connect=False)
+        except OSError as exc:
+            return Handshake(error=exc)
+        with connection:
+            error, is_closed = None, False
+            try:
+                connection.do_handshake()
+                connection.settimeout(_REFUSAL_WAIT)
+                with contextlib.suppress(TimeoutError):  # the server waits for our request
+                    is_closed = waits and not connection.recv(1)
+            except OSError as exc:
+                error = exc
+            found = Handshake(presented_chain(connection), b"".join(requests), error, is_closed)
+            if error is None:
+                with contextlib.suppress(OSError, ValueError):
+                    connection.unwrap()  # servers log a connection that just breaks off
+            return found

@@ -1,0 +1,225 @@
+"""The setting ``check``: look at the running program, because a reload may succeed and load nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Protocol
+
+import structlog
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec import Struct
+
+from caserver.backoff import Backoff
+from caserver.client.effect import Chain, Roots, Tags, path_of
+from caserver.client.leaf import Foreign, Leaf, TrustBundle
+from caserver.client.model.leaves import names_of
+from caserver.client.probe import Handshake, UnusableIdentity
+from caserver.environment import Clock, Workers, wait_at_most
+from caserver.pki import peer_roots
+from caserver.pki.certificates import read_all
+from caserver.pki.effect_report import Obstacle
+from caserver.text.fields import Secret
+from caserver.workload.commands import RETRY
+from caserver.workload.settings import Workload
+
+GRACE = 8.0  # seconds that a program may need to load its files, or to start
+_SOON = (0.25, 1.0)  # seconds until the first and the last repetition within that time
+_FAILING, _ROUTINE = 3.0, 30.0  # seconds between two looks afterwards
+_RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
+_FORMER_MAX = 4  # identities of earlier times that are kept
+
+_log = structlog.get_logger("caserver.workload")
+
+
+class Prober(Protocol):
+    """Makes handshakes with one program, like ``Probe``."""
+
+    def shake(
+        self, server_name: str, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
+    ) -> Handshake:
+        """Make one handshake."""
+        ...
+
+
+class Given(Struct, frozen=True):
+    """An identity that a program has been given."""
+
+    leaf: Leaf
+    bundle: TrustBundle
+    foreign: Foreign = ()
+
+
+class _Sight(Struct, frozen=True):
+    """The result of one look."""
+
+    chain: Chain = ()  # empty without a handshake
+    has_roots: bool | None = None  # None if the program does not show them
+    error: str = ""
+
+
+class Check:
+    """Compares one program with the identity that it has been given."""
+
+    def __init__(
+        self,
+        workload: Workload,
+        probe: Prober,
+        *,
+        repeat: Callable[[tuple[str, ...]], object],
+        on_change: Callable[[], object],
+        clock: Clock,
+        workers: Workers,
+    ) -> None:
+        """``repeat`` runs one of the commands of the workload again."""
+        self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
+        self._clock, self._workers = clock, workers
+        self._given: Given | None = None
+        self._is_loading, self._changed = True, asyncio.Event()
+        self._former: dict[Tags, Given] = {}  # the last identity below each root
+        self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
+        self.chain: Chain | None = None  # what the program has; None if that is unknown
+        self.roots: Roots | None = None
+        self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
+        self.obstacle: Obstacle | None = None
+
+    def expect(self, given: Given | None, *, is_loading: bool) -> None:
+        """Name the identity that the program should have. While a command for it is due, a look would prove nothing."""
+        if (given, is_loading) == (self._given, self._is_loading):
+            return
+        if given != self._given:
+            self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
+            if self._given is not None:
+                self._remember(self._given)
+        self._given, self._is_loading = given, is_loading
+        self._changed.set()
+
+    def _remember(self, given: Given) -> None:
+        """Keep the last leaf of each root. After a withdrawal, only such a leaf shows that its root is gone."""
+        if root := path_of(given.leaf.chain, given.bundle)[:1]:
+            self._former.pop(root, None)
+            self._former[root] = given
+        self._former = dict([*self._former.items()][-_FORMER_MAX:])
+
+    async def run(self) -> None:
+        """Look after each change, and from time to time, until cancelled."""
+        while True:
+            self._changed.clear()
+            if self._given is not None and not self._is_loading:
+                await self._follow(self._given)
+                continue
+            await wait_at_most(self._clock, RETRY[1], self._changed.wait())
+            if not self._changed.is_set():  # the last result is too old
+                self.obstacle = None
+                self._on_change()
+                await self._changed.wait()
+
+    async def _follow(self, given: Given) -> None:
+        """Look until the expectation changes."""
+        soon, alarm_at, proven = Backoff(*_SOON), self._clock.monotonic() + GRACE, None
+        while not self._changed.is_set():
+            seen = await self._workers.run(self._look, given, [*self._former.values()], proven)
+            if self._changed.is_set():
+                return
+            now, is_loaded = self._clock.monotonic(), seen.chain == given.leaf.chain and seen.has_roots is not False
+            if is_loaded or now >= alarm_at:
+                self._note(given, seen, is_loaded=is_loaded)
+            if is_loaded:
+                soon.reset()
+                proven, alarm_at, pause = seen, now + _ROUTINE + GRACE, _ROUTINE
+            else:
+                proven, pause = None, soon.next() if now < alarm_at else _FAILING
+            await wait_at_most(self._clock, pause, self._changed.wait())
+
+    def _note(self, given: Given, seen: _Sight, *, is_loaded: bool) -> None:
+        roots, before = frozenset(given.bundle.roots), self.obstacle
+        self.chain = seen.chain or self.chain
+        if is_loaded:
+            self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
+        elif seen.chain:
+            self.obstacle = Obstacle.NOT_LOADED
+            if seen.has_roots:
+                self.roots = roots
+            elif seen.has_roots is False and self.roots == roots:
+                self.roots = None
+            self._run_again(has_leaf=seen.chain == given.leaf.chain, has_roots=seen.has_roots)
+        else:
+            self.obstacle = Obstacle.CHECK_FAILED
+        self._on_change()
+        if self.obstacle != before:
+            self._log_change(given, seen)
+
+    def _run_again(self, *, has_leaf: bool, has_roots: bool | None) -> None:
+        now, workload = self._clock.monotonic(), self._workload
+        if now < self._repeat_at:
+            return
+        self._repeat_at = now + self._reloads.next()
+        if has_roots is False and workload.roots_command and self._restarts < _RESTARTS_MAX:
+            self._restarts += 1
+            self._repeat(workload.roots_command)
+        elif workload.command and not (has_leaf and workload.roots_command):
+            self._repeat(workload.command)
+
+    def _log_change(self, given: Given, seen: _Sight) -> None:
+        log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._workload.check or ("", "")))
+        if self.obstacle is None:
+            log.info("the program has its identity again")
+        elif self.obstacle == Obstacle.CHECK_FAILED:
+            log.warning("cannot check the program", error=seen.error)
+        else:
+            part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
+            log.warning("the program has not loaded its identity", outdated=part)
+
+    # -- in a worker thread
+
+    def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:
+        """``proven`` is an earlier look that found this identity. It saves handshakes that the program would log as refused."""
+        leaf, name = given.leaf, _server_name(given.leaf, self._workload)
+        roots = _loaded(given.bundle.roots)
+        gone = _loaded([*{der for each in former for der in each.bundle.roots} - {*given.bundle.roots}])
+
+        def accepts(chain: peer_roots.Chain, key: Secret) -> bool:
+            pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
+            again = self._probe.shake(name, pem, key, waits=True)
+            if again.error is not None and not again.chain:  # it has not seen our chain
+                raise again.error
+            return again.error is None and not again.is_closed
+
+        try:
+            first = self._probe.shake(name, leaf.chain_pem, leaf.key)
+            if not first.chain:
+                return _Sight(error=str(first.error or "it shows no certificate"))
+            served = peer_roots.without_roots(read_all(first.chain), _loaded(leaf.chain), roots)
+            chain = tuple(each.public_bytes(Encoding.DER) for each in served)
+            others = _loaded([der for each in given.foreign for der in each.roots])
+            has_roots = peer_roots.names_roots(first.request, roots, gone, others)
+            if has_roots is None and first.request and chain == leaf.chain:
+                now = self._clock.now().timestamp()
+                earlier = [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]
+                own = _loaded(leaf.chain), leaf.key
+                has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
+        except (OSError, ValueError, UnusableIdentity) as exc:
+            return _Sight(error=str(exc))
+        return _Sight(chain, has_roots)
+
+
+def _loaded(certificates: Sequence[bytes]) -> list[x509.Certificate]:
+    return [*map(x509.load_der_x509_certificate, certificates)]
+
+
+def _server_name(leaf: Leaf, workload: Workload) -> str:
+    """Return a name that clients ask for. Under another one, a program may show the certificate of another service."""
+    host = workload.check[0] if workload.check else ""
+    names = sorted(each for each in names_of(leaf) if not (each.startswith("*") or _is_address(each)))
+    return host if host in names or not names else names[0]
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,132 @@
+"""A whole agent, and what a CA hears of it."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import socket
+from contextlib import asynccontextmanager
+
+import pytest
+
+from caserver.client.client import ClientSettings
+from caserver.pki.effect_report import Obstacle
+from caserver.telemetry.metrics import WORKLOAD_PROBLEM
+from caserver.workload.process import Agent, Machine
+from caserver.workload.settings import read_settings
+from tests.testkit.doubles.fake_ca import REPORT, FakeCA, serving
+
+
+class Rig:
+    def __init__(self, ca, address):
+        self.ca, self._address, self.ran, self.problem = ca, address, [], ""
+
+    async def _execute(self, command):
+        self.ran.append(command)
+        return self.problem
+
+    def made(self, workloads):
+        settings = read_settings([], client=ClientSettings(self._address), workloads=workloads)
+        return Agent(lambda: settings, {}, Machine(execute=self._execute, configure_logs=lambda _: None)), settings
+
+    @asynccontextmanager
+    async def running(self, **workloads):
+        agent, settings = self.made(workloads)
+        task = asyncio.create_task(agent.run(settings))
+        try:
+            yield agent
+        finally:
+            agent.stop()
+            await task
+
+    async def reported(self, service="web", **members):
+        return await asyncio.to_thread(self.ca.reported, service, **members)
+
+
+@pytest.fixture
+def rig():
+    ca = FakeCA()
+    ca.window = 3
+    ca.take_reports()
+    with serving(ca) as address:
+        yield Rig(ca, address)
+
+
+def files(directory):
+    return {"directory": str(directory), "exec": "true"}
+
+
+def problems(agent):
+    return [each.value for each in agent.readings() if each.metric == WORKLOAD_PROBLEM]
+
+
+async def test_a_revocation_takes_three_runs_and_three_reports(rig, tmp_path):
+    async with rig.running(web=files(tmp_path)):
+        await rig.reported(confirmed=True, path=rig.ca.tags())
+        rig.ca.rotate()
+        await rig.reported(path=rig.ca.tags())
+        rig.ca.shorten()
+        await rig.reported(path=rig.ca.tags()[:1])
+        rig.ca.withdraw()
+        await rig.reported(roots=rig.ca.tags())
+
+    assert len(rig.ran) == len(rig.ca.reports) == 1 + 3
+
+
+async def test_a_start_costs_one_report_and_a_restart_keeps_the_name(rig, tmp_path):
+    workloads = {"web": files(tmp_path / "web"), "db": {"socket": str(tmp_path / "db")}}
+    for count, each in enumerate((workloads, {"web": workloads["web"]}, {"web": files(tmp_path / "other")}), 1):
+        async with rig.running(**each):
+            await asyncio.to_thread(rig.ca.await_request, REPORT, count)
+
+    first, second, other = rig.ca.reports
+    assert [(each.service, each.confirmed, each.path) for each in first.services] == [
+        (name, True, rig.ca.tags()) for name in workloads
+    ]
+    assert (second.reporter, second.services[0]) == (first.reporter, first.services[0])
+    assert other.reporter != first.reporter
+    assert not first.is_last
+
+
+async def test_a_failing_command_shows_in_report_and_metric(rig, tmp_path):
+    rig.problem = "exit code 1"
+    async with rig.running(web=files(tmp_path)) as agent:
+        await rig.reported(obstacle=Obstacle.COMMAND_FAILED, roots=(), path=())
+        assert problems(agent) == [True]
+        rig.problem = ""
+        await rig.reported(obstacle="", path=rig.ca.tags())
+        assert problems(agent) == [False]
+
+
+async def test_a_removed_socket_returns_and_is_a_problem_until_then(rig, tmp_path):
+    run = tmp_path / "run"
+    async with rig.running(web={"socket": str(run / "web")}, db=files(tmp_path / "db")) as agent:
+        await rig.reported(confirmed=True)
+        shutil.rmtree(run)
+        run.touch()
+        await rig.reported(obstacle=Obstacle.SOCKET_FAILED)
+        assert (agent.is_ready(), problems(agent)) == (False, [True, False])
+        run.unlink()
+        await rig.reported(obstacle="")
+        assert (agent.is_ready(), problems(agent)) == (True, [False, False])
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(str(run / "web"))
+    assert not (run / "web").exists()
+
+
+@pytest.mark.parametrize("problem", ["", "exit code 1"])
+async def test_a_single_run_sends_one_last_report(rig, tmp_path, problem):
+    rig.problem = problem
+    agent, settings = rig.made({"web": files(tmp_path)})
+
+    assert await agent.run_once(settings) == bool(problem)
+    ((service,),), (report,) = [each.services for each in rig.ca.reports], rig.ca.reports
+    assert (report.is_last, service.confirmed) == (True, False)
+    assert (service.path, service.obstacle) == (((), Obstacle.COMMAND_FAILED) if problem else (rig.ca.tags(), ""))
+
+
+async def test_a_single_run_just_ends_with_an_older_server(tmp_path):
+    with serving(ca := FakeCA()) as address:
+        agent, settings = Rig(ca, address).made({"web": files(tmp_path)})
+        assert await agent.run_once(settings) == 0
+    assert not [each for each in ca.asked if "report" in each[1]]

@@ -1,0 +1,295 @@
+"""What is in effect for a service, with real files and streams, and programs that behave."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import asynccontextmanager
+from math import inf
+
+import pytest
+from cryptography import x509
+
+from caserver.client.probe import Handshake
+from caserver.client.spiffe_messages import SECURITY_HEADER, DiscoveryRequest
+from caserver.environment import InlineWorkers
+from caserver.pki.effect_report import Obstacle, tag_of_root
+from caserver.workload.attestation import Caller, of_everyone
+from caserver.workload.check import GRACE
+from caserver.workload.commands import Commands
+from caserver.workload.delivery import Delivery
+from caserver.workload.effects import SLOW, Effects
+from caserver.workload.files import read_files
+from caserver.workload.process import Newest
+from caserver.workload.sds import stream_secrets
+from caserver.workload.settings import Workload
+from caserver.workload.sockets import Sockets
+from caserver.workload.spiffe_api import follow, x509_svids
+from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.doubles.identities import Host
+
+RELOAD, RESTART, CHECK = ("reload",), ("restart",), ("127.0.0.1", 8443)
+
+
+class Rig:
+    """The parts of an agent around one program. With ``exec_roots``, only a restart lets it read the roots."""
+
+    def __init__(self, directory):
+        self.host, self.clock, self.directory = Host("web"), ManualClock(), directory
+        self.clock.set_wall(time.time() // 600 * 600 - self.clock.now().timestamp())
+        self.ran, self.seconds, self.leaf_in = [], 0, inf
+        self.fails = self.ignores = self.is_down = False
+        self.leaf = self.bundle = None  # of the program
+        self.names_roots = True
+        self.names = {}
+
+    async def _execute(self, command):
+        self.ran.append((round(self.clock.elapsed), *command))
+        await self.clock.sleep(self.seconds)
+        if not (self.fails or self.ignores):
+            self.load(roots=command == RESTART or not self.workload.roots_command)
+        return "exit code 1" if self.fails else ""
+
+    def load(self, *, roots=True):
+        self.leaf, bundle = read_files(self.workload)
+        self.bundle = bundle if roots else self.bundle
+
+    def shake(self, *_, **__):
+        if self.is_down or self.leaf is None:
+            return Handshake(error=ConnectionRefusedError("refused"))
+        names = b"".join(x509.load_der_x509_certificate(each).subject.public_bytes() for each in self.bundle.roots)
+        return Handshake(self.leaf.chain_pem, names if self.names_roots else b"")
+
+    @asynccontextmanager
+    async def agent(self, **settings):
+        self.workload = Workload("web", **{"directory": self.directory, **settings})
+        changed, sources = asyncio.Event(), {"clock": self.clock, "workers": InlineWorkers()}
+        self.newest = Newest(lambda identities: self.effects.note(identities))  # noqa: PLW0108
+        commands = Commands(self.clock, self._execute, changed.set)
+        delivery = Delivery(
+            self.newest, commands, next_leaf_in=lambda _: self.leaf_in, on_change=changed.set, **sources
+        )
+        self.sockets = Sockets(self.newest, lambda: None, changed.set, **sources)
+        self.effects = Effects(delivery, commands, self.sockets, changed, probe=lambda _: self, **sources)
+        delivery.workloads = (self.workload,)
+        work = delivery.run(), commands.run(), self.effects.run(lambda _, found: setattr(self, "effect", found["web"]))
+        self.newest.update(self.host.identities)
+        tasks = [*map(asyncio.create_task, work)]
+        await self.after(10)
+        try:
+            yield
+        finally:
+            for each in tasks:
+                each.cancel()
+
+    async def after(self, seconds, *changes):
+        """Return roots, path, confirmation and obstacle. The roots are named A, B and so on."""
+        for change in changes:
+            change()
+        for der in self.host.identities.bundle.roots:
+            self.names.setdefault(tag_of_root(der), "ABC"[len(self.names) % 3])
+        self.newest.update(self.host.identities)
+        await settle()
+        await self.clock.advance(seconds)
+        roots, path = ([self.names[tag] for tag in each] for each in (self.effect.roots, self.effect.path))
+        return "".join(sorted(roots)), "".join(path), self.effect.confirmed, self.effect.obstacle
+
+    def rotate(self):
+        self.host.add_root()
+        self.host.renew()
+
+    def caller(self):
+        return Caller(0, of_everyone("web"), self.newest, self.sockets.streams)
+
+
+@pytest.fixture
+def rig(tmp_path):
+    return Rig(tmp_path / "web")
+
+
+async def test_files_are_confirmed_by_their_command_at_each_step(rig):
+    async with rig.agent(command=RELOAD):
+        assert await rig.after(0) == ("A", "A", True, None)
+        assert await rig.after(0, rig.rotate) == ("AB", "BA", True, None)
+        assert await rig.after(4, rig.host.shorten) == ("AB", "BA", True, None)  # the pause between two runs
+        assert rig.effect.is_pending
+        assert await rig.after(1) == ("AB", "B", True, None)
+        assert await rig.after(5, rig.host.withdraw) == ("B", "B", True, None)
+        assert not rig.effect.is_pending
+
+
+async def test_files_without_a_command_are_only_written(rig):
+    async with rig.agent():
+        assert await rig.after(0, rig.rotate) == ("AB", "BA", False, None)
+
+
+async def test_a_failing_command_keeps_the_former_identity_with_its_withdrawn_root(rig):
+    async with rig.agent(command=RELOAD):
+        rig.fails = True
+        for change in (rig.rotate, rig.host.shorten, rig.host.withdraw, *[rig.host.renew] * 6):
+            assert await rig.after(60, change) == ("A", "A", True, Obstacle.COMMAND_FAILED)
+        assert rig.effects.has_failed("web")
+        rig.fails = False
+        assert await rig.after(30) == ("B", "B", True, None)
+
+
+@pytest.mark.parametrize(
+    ("fails", "expected"), [(False, ("AB", "BA", True, None)), (True, ("", "", True, "CommandFailed"))]
+)
+async def test_after_a_restart_only_applied_files_are_known(rig, fails, expected):
+    async with rig.agent(command=RELOAD):
+        rig.fails = fails
+        await rig.after(1, rig.rotate)
+    rig.fails = True
+    async with rig.agent(command=RELOAD):
+        assert await rig.after(0) == expected
+
+
+async def test_a_slow_command_is_loading(rig):
+    async with rig.agent(command=RELOAD):
+        rig.seconds = 20
+        assert await rig.after(SLOW - 0.1, rig.rotate) == ("A", "A", True, None)
+        assert await rig.after(0.2) == ("A", "A", True, Obstacle.LOADING)
+        assert not rig.effects.has_failed("web")
+        assert await rig.after(20) == ("AB", "BA", True, None)
+
+
+@pytest.mark.parametrize("command", [(), RELOAD])
+async def test_files_that_cannot_be_written_stay_in_effect(rig, command):
+    async with rig.agent(command=command):
+        (obstacle := rig.directory / ".caserver-draft").touch()
+        assert await rig.after(0, rig.rotate) == ("A", "A", bool(command), Obstacle.WRITE_FAILED)
+        obstacle.unlink()
+        assert await rig.after(5) == ("AB", "BA", bool(command), None)
+
+
+async def test_a_pending_restart_keeps_the_former_roots(rig):
+    async with rig.agent(command=RELOAD, roots_command=RESTART, roots_spread=600, roots_offset=200):
+        assert await rig.after(10, rig.rotate) == ("A", "BA", True, Obstacle.RESTART_DUE)
+        assert rig.effect.restart_at - rig.clock.monotonic() == pytest.approx(180)
+    async with rig.agent(command=RELOAD, roots_command=RESTART, roots_spread=600, roots_offset=200):
+        assert await rig.after(0) == ("", "BA", True, Obstacle.RESTART_DUE)
+        assert await rig.after(171) == ("AB", "BA", True, None)
+
+
+async def test_without_exec_only_a_restart_confirms_a_leaf(rig):
+    async with rig.agent(roots_command=RESTART):
+        assert await rig.after(10, rig.rotate) == ("AB", "BA", True, None)
+        assert await rig.after(10, rig.host.shorten) == ("AB", "B", False, None)
+        assert await rig.after(10, rig.host.withdraw) == ("B", "B", True, None)
+
+
+@pytest.mark.parametrize(("due_in", "runs"), [(3, [13]), (20, [10, 15])])
+@pytest.mark.parametrize("setting", ["command", "roots_command"])
+async def test_the_run_for_a_new_root_waits_for_a_leaf_that_is_due_soon(rig, due_in, runs, setting):
+    async with rig.agent(**{setting: RELOAD}):
+        rig.leaf_in = due_in
+        assert (await rig.after(3, rig.host.add_root))[3] is None
+        rig.leaf_in = inf
+        await rig.after(60, rig.host.renew)
+    assert [at for at, _ in rig.ran[1:]] == (runs if setting == "command" else runs[:1])
+
+
+class Envoy:
+    """One SDS stream that takes each answer, and reacts when the test says so."""
+
+    def __init__(self, rig, name):
+        self._name, self._requests, self._nonce = name, asyncio.Queue(), ""
+        self._task = asyncio.create_task(self._read(stream_secrets(rig.caller(), self._sent())))
+        self.ack()
+
+    async def _sent(self):
+        while True:
+            yield await self._requests.get()
+
+    async def _read(self, answers):
+        async for each in answers:
+            self._nonce = each.nonce
+
+    def ack(self, **fields):
+        request = DiscoveryRequest(resource_names=[self._name], response_nonce=self._nonce, **fields)
+        self._requests.put_nowait(request.SerializeToString())
+
+    def nack(self):
+        self.ack(error_detail={"message": "no"})
+
+    def close(self):
+        self._task.cancel()
+
+
+async def test_envoy_confirms_leaf_and_roots_on_their_own_streams(rig):
+    async with rig.agent(directory=None):
+        assert await rig.after(0) == ("A", "A", True, None)  # no client
+        leaf, roots = Envoy(rig, "default"), Envoy(rig, "ROOTCA")
+        assert await rig.after(0) == ("", "", True, None)
+        assert await rig.after(0, leaf.ack, roots.ack) == ("A", "A", True, None)
+        assert await rig.after(SLOW, rig.rotate) == ("A", "A", True, Obstacle.LOADING)
+        assert await rig.after(0, leaf.ack, roots.nack) == ("A", "BA", True, Obstacle.SECRET_REJECTED)
+        assert await rig.after(0, roots.ack) == ("A", "BA", True, Obstacle.SECRET_REJECTED)  # the same nonce
+        assert await rig.after(0, rig.host.withdraw) == ("A", "BA", True, Obstacle.SECRET_REJECTED)
+        assert await rig.after(0, roots.ack) == ("B", "BA", True, None)
+        await rig.after(0, rig.host.shorten)
+        assert await rig.after(0, leaf.nack) == ("B", "BA", True, Obstacle.SECRET_REJECTED)
+        assert await rig.after(0, leaf.close, roots.close) == ("B", "B", True, None)
+
+
+async def test_a_client_of_the_workload_api_that_does_not_read_is_the_oldest(rig):
+    async with rig.agent(command=RELOAD):
+        answers = follow(rig.caller(), dict([SECURITY_HEADER]), x509_svids)
+        await anext(answers)
+        reading = asyncio.ensure_future(anext(answers))
+        assert await rig.after(0) == ("A", "A", True, None)
+        assert await rig.after(SLOW, rig.rotate) == ("A", "A", True, Obstacle.LOADING)
+        await reading
+        reading = asyncio.ensure_future(anext(answers))
+        assert await rig.after(0) == ("AB", "BA", True, None)
+        reading.cancel()
+
+
+@pytest.mark.parametrize(("step", "had"), [(0, ("A", "A")), (1, ("AB", "BA")), (2, ("AB", "B"))])
+async def test_check_finds_a_reload_that_loads_nothing_and_repeats_it(rig, step, had):
+    steps = rig.rotate, rig.host.shorten, rig.host.withdraw
+    async with rig.agent(command=RELOAD, check=CHECK):
+        for each in steps[:step]:
+            await rig.after(10, each)
+        rig.ignores, rig.ran = True, []
+        assert await rig.after(GRACE - 1, steps[step]) == (*had, True, None)
+        for _ in range(100):
+            assert await rig.after(2) == (*had, True, Obstacle.NOT_LOADED)
+        assert 6 <= len(rig.ran) <= 11
+        rig.ignores = False
+        assert await rig.after(35) == (*[("AB", "BA"), ("AB", "B"), ("B", "B")][step], True, None)
+
+
+async def test_check_restarts_a_program_only_a_few_times(rig):
+    async with rig.agent(command=RELOAD, roots_command=RESTART, check=CHECK):
+        rig.ignores, rig.ran = True, []
+        assert await rig.after(600, rig.host.add_root) == ("A", "A", True, Obstacle.NOT_LOADED)
+    assert [name for _, name in rig.ran] == ["restart"] * 4
+
+
+async def test_check_takes_a_pending_restart_for_no_failure(rig):
+    async with rig.agent(command=RELOAD, roots_command=RESTART, roots_spread=600, roots_offset=200, check=CHECK):
+        assert (await rig.after(100, rig.rotate))[3] == Obstacle.RESTART_DUE
+        assert await rig.after(100) == ("AB", "BA", True, None)
+
+
+@pytest.mark.parametrize("names_roots", [True, False])
+async def test_check_confirms_files_without_a_command_if_the_program_shows_its_roots(rig, names_roots):
+    rig.names_roots = names_roots
+    async with rig.agent(check=CHECK):
+        assert await rig.after(0) == ("", "", False, Obstacle.CHECK_FAILED)
+        assert await rig.after(3, rig.load) == ("A", "A", names_roots, None)
+
+
+async def test_check_finds_a_program_that_stops_later_but_not_a_short_restart(rig):
+    async with rig.agent(command=RELOAD, check=CHECK):
+        for seconds, is_down, obstacle in ((24, True, None), (20, False, None), (40, True, Obstacle.CHECK_FAILED)):
+            rig.is_down = is_down
+            assert await rig.after(seconds) == ("A", "A", True, obstacle)
+    assert len(rig.ran) == 1
+
+
+async def test_a_bundle_endpoint_is_named(rig):
+    async with rig.agent(directory=None, bundle_endpoint=CHECK):
+        assert rig.effect.serves_bundle
