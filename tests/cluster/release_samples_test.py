@@ -1,15 +1,28 @@
-"""Real servers on the stored samples. Their active root is valid from 2020 for a hundred years."""
+"""Real servers on the stored samples. Their active root is valid for a hundred years."""
 
 import json
 import re
 import shutil
+import socket
 import subprocess
 from datetime import UTC, datetime
 
+import jwt
 import pytest
 
 from caserver.cli import main
-from tests.releases.samples import FIRST_CLUSTER, REMOVALS, SAMPLES, address_of
+from tests.releases.samples import (
+    BUILTIN,
+    DEVICE,
+    FEDERATED,
+    FIRST_CLUSTER,
+    PARTNER,
+    PARTNER_PORT,
+    REMOVALS,
+    SAMPLES,
+    address_of,
+)
+from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.judges.paths import verify_chain
@@ -23,6 +36,7 @@ from tests.testkit.processes.cluster import (
     wait_for,
 )
 from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.programs import softhsm
 from tests.testkit.rigs.nodes import split_chain
 
 LEAF = "/v1/agent/connect/ca/leaf/api"
@@ -37,7 +51,7 @@ def assert_signs_with_acls(node, sample):
     assert node.get(LEAF).status == node.get(LEAF, token=tokens["web"]["SecretID"]).status == 403
 
 
-@pytest.mark.parametrize("sample", [each for each in SAMPLES if each.path.name == "builtin"], ids=str)
+@pytest.mark.parametrize("sample", BUILTIN, ids=str)
 def test_servers_that_stopped_at_different_entries_continue(sample, tmp_path):
     acl = tmp_path / "acl.hcl"  # the servers start without it
     acl.write_text('acl { enabled = true default_policy = "deny" }')
@@ -149,3 +163,55 @@ def test_a_host_refuses_a_cluster_that_signs_with_a_withdrawn_root(sample, tmp_p
                 agent.kill()
 
     assert not [file for file in host.glob("web/*.pem") if sample.facts["stolen"]["RootCert"] in file.read_text()]
+
+
+@pytest.mark.parametrize("sample", FEDERATED, ids=str)
+def test_a_server_and_its_host_continue_with_grants_partners_and_revocations(sample, tmp_path):
+    (port,), host, facts = free_ports(1), tmp_path / "host", sample.facts
+    (root,) = (each["RootCert"] for each in facts["roots"]["Roots"] if each["Active"])
+    flags, files = copied_host(sample, host, port), shutil.copytree(sample.path / "files", host / "web", symlinks=True)
+    with with_https(sample, tmp_path, sample.names, port) as cluster, socket.socket() as absent_partner:
+        absent_partner.bind((address_of(PARTNER), PARTNER_PORT))
+        (node,) = cluster
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+        assert_signs_with_acls(node, sample)
+
+        with WorkloadAgent(host, *flags):
+            await_leaf(host, root)
+        (leaf,) = from_pem((files / "cert.pem").read_text())
+        assert leaf.names == {"CN=web.mesh", "web.mesh", "web.example", "192.0.2.1"}
+        trusted = [
+            name for name, pem in facts["partners"].items() if pem in (files / f"federated/{name}.pem").read_text()
+        ]
+        assert trusted == ["eu.example", "file.example"]
+
+        asked = {"Service": "web", "Audiences": ["db"]}
+        signed = node.put("/v1/connect/ca/jwt", asked, token=facts["tokens"]["web"]["SecretID"]).json()
+        key = jwt.PyJWKSet(facts["jwt_keys"])[signed["KeyID"]]
+        assert jwt.decode(signed["Token"], key, audience="db")["iss"] == facts["issuer"]["URL"]
+
+        assert node.put("/v1/snapshot", (sample.path / "before.snap").read_bytes(), token=MANAGEMENT).status == 200
+        assert node.get("/v1/agent/connect/ca/leaf/db", token=facts["tokens"]["db"]["SecretID"]).status == 403
+        assert facts["hosts"]["stolen"] not in {
+            each["ID"] for each in node.get("/v1/acl/hosts", token=MANAGEMENT).json()
+        }
+        partners = node.get("/v1/connect/ca/partners", token=MANAGEMENT).json()["Partners"]
+        assert [each["TrustDomain"] for each in partners] == trusted
+
+
+@pytest.mark.parametrize("sample", DEVICE, ids=str)
+def test_a_server_continues_with_its_keys_in_a_device(sample, tmp_path):
+    softhsm.require()
+    hsm, company = softhsm.SoftHSM(tmp_path / "hsm"), Company.root(datetime.now(UTC))
+    shutil.rmtree(hsm.tokens)
+    shutil.copytree(sample.path / "tokens", hsm.tokens)
+    with Cluster(tmp_path, sample.names) as cluster:
+        (node,) = cluster
+        hsm.attach(cluster)
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+        assert_signs_with_acls(node, sample)
+
+        chain = company.sign(sample.facts["csr"]) + company.pem
+        assert node.put("/v1/connect/ca/install-chain", chain, token=MANAGEMENT).json()["Effect"] == "rotate"

@@ -28,11 +28,11 @@ from tests.testkit.processes.cluster import (
     wait_for,
 )
 from tests.testkit.processes.other_releases import (
-    FORMER,
-    FORMER_LEVEL,
-    FORMER_VERSION,
     OLDEST,
     OLDEST_VERSION,
+    SECOND,
+    SECOND_LEVEL,
+    SECOND_VERSION,
     altered,
     installed,
     prefix,
@@ -56,8 +56,8 @@ def oldest(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def former(tmp_path_factory):
-    return installed(FORMER, tmp_path_factory.mktemp("former"))
+def second(tmp_path_factory):
+    return installed(SECOND, tmp_path_factory.mktemp("second"))
 
 
 def cli(node, words, *, code=0, program=CURRENT):
@@ -278,15 +278,15 @@ def replace_root(node, services):
     wait_for("the new root at all agents", lambda: all(map(has_moved, services)) or None)
 
 
-def test_a_cluster_of_the_former_release_is_upgraded_with_agents_of_both_releases(tmp_path, former):
+def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_releases(tmp_path, second):
     connect, services = {"ca_config": {"csr_max_per_second": 0}}, [tmp_path / name / "files" for name in ("old", "new")]
     secret, settings = keygen(), {"acl": ACL_SETTINGS}
     with Cluster(tmp_path, connect=connect, settings=settings, secret=secret) as cluster, ExitStack() as agents:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.prefix = prefix(second)
         cluster.start_ready()
-        for name, program in (("old", former), ("new", CURRENT)):
+        for name, program in (("old", second), ("new", CURRENT)):
             agents.enter_context(joined_agent(cluster, tmp_path / name, program))
         replace_root(n1, services)
 
@@ -295,40 +295,40 @@ def test_a_cluster_of_the_former_release_is_upgraded_with_agents_of_both_release
             for leader, asked in ((n2, n1), (n1, n2)):
                 lead(cluster, leader)
                 refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
-                assert f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}" in refused.text
+                assert f"upgrade n2 ({SECOND_VERSION}), n3 ({SECOND_VERSION}); then {FINISH}" in refused.text
                 traffic.flows()
         replace_root(n2, services)  # without traffic: a withdrawal may fail a handshake
         csr = write(n1, "/v1/connect/ca/csr").json()["CSR"]
         (failure,) = (line for line in cli(n2, "connect ca doctor", code=1).splitlines() if "FAIL" in line)
-        assert "not in the trust bundle" in failure  # the former release still offers a link to the withdrawn root
-        assert "FAIL" not in cli(n1, "connect ca doctor") + cli(n1, "connect ca doctor", program=former)
+        assert "not in the trust bundle" in failure  # release 0.2.0 still offers a link to the withdrawn root
+        assert "FAIL" not in cli(n1, "connect ca doctor") + cli(n1, "connect ca doctor", program=second)
         with joined_agent(cluster, tmp_path / "during", CURRENT), Traffic(cluster, services) as traffic:
-            send_snapshot(traffic, n2, former)  # n3 stops here if its state has other bytes than the leader's
+            send_snapshot(traffic, n2, second)  # n3 stops here if its state has other bytes than the leader's
             traffic.replace(n2, CURRENT)
             traffic.replace(n3, CURRENT)
-            assert level(n3) == FORMER_LEVEL
+            assert level(n3) == SECOND_LEVEL
             (tmp_path / "before-finish.snap").write_bytes(n3.get("/v1/snapshot", token=MANAGEMENT).body)
             assert write(n3, "/v1/operator/upgrade/finish").json()["Level"] == HIGHEST_LEVEL
             traffic.flows()
 
         assert write(n2, "/v1/connect/ca/csr").json()["CSR"] == csr
-        with joined_agent(cluster, tmp_path / "after", former):
+        with joined_agent(cluster, tmp_path / "after", second):
             replace_root(n3, [*services, tmp_path / "after/files"])
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
         cluster.stop(n3)
-        n3.prefix = prefix(former)
+        n3.prefix = prefix(second)
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
 
     with Cluster(tmp_path / "back", ["n1"], secret=secret, grows=True) as cluster:
         (node,) = cluster
-        node.prefix, node.extra = prefix(former), [f"-restore={tmp_path}/before-finish.snap"]
+        node.prefix, node.extra = prefix(second), [f"-restore={tmp_path}/before-finish.snap"]
         cluster.start_ready()
         assert write(node, "/v1/connect/ca/csr").json()["CSR"] == csr
 
 
-def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp_path, former, vault_server):
+def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp_path, second, vault_server):
     config = {"address": vault_server.address, "token": vault_server.token}
     config |= {"root_pki_path": unique("root"), "intermediate_pki_path": unique("leaves")}
     config |= dict.fromkeys(("leaf_dns_names", "leaf_common_name"), "{service}.mesh")
@@ -342,7 +342,7 @@ def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp
         cluster.start_ready()
         lead(cluster, n2)
         running = {}
-        for name, program, address in (("old", former, "192.0.2.1"), ("new", CURRENT, "2001:db8::1")):
+        for name, program, address in (("old", second, "192.0.2.1"), ("new", CURRENT, "2001:db8::1")):
             write(n1, f"/v1/connect/ca/service/{name}", {"DNSNames": [f"{name}.org"], "TTL": "15m"})
             running[name] = agents.enter_context(joined_agent(cluster, tmp_path / name, program, IPAddresses=[address]))
             assert held(name).names == {f"CN={name}.mesh", f"{name}.mesh", f"{name}.org", address}
@@ -367,7 +367,7 @@ def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp
         assert (held("old"), held("new").names) == (old, new.names)
 
 
-def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path, former):
+def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path, second):
     state = tmp_path / "state"
 
     def agent(service, program):
@@ -382,7 +382,7 @@ def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path,
         backup = node.get("/v1/snapshot").body
         write(node, "/v1/connect/ca/rotate")
         both = [each["RootCert"] for each in read(node, ROOTS)["Roots"]]
-        with agent("web", former):
+        with agent("web", second):
             write(node, "/v1/snapshot", backup)
             wait_for("the handover", lambda: (state.exists() and "drop_at" in state.read_text()) or None)
 

@@ -1,21 +1,22 @@
 """Store the samples of a release: ``python -m tests.releases.make PROGRAM COMMIT``.
 
 PROGRAM is the installed ``caserver`` of that release. It writes every file, and ``facts.json`` holds its answers. All keys and
-tokens in the samples exist only for these tests. Never make the samples of a release again.
+tokens in the samples exist only for these tests. Never make the samples of a release again. The programs run with their
+clock set back to 2024, because a host cannot log in before the time of its sample. Only OpenBao keeps the real time.
 """
 
 import json
+import os
 import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from tests.releases.samples import address_of
+from tests.releases.samples import PARTNER, PARTNER_PORT, address_of
 from tests.testkit.builders.company import Company
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
@@ -28,22 +29,30 @@ from tests.testkit.processes.cluster import (
     wait_for,
 )
 from tests.testkit.programs import openbao
+from tests.testkit.programs.softhsm import SoftHSM
 from tests.testkit.rigs.nodes import operator_root
+from tests.testkit.trials.fortnight.moved_clock import MovedClock
 
 CA = "/v1/connect/ca"
 START, DAYS = datetime(2020, 1, 1, tzinfo=UTC), 36500  # of the roots that tests sign with
+MADE_AT = datetime(2024, 6, 1, tzinfo=UTC)
+LASTING = {"root_cert_ttl": f"{DAYS * 24}h"}
 
 
 class Release(Cluster):
     """Servers of a release, and the folder for their samples."""
 
-    def __init__(self, program, directory, out, names, *, https=False):
-        self.program, self.out = program, out
+    def __init__(self, program, clock, directory, out, names, *, https=None, ca_config=None):
+        """``https`` is the port of all servers."""
+        self.program, self.clock, self.out = program, clock, out
         self.facts: dict[str, Any] = {"secret": keygen() if len(names) > 1 else None, "leaves": {}, "tokens": {}}
-        self.flags = [f"-https-port={free_ports(1)[0]}"] if https else []
+        self.flags = [f"-https-port={https}"] if https else []
         settings = {"acl": ACL_SETTINGS} | ({"tls": {"auto": True}} if https else {})
         addresses = [address_of(name) for name in names] if https else ()
-        super().__init__(directory, names, settings=settings, secret=self.facts["secret"], addresses=addresses)
+        connect = {"ca_config": ca_config} if ca_config else None
+        super().__init__(
+            directory, names, connect=connect, settings=settings, secret=self.facts["secret"], addresses=addresses
+        )
         self.last = self.nodes[-1]
         out.mkdir(parents=True)
         if self.has("audit"):
@@ -58,6 +67,11 @@ class Release(Cluster):
 
     def run(self, *arguments):
         subprocess.run([self.program, *arguments], check=True)
+
+    def type(self, words, *arguments):
+        """Run a command as the operator, and return its output."""
+        variables = {**os.environ, "CONSUL_HTTP_ADDR": self.last.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+        return subprocess.check_output([self.program, *words.split(), *arguments], env=variables, text=True)
 
     def ask(self, method, path, body=None):
         reply = self.last.request(method, path, body, token=MANAGEMENT)
@@ -84,21 +98,22 @@ class Release(Cluster):
         )
         self.run("workload", f"-config-file={file}", "-once")
 
-    def join(self, name):
+    def join(self, name, *options):
         """Join a host with a join string; its ``state_dir`` is the folder ``name``."""
         file = self.directory / f"{name}.join"
         flags = f"-http-addr={self.last.url}", f"-token={MANAGEMENT}", f"-description={name}", f"-out={file}"
-        self.run("acl", "join-token", "create", "-service=web", *flags)
+        self.run("acl", "join-token", "create", "-service=web", *flags, *options)
         self.run(*self._agent(name), f"-join-file={file}", "-once")
-        return next(each["ID"] for each in self.ask("GET", "/v1/acl/hosts").json() if each["Description"] == name)
+        hosts = self.ask("GET", "/v1/acl/hosts").json()
+        return next(each["ID"] for each in hosts if each["Description"] == name and not each.get("ExpirationTime"))
 
     def _agent(self, name):
         return "workload", f"-state-dir={self.out / name}", "-service=web", f"-out={self.directory / name}"
 
     @contextmanager
-    def agent(self, name):
-        """Run the agent of a joined host, and kill it at the end."""
-        with subprocess.Popen(dies_with_us([self.program, *self._agent(name)])) as process:
+    def agent(self, name, *arguments):
+        """Run the agent of a joined host, and kill it at the end. ``arguments`` replace the usual ones."""
+        with subprocess.Popen(dies_with_us([self.program, *(arguments or self._agent(name))])) as process:
             try:
                 yield
             finally:
@@ -125,7 +140,7 @@ class Release(Cluster):
         self.ask("DELETE", f"/v1/acl/token/{deleted['AccessorID']}")
         (self.out / "backup.snap").write_bytes(self.ask("GET", "/v1/snapshot").body)
         self.facts |= {
-            "at": int(time.time()),
+            "at": int(self.clock.now()),
             "deleted": deleted["SecretID"],
             "roots": self.ask("GET", f"{CA}/roots").json(),
             "configuration": self.ask("GET", CONFIGURATION).json(),
@@ -181,7 +196,6 @@ def removals(release):
     """Three servers with HTTPS, below an external root. Roots, a host, n1 and n2 were removed, and a CSR is pending.
 
     ``before.snap`` is older than all removals. ``host`` and ``handover`` are the ``state_dir`` of two joined hosts.
-    They cannot log in before the time of the sample, so that of 466be13d was made with the clock set back to 2024.
     """
     first = release.active_root()
     release.facts["stolen"] = release.own_root("ec-384")
@@ -235,15 +249,114 @@ def lose_root(release):
         release.await_file("handover/state", lambda state: state["trust"]["handover"])
 
 
+def federated(release):
+    """A single server with a chosen trust domain, grants, JWT-SVIDs and partners, in the middle of a revocation.
+
+    ``host`` is the ``state_dir`` of a member of a group, and ``files`` its directory. Both of its commands have succeeded.
+    ``before.snap`` is older than the revocations and the removal of a partner.
+    """
+    for service in ("web", "db", "api"):
+        release.serve(service)
+    for name in ("former.example", "web.example"):
+        release.type(f"connect ca service set web -dns={name} -ttl=12h")
+    release.type("connect ca renew web")
+    release.type("connect ca jwt-issuer enable -url=https://id.example -ttl=10m")
+    release.ask("PUT", f"{CA}/jwt-issuer/rotate?force")
+    release.facts["hosts"] = {
+        "host": release.join("host", "-host-name=web", "-uses=2"),
+        "stolen": release.join("stolen", "-host-name=stolen"),
+    }
+    release.type(f"acl host update -id={release.facts['hosts']['host']} -ip=192.0.2.1")
+    (file := release.directory / "agent.hcl").write_text(
+        f'state_dir = "{release.out}/host"\nworkload "web" {{ directory = "{release.out}/files" exec = ["true"]\n'
+        'exec_roots = ["true"] }'
+    )
+    with partner_of(release) as partner:
+        add_partners(release, partner)
+        with release.agent("host", "workload", f"-config-file={file}"):
+            wait_for("the files", lambda: (release.out / "files/federated/file.example.pem").exists() or None)
+            (release.out / "before.snap").write_bytes(release.ask("GET", "/v1/snapshot").body)
+            release.type("connect ca partner remove removed.example")
+            revoke(release)
+            applied = release.out / "files/.caserver-applied/cert.pem"
+            wait_for("the reload", lambda: (applied.exists() and applied.read_text().count("BEGIN") == 1) or None)
+    release.facts["issuer"] = release.ask("GET", f"{CA}/jwt-issuer").json()
+    release.facts["jwt_keys"] = release.ask("GET", "/.well-known/jwks.json").json()["keys"]
+    release.record()
+    release.store()
+
+
+def partner_of(release):
+    directory, config = release.directory / "partner", {"trust_domain": "eu.example", **LASTING}
+    arguments = release.program, release.clock, directory, directory / "out", [PARTNER]
+    return Release(*arguments, https=PARTNER_PORT, ca_config=config)
+
+
+def add_partners(release, partner):
+    """Add another caserver, which adds this one, and two partners from files."""
+    partner.start_ready()
+    for one, other in ((partner, release), (release, partner)):
+        one.type("connect ca partner add -service=web", other.type("connect ca partner string").strip())
+    roots = release.facts["partners"] = {"eu.example": partner.active_root()["RootCert"]}
+    for domain, key in (("file.example", "ec-256"), ("removed.example", "ec-384")):
+        roots[domain] = operator_root(key, trust_domain=domain, start=START, days=DAYS)["RootCert"]
+        (file := release.directory / f"{domain}.pem").write_text(roots[domain])
+        release.type(f"connect ca partner add -service=web -profile=file -trust-domain={domain} -bundle={file}")
+
+
+def revoke(release):
+    """Revoke a token, a service and a host. Shorten the chains, but withdraw no root."""
+    for query in (f"accessor-id={release.facts['tokens']['db']['AccessorID']}", "service=api", "host=stolen"):
+        release.ask("PUT", f"{CA}/revoke?{query}")
+
+    def is_shortened():
+        release.last.put(f"{CA}/revoke?step=shorten&force", token=MANAGEMENT)
+        return not release.active_root()["IntermediateCerts"] or None
+
+    wait_for("short chains", is_shortened, within=300, poll=2)
+
+
+def device(release):
+    """A single server whose root key is in SoftHSM, as is that of a pending CSR. ``tokens`` is the device.
+
+    The key of a distrusted root was destroyed.
+    """
+    hsm = SoftHSM(release.directory / "hsm")
+    release.stop(release.last)
+    hsm.attach(release)
+    release.start_ready()
+    release.configure("pkcs11", RootCertTTL=LASTING["root_cert_ttl"])
+    (destroyed,) = hsm.labels()
+    release.ask("PUT", f"{CA}/distrust?root={release.active_root()['ID']}")
+    wait_for("the end of the key", lambda: destroyed not in hsm.labels() or None, within=300, poll=2)
+    for service in ("web", "api"):
+        release.serve(service)
+    csr = release.type("connect ca csr -subject=/O=Example/CN=Mesh")
+    release.facts |= {"csr": csr, "destroyed": destroyed, "labels": hsm.labels()}
+    release.record()
+    release.store()
+    shutil.copytree(hsm.tokens, release.out / "tokens")
+
+
 def main(program, commit):
-    three = "n1", "n2", "n3"
-    for story, names in ((builtin, three), (vault, ("n1",)), (removals, three)):
-        out = Path(__file__).resolve().parent / commit / story.__name__
-        with (
-            tempfile.TemporaryDirectory() as scratch,
-            Release(program, Path(scratch), out, names, https=story is removals) as release,
-        ):
-            story(release.start_ready())
+    three, (port,) = ("n1", "n2", "n3"), free_ports(1)
+    names = dict.fromkeys(("leaf_dns_names", "leaf_common_name"), "{service}.mesh")
+    stories = (
+        (builtin, three, {}),
+        (vault, ("n1",), {}),
+        (removals, three, {"https": port}),
+        (federated, ("n1",), {"https": port, "ca_config": {"trust_domain": "us.example", **names, **LASTING}}),
+        (device, ("n1",), {}),
+    )
+    with tempfile.TemporaryDirectory() as scratch:
+        clock = MovedClock(Path(scratch))
+        os.environ.update(clock.wall)
+        for story, servers, options in stories:
+            out = Path(__file__).resolve().parent / commit / story.__name__
+            clock.advance(-clock.ahead if story is vault else int(MADE_AT.timestamp() - clock.now()))
+            if not out.exists():
+                with Release(program, clock, Path(scratch, story.__name__), out, servers, **options) as release:
+                    story(release.start_ready())
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ from caserver.internode.keyring import Keyring, decode_secret
 from tests.testkit.doubles.memory_disk import MemoryDisk
 
 FOLDER = Path(__file__).parent
+PARTNER, PARTNER_PORT = "n77", 14501  # the server of the partner in a sample
 
 
 def address_of(name: str) -> str:
@@ -41,5 +42,8 @@ class Sample:
 
 
 SAMPLES = [Sample(file.parent) for file in sorted(FOLDER.glob("*/*/facts.json"))]
-REMOVALS = [each for each in SAMPLES if each.path.name == "removals"]
+BUILTIN, VAULT, REMOVALS, FEDERATED, DEVICE = (
+    [each for each in SAMPLES if each.path.name == story]
+    for story in ("builtin", "vault", "removals", "federated", "device")
+)
 FIRST_CLUSTER, FIRST_SINGLE = Sample(FOLDER / "8dec811/builtin"), Sample(FOLDER / "8dec811/vault")

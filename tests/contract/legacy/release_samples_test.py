@@ -3,6 +3,7 @@
 import json
 import shutil
 import ssl
+from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -20,12 +21,13 @@ from caserver.pki.keys import load_private_key, public_key_der
 from caserver.raft.storage.recovery import export
 from caserver.state.acl import ACLMode, Grant
 from caserver.state.codec import decode_state
+from caserver.state.jwt_issuer import key_purpose
 from caserver.state.ledger import leaves
 from caserver.state.machine import CAStateMachine
 from caserver.text.fields import Secret
-from caserver.workload.files import read_files
+from caserver.workload.files import is_applied, is_unchanged, read_files, read_foreign, roots_change
 from caserver.workload.settings import Workload
-from tests.releases.samples import REMOVALS, SAMPLES
+from tests.releases.samples import BUILTIN, DEVICE, FEDERATED, REMOVALS, SAMPLES, VAULT
 from tests.testkit.builders.formats import open_stored
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import key_pem
@@ -58,7 +60,7 @@ def samples_with(file):
 from_each_file = pytest.mark.parametrize("read", [from_directory, from_export, from_backup])
 
 
-@pytest.mark.parametrize("sample", [each for each in SAMPLES if each not in REMOVALS], ids=str)
+@pytest.mark.parametrize("sample", [*BUILTIN, *VAULT], ids=str)
 @from_each_file
 class TestState:
     def test_roots_keep_their_keys(self, sample, read):
@@ -136,6 +138,80 @@ def test_the_state_file_of_a_host_keeps_its_leaf_and_roots(sample, host, tmp_pat
     assert saved.bundle is not None
     assert set(saved.bundle.roots) == {ssl.PEM_cert_to_DER_cert(each["RootCert"]) for each in roots}
     assert verifies(saved.leaves["web"].chain_pem, {roots[-1]["RootCert"]})
+
+
+@pytest.mark.parametrize("sample", FEDERATED, ids=str)
+@from_each_file
+class TestFederated:
+    def test_grants_and_named_hosts_stay(self, sample, read):
+        state = read(sample)
+        grant, host = state.grants.services["web"], state.acl.host(sample.facts["hosts"]["host"])
+        group = state.acl.host(host.joined_with)
+
+        assert (state.trust_domain, state.configuration.stored.effective.subject_domain) == ("us.example", "mesh")
+        assert ([each.name for each in grant.claims], grant.ttl) == (["web.example"], 12 * 3600)
+        assert (list(state.grants.freed), list(state.grants.renewals)) == ([("former.example", "web")], ["web"])
+        assert (group.name, group.uses, host.name.partition("-")[0]) == ("web", 1, "web")
+        assert [each.name for each in host.claims] == ["192.0.2.1"]
+        assert {each.release for each in host.contacts} == {"0.3.0"}
+
+    def test_the_revocation_stays_unfinished(self, sample, read):
+        state, token, host = read(sample), sample.facts["tokens"]["db"]["AccessorID"], sample.facts["hosts"]["stolen"]
+        removals, former = state.removals, {each.id for each in state.roots if not each.active}
+
+        assert [(each.kind, each.id) for each in state.revocation.stolen] == [
+            ("token", token),
+            ("service", "api"),
+            ("host", host),
+        ]
+        assert (set(state.revocation.root_ids), len(former)) == (former, 3)
+        assert (state.active_root.intermediates, len(state.active_root.dropped)) == ((), 3)
+        assert (removals.revoked_tokens, list(removals.hosts)) == ((token,), [host])
+        assert len(removals.host_keys) == len(removals.leaf_keys) == 1
+
+    def test_partners_keep_their_bundles(self, sample, read):
+        state, roots = read(sample), sample.facts["partners"]
+        partners = state.federation.partners
+
+        assert {name: (each.services, each.bundle.roots) for name, each in partners.items()} == {
+            name: (("web",), (ssl.PEM_cert_to_DER_cert(roots[name]),)) for name in ("eu.example", "file.example")
+        }
+        assert len(partners["eu.example"].remote.confirmed.roots) == len(state.roots)
+        assert list(state.federation.removed) == ["removed.example"]
+
+    def test_jwt_keys_keep_their_private_parts(self, sample, read):
+        issuer, shown = read(sample).jwt, sample.facts["issuer"]
+
+        assert (issuer.settings.url, issuer.settings.ttl) == (shown["URL"], 600)
+        assert [each.public.id for each in (*issuer.keys, *issuer.retired)] == [each["ID"] for each in shown["Keys"]]
+        for each in issuer.keys:
+            pem = Secret(sample.keyring.open(each.sealed, purpose=key_purpose(each.public.id)).decode())
+            assert public_key_der(load_private_key(pem).public_key()) == each.public.der
+
+
+@pytest.mark.parametrize("sample", FEDERATED, ids=str)
+def test_a_host_keeps_its_partners_and_needs_no_command(sample, tmp_path):
+    files = sample.path / "files"
+    workload = Workload(service="web", directory=files)
+
+    saved = read_state(Path(shutil.copy(sample.path / "host/state", tmp_path)))
+
+    assert [each.trust_domain for each in saved.foreign("web")] == ["eu.example", "file.example"]
+    assert list(saved.bundles.removed) == ["removed.example"]
+    assert {each.id for each in saved.bundles.jwt_keys} == {each["kid"] for each in sample.facts["jwt_keys"]}
+    assert (read_files(workload), read_foreign(workload)) == ((saved.leaves["web"], saved.bundle), saved.foreign("web"))
+    assert is_unchanged(workload, saved.leaves["web"], saved.bundle, saved.foreign("web"))
+    assert (is_applied(files, (files / "current").readlink().name), roots_change(files)) == (True, "")
+
+
+@pytest.mark.parametrize("sample", DEVICE, ids=str)
+@from_each_file
+def test_the_names_of_keys_in_a_device_stay(sample, read):
+    state, facts = read(sample), sample.facts
+
+    assert sorted(each.key_name.label for each in (state.active_root, state.pending_key)) == facts["labels"]
+    assert state.removals.destroyed_keys == (facts["destroyed"],)
+    assert state.pending_key.csr.strip() == facts["csr"].strip()
 
 
 @samples_with("backup.snap")

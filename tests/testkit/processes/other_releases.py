@@ -12,7 +12,8 @@ import pytest
 from tests.testkit.processes.cluster import ROOT
 
 OLDEST, OLDEST_VERSION = "41916ca", "0.1.0"  # the first release that can run beside this one
-FORMER, FORMER_VERSION, FORMER_LEVEL = "466be13d", "0.2.0", 2
+SECOND, SECOND_VERSION, SECOND_LEVEL = "466be13d", "0.2.0", 2
+FORMER, FORMER_VERSION, FORMER_LEVEL = "f4e6f40e", "0.3.0", 3
 
 
 def installed(commit: str, directory: Path) -> dict[str, str]:

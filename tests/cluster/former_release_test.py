@@ -1,0 +1,92 @@
+"""Real servers and agents of the former release beside those of this one. ``upgrade_test`` has the earlier releases."""
+
+from contextlib import ExitStack
+from datetime import UTC, datetime
+
+import pytest
+
+from caserver.internode.releases import HIGHEST_LEVEL
+from tests.cluster.upgrade_test import (
+    CURRENT,
+    FINISH,
+    ROOTS,
+    Traffic,
+    cli,
+    joined_agent,
+    lead,
+    level,
+    read,
+    send_snapshot,
+    write,
+)
+from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.cluster import (
+    ACL_SETTINGS,
+    MANAGEMENT,
+    Cluster,
+    wait_for,
+)
+from tests.testkit.processes.other_releases import (
+    FORMER,
+    FORMER_LEVEL,
+    FORMER_VERSION,
+    installed,
+    prefix,
+)
+from tests.testkit.rigs.nodes import operator_root
+
+
+@pytest.fixture(scope="module")
+def former(tmp_path_factory):
+    return installed(FORMER, tmp_path_factory.mktemp("former"))
+
+
+def test_a_cluster_of_the_former_release_is_upgraded_in_the_middle_of_a_revocation(tmp_path, former):
+    connect, services = {"ca_config": {"csr_max_per_second": 0}}, [tmp_path / name / "files" for name in ("old", "new")]
+    partner = operator_root("ec-256", trust_domain="eu.example", start=datetime.now(UTC))["RootCert"]
+    (tmp_path / "partner.pem").write_text(partner)
+    with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as agents:
+        n1, n2, n3 = cluster
+        for node in cluster:
+            node.prefix = prefix(former)
+        cluster.start_ready()
+        write(n1, "/v1/connect/ca/jwt-issuer", {})
+        for name, program in (("old", former), ("new", CURRENT), ("stolen", former)):
+            write(n1, f"/v1/connect/ca/service/{name}", {"DNSNames": [f"{name}.org"]})
+            agents.enter_context(joined_agent(cluster, tmp_path / name, program, HostName=name))
+        stolen = (tmp_path / "stolen/files/cert.pem").read_text()
+        write(n1, "/v1/connect/ca/revoke?host=stolen")
+
+        with Traffic(cluster, services) as traffic:
+            traffic.replace(n1, CURRENT)
+            for leader, asked in ((n2, n1), (n1, n2)):
+                lead(cluster, leader)
+                refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
+                assert f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}" in refused.text
+                assert len(write(asked, "/v1/connect/ca/revoke").json()["RootIDs"]) == 1
+                assert write(asked, "/v1/connect/ca/jwt", {"Service": "new", "Audiences": ["old"]}).json()["Token"]
+                traffic.flows()
+            send_snapshot(traffic, n2, former)  # n3 stops here if its state has other bytes than the leader's
+            traffic.replace(n2, CURRENT)
+            traffic.replace(n3, CURRENT)
+            assert level(n3) == FORMER_LEVEL
+            assert write(n3, "/v1/operator/upgrade/finish").json()["Level"] == HIGHEST_LEVEL
+            traffic.flows()
+
+        cli(n3, "connect ca revoke -host=stolen -settle=1s", program=former)
+        (root,) = (each["RootCert"] for each in read(n3, ROOTS)["Roots"])
+        source = f"-profile=file -trust-domain=eu.example -bundle={tmp_path}/partner.pem"
+        cli(n3, f"connect ca partner add -service=old -service=new {source}")
+        for files in services:
+            wait_for("the partner", lambda file=files / "federated/eu.example.pem": file.exists() or None)
+            chain = (files / "cert.pem").read_text()
+            assert ((files / "roots.pem").read_text(), verifies(chain, {root})) == (root, True)
+            assert from_pem(chain)[0].names == {f"{files.parent.name}.org"}
+        assert not verifies(stolen, {root})
+        assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
+        cluster.stop(n3)
+        n3.prefix = prefix(former)
+        cluster.start(n3)
+        assert n3.exit_code() == 1
+        assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
