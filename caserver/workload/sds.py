@@ -1,7 +1,7 @@
 """Envoy's secret discovery service (SDS), version 3: certificates and trust bundles under the names that SPIRE gives them.
 
 Envoy opens one stream for each secret. It acknowledges (ACK) or refuses (NACK) each answer with the nonce of that answer.
-Neither is answered: the same secret after a NACK would cause the next NACK.
+Neither is answered: the same secret after a NACK would cause the next NACK, or an ACK without any effect.
 """
 
 from __future__ import annotations
@@ -75,6 +75,11 @@ class Subscription:
         self._names, self._sent = names, None
         return True
 
+    def repeat(self) -> None:
+        """Let the next answer have the secrets again, if the client has refused them."""
+        if self._is_refused:
+            self._sent = None
+
     def answer(self, granted: Granted) -> Any:
         """Return the wanted secrets, or None if the client has them; InvalidRequest for an unknown name."""
         names = sorted(self._names or ()) or [*(each.spiffe_id for each in granted.leaves), _roots_name(granted)]
@@ -108,13 +113,20 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
     """Answer the first request, each request for other names, and each change."""
     caller.granted(needs_leaf=False)  # do not read the requests of others
     ending = ExitStack()
-    subscription = Subscription(caller.user, ending.enter_context(caller.streams.opened()))
+    stream = ending.enter_context(caller.streams.opened(caller))
+    subscription = Subscription(caller.user, stream)
     asked = asyncio.ensure_future(anext(requests, None))
     changed: asyncio.Future[None] | None = None
+    repaired = asyncio.ensure_future(stream.may_repeat.wait())
     try:
         while True:
-            await asyncio.wait([each for each in (asked, changed) if each], return_when=asyncio.FIRST_COMPLETED)
-            if asked.done():
+            events: list[asyncio.Future[Any]] = [each for each in (asked, changed, repaired) if each]
+            await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
+            if repaired.done():
+                stream.may_repeat.clear()
+                repaired = asyncio.ensure_future(stream.may_repeat.wait())
+                subscription.repeat()
+            elif asked.done():
                 request = asked.result()
                 if request is None:
                     return
@@ -130,6 +142,7 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
     finally:
         ending.close()
         asked.cancel()
+        repaired.cancel()
         if changed is not None:
             changed.cancel()
 

@@ -36,6 +36,7 @@ from caserver.workload.access_settings import (
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 # Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
 _OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")
+_HOST = re.compile(r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?|[0-9A-Fa-f.]*:[0-9A-Fa-f:.]+", re.ASCII)
 _KEY_MODE = 0o600
 _SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
@@ -178,7 +179,7 @@ def _workload(service: str, fields: Fields) -> Workload:
         roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
         roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
         bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
-        check=read_address(fields, "check", "127.0.0.1:8443"),
+        check=_check_address(fields),
     )
     _check_spread(workload, fields)
     try:
@@ -222,6 +223,15 @@ def _check_spread(workload: Workload, fields: Fields) -> None:
     if workload.roots_offset is not None and workload.roots_offset >= workload.roots_spread:
         problem = f'"{fields.raw("exec_roots_offset")}" is not below exec_roots_spread'
         fields.fault("exec_roots_offset", problem, 'for three hosts, use the spread "3m" with "0s", "1m" and "2m"')
+
+
+def _check_address(fields: Fields) -> tuple[str, int] | None:
+    """Return the address of ``check``. Nothing is bound to it, so a wrong host would show only as a failing program."""
+    example = "127.0.0.1:8443"
+    address = read_address(fields, "check", example)
+    if address is not None and not _HOST.fullmatch(address[0]):
+        fields.fault("check", f'"{address[0]}" is no host name or IP address', f'write it as "{example}"')
+    return address
 
 
 def _socket(fields: Fields) -> Path | None:

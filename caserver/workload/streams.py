@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 
 from msgspec import Struct
@@ -21,8 +22,11 @@ class Message(Struct, frozen=True):
 class Stream:
     """One call of the Workload API or of SDS. Envoy has one for the leaf, and one for the roots."""
 
-    def __init__(self, on_change: Callable[[], object]) -> None:
-        self._on_change = on_change
+    def __init__(self, on_change: Callable[[], object], siblings: Callable[[], Iterable[Stream]] = tuple) -> None:
+        """``siblings`` returns the streams of the same connection."""
+        self._on_change, self._siblings = on_change, siblings
+        self._is_repetition = False  # the last message
+        self.may_repeat = asyncio.Event()  # the rejected message deserves another attempt
         self._services: Collection[str] = ()
         self._sent = self._taken = Message()
         self.is_waiting = False  # for the client to take the last message
@@ -33,6 +37,11 @@ class Stream:
         """The services that depend on it."""
         leaves = [each.service for each in self._sent.leaves]
         return leaves if leaves and self._sent.bundle is None else self._services
+
+    @property
+    def has_leaves(self) -> bool:
+        """Whether the client wants more than roots."""
+        return bool(self._sent.leaves)
 
     def chains(self, service: str) -> list[Chain | None]:
         """Return the chain of a service that the client has; None if that is unknown, nothing if it wants none."""
@@ -52,11 +61,20 @@ class Stream:
 
     def send(self, message: Message) -> None:
         """Note an answer."""
+        self._is_repetition = message == self._sent
         self._sent, self.is_waiting = message, True
         self._on_change()
 
     def take(self) -> None:
-        """Note that the client has the last answer."""
+        """Note that the client has the last answer.
+
+        Envoy builds one TLS context from leaf and roots, so a fault in one makes it reject the other, too. That one is sent
+        again after the repair, and never before: Envoy acknowledges a repeated secret without trying it.
+        """
+        if self.is_rejected and not self._is_repetition:
+            for each in self._siblings():
+                if each.is_rejected and each.has_leaves != self.has_leaves:
+                    each.may_repeat.set()
         self._taken, self.is_waiting, self.is_rejected = self._sent, False, False
         self._on_change()
 
@@ -71,12 +89,13 @@ class Streams:
 
     def __init__(self, on_change: Callable[[], object] = lambda: None) -> None:
         self._on_change = on_change
-        self._open: dict[Stream, None] = {}
+        self._open: dict[Stream, object] = {}  # with its connection
 
     @contextmanager
-    def opened(self) -> Iterator[Stream]:
+    def opened(self, connection: object = None) -> Iterator[Stream]:
         """Count a stream until the block ends."""
-        self._open[stream := Stream(self._on_change)] = None
+        stream = Stream(self._on_change, lambda: (each for each, its in self._open.items() if its is connection))
+        self._open[stream] = connection
         try:
             yield stream
         finally:

@@ -13,12 +13,14 @@ import pytest
 from caserver.cli import main
 from tests.testkit.processes.cluster import LOOPBACK, Cluster, run_cli
 from tests.testkit.programs import units
-from tests.testkit.programs.examples import ANY_SERVICE, Machine, run_nginx
+from tests.testkit.programs.examples import ANY_SERVICE, Machine, run_nginx, run_postgresql
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users")
 
 
-@pytest.mark.parametrize(("program", "port"), [("etcd", 2379), ("mosquitto", 8883), ("nginx", 8443)])
+@pytest.mark.parametrize(
+    ("program", "port"), [("etcd", 2379), ("mosquitto", 8883), ("nginx", 8443), ("postgres", 5432)]
+)
 def test_outdated_roots_are_found_before_they_break_anything(tmp_path, capsys, program, port):
     if not shutil.which(program):
         pytest.skip(f"{program} is not installed")
@@ -41,6 +43,8 @@ def test_outdated_roots_are_found_before_they_break_anything(tmp_path, capsys, p
         if program == "nginx":
             shutil.copy(machine.example("nginx/server.conf"), machine.directory / "conf.d")
             run_nginx(machine)
+        elif program == "postgres":
+            run_postgresql(machine)
         else:
             stack.enter_context(getattr(units, program)(machine)).wait_until_started()
         old, root = leaf("old"), node.get("/v1/connect/ca/roots").json()["ActiveRootID"]

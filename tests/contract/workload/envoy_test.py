@@ -13,14 +13,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from caserver.client.leaf import Leaf
+from caserver.client.leaf import Leaf, TrustBundle
 from caserver.net.unix_socket import UnixSocket
 from caserver.pki import tls
+from caserver.text.fields import Secret
 from caserver.workload.attestation import ServedSocket, of_everyone
 from caserver.workload.grpc_server import serve
+from caserver.workload.streams import Streams
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain
+from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import wait_for
 
 WITHIN = 30.0  # seconds
@@ -195,3 +199,38 @@ async def test_a_partner_is_accepted_only_while_its_root_is_listed(tmp_path, roo
         await second.until(is_accepted=False)
         assert await own.is_accepted() == (roots == "ALL")
     await server.close()
+
+
+async def test_envoy_says_which_secrets_it_has_taken_and_which_it_rejects(tmp_path: Path) -> None:
+    host, changed = Host("web", "client"), asyncio.Event()
+    streams = Streams(changed.set)
+    server = await serve(host, ServedSocket(UnixSocket(tmp_path / "agent"), of_everyone("web"), streams))
+
+    async def until(leaf: Leaf, bundle: TrustBundle, *, rejected: int) -> None:
+        wanted = [leaf.chain], [frozenset(bundle.roots)], rejected
+        while True:
+            changed.clear()
+            found = streams.by_service().get("web", [])
+            chains = [chain for each in found for chain in each.chains("web")]
+            bundles = [roots for each in found for roots in each.bundles()]
+            if (chains, bundles, sum(each.is_rejected for each in found)) == wanted:
+                return
+            await changed.wait()
+
+    async with asyncio.timeout(WITHIN), running(tmp_path, {}):
+        await until(first := host.identities.leaves["web"], bundle := host.identities.bundle, rejected=0)
+        await asyncio.to_thread(wait_for, "Envoy with its secrets", partial(listens, tmp_path))
+        host.renew()
+        leaves = host.identities.leaves
+        broken = replace(leaves["web"], key=Secret(key_pem("ec-521")))
+        host.publish(replace(host.identities, leaves={**leaves, "web": broken}))
+        await until(first, bundle, rejected=1)
+        host.add_root()
+        await until(first, bundle, rejected=2)  # the roots belong to the same context
+        assert await shake(tmp_path, client(host)) == first.chain[0]
+        host.renew()
+        await until(last := host.identities.leaves["web"], host.identities.bundle, rejected=0)
+        host.shorten()  # only the new root accepts this client
+        assert await shake(tmp_path, client(host)) == last.chain[0]
+    await server.close()
+    assert not streams.by_service()

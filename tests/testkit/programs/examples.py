@@ -209,6 +209,17 @@ def run_haproxy(machine: Machine) -> None:
     machine.run_unit("haproxy", "USR2", "haproxy", "-W", "-f", machine.example("haproxy/haproxy.cfg"))
 
 
+def run_postgresql(machine: Machine) -> None:
+    """Start PostgreSQL with TLS, but without any login."""
+    (data := machine.directory / "postgresql").mkdir()
+    shutil.chown(data, "postgres")
+    assert machine.run("initdb", POSTGRESQL / "initdb", "--no-sync", "-D", data, user="postgres").wait() == 0
+    settings = machine.example("postgresql/caserver.conf").read_text()
+    (data / "postgresql.conf").write_text(f"{settings}port = {machine.port(5432)}\nunix_socket_directories = ''\n")
+    machine.run_unit("postgresql", "HUP", POSTGRESQL / "postgres", "-D", data, user="postgres")
+    wait_for("PostgreSQL", lambda: "ready to accept connections" in machine.log("postgresql") or None)
+
+
 def run_go(machine: Machine) -> None:
     program = machine.directory / "bin" / "payments"
     subprocess.run(["go", "build", "-o", program, machine.example("go/payments.go")], check=True)

@@ -5,10 +5,11 @@ from datetime import timedelta
 import pytest
 from msgspec.structs import replace
 
-from caserver.pki.certificates import load_certificate
+from caserver.pki.certificates import load_certificate, read_all
 from caserver.pki.diagnosis import Root, TrustBundle
 from caserver.pki.one_path import one_path
-from caserver.pki.peer_roots import check_peer_roots
+from caserver.pki.peer_roots import check_peer_roots, names_roots, verifies_with, without_roots
+from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 
 NOW, DAY = mesh.NOW, timedelta(days=1)
@@ -72,3 +73,62 @@ def test_without_evidence_nothing_counts_as_checked():
         checks(namesake, former=[namesake]),
     ):
         assert (found.result[:11], found.is_warning) == ("not checked", True)
+
+
+def loaded(*pems):
+    return read_all("".join(pems)) if pems else []
+
+
+NAMESAKE, PARTNER = (
+    mesh.root("ec-384", name="pri-00000001.consul.ca.11111111.consul"),
+    mesh.root("ec-384", name="other"),
+)
+NEXT = mesh.root("ec-521", name="pri-00000002.consul.ca.11111111.consul")
+
+
+@pytest.mark.parametrize(
+    ("named", "roots", "gone", "expected"),
+    [
+        ((FIRST, NEXT), (FIRST, NEXT), (), True),
+        ((NEXT, PARTNER), (NEXT,), (FIRST,), True),
+        ((FIRST,), (FIRST, NEXT), (), False),
+        ((PARTNER, NEXT), (NEXT,), (PARTNER,), False),
+        ((FIRST, NEXT), (NEXT,), (), False),  # after a restart, only its name shows a withdrawn root
+        ((PARTNER,), (NEXT,), (), None),
+        ((), (NEXT,), (FIRST,), None),
+        ((FIRST,), (NAMESAKE,), (FIRST,), None),
+    ],
+)
+def test_names_show_missing_and_withdrawn_roots(named, roots, gone, expected):
+    request = b"\r" + b"".join(each.subject.public_bytes() for each in loaded(*named))
+
+    assert names_roots(request, loaded(*roots), loaded(*gone), []) is expected
+
+
+@pytest.mark.parametrize(
+    ("trusted", "own", "roots", "expected"),
+    [
+        ((SECOND, ACTIVE), NEW, (SECOND, ACTIVE), True),
+        ((SECOND,), NEW, (SECOND, ACTIVE), False),
+        ((FIRST,), mesh.leaf(ACTIVE, "ec-521"), (FIRST, ACTIVE), False),
+        ((FIRST, ACTIVE), NEW, (ACTIVE,), False),
+        ((ACTIVE,), NEW, (ACTIVE,), True),
+        ((), NEW, (ACTIVE,), None),  # it refuses this service
+        (None, NEW, (ACTIVE,), None),  # it accepts everything
+    ],
+)
+def test_handshakes_show_missing_and_withdrawn_roots(trusted, own, roots, expected):
+    def accepts(chain, _key):
+        return trusted is None or bool(one_path(chain, loaded(*trusted), ()))
+
+    gone, key = [] if FIRST in roots else loaded(FIRST), Secret("")
+
+    assert verifies_with(loaded(*roots), gone, (loaded(own), key), [(loaded(OLD), key)], accepts) is expected
+
+
+def test_only_roots_do_not_count_in_a_served_chain():
+    leaf, link, other = loaded(NEW)
+
+    assert without_roots([leaf, other, link, *loaded(FIRST)], [leaf, link, other], []) == [leaf, link, other]
+    assert without_roots([leaf, link], [leaf], [link]) == [leaf]
+    assert without_roots([leaf, link], [leaf], loaded(ACTIVE)) == [leaf, link]

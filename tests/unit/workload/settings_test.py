@@ -247,3 +247,20 @@ def test_only_an_ephemeral_agent_has_the_host_name_as_holder(tmp_path: Path) -> 
     ]
 
     assert [each.holder for each in found] == ["", socket.gethostname()]
+
+
+def with_check(address):
+    return read_settings([], client=ClientSettings(), workloads={"web": {"directory": "/run/web", "check": address}})
+
+
+@pytest.mark.parametrize(
+    ("text", "host"), [("127.0.0.1", "127.0.0.1"), ("[::1]", "::1"), ("db_1.local.", "db_1.local.")]
+)
+def test_check_names_host_and_port(text, host):
+    assert with_check(f"{text}:5432").workloads[0].check == (host, 5432)
+
+
+@pytest.mark.parametrize("address", ["8443", ":8443", "*:8443", "a..b:1", "localhost/x:1", "https://localhost:8443"])
+def test_check_refuses_what_cannot_be_reached(address):
+    with pytest.raises(InvalidConfig, match=r'workload.web.check: ".*write it as "127.0.0.1:8443"'):
+        with_check(address)

@@ -1,0 +1,151 @@
+"""The setting ``check`` with real programs, through the three steps of a revocation."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pwd
+import shutil
+import signal
+import sys
+from contextlib import ExitStack
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.client.probe import Probe
+from caserver.environment import DetachedWorkers, SystemClock
+from caserver.net.unix_socket import UnixSocket
+from caserver.pki.effect_report import Obstacle
+from caserver.workload.attestation import ServedSocket, of_everyone
+from caserver.workload.check import GRACE, Check, Given
+from caserver.workload.files import write_files
+from caserver.workload.grpc_server import serve
+from caserver.workload.settings import Workload
+from tests.testkit.doubles.identities import Host
+from tests.testkit.processes.cluster import LOOPBACK
+from tests.testkit.programs.examples import (
+    ENVOY,
+    POSTGRESQL,
+    Machine,
+    application,
+    run_envoy,
+    run_go,
+    run_haproxy,
+    run_nginx,
+    run_postgresql,
+)
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users")
+
+# It reads its files for each connection, and names no roots.
+PYTHON = """
+import socket, ssl, sys, threading
+def serve(plain):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(f"{sys.argv[1]}/combined.pem")
+    context.load_verify_locations(f"{sys.argv[1]}/roots.pem")
+    context.verify_mode = ssl.CERT_REQUIRED
+    with context.wrap_socket(plain, server_side=True) as connection:
+        connection.recv(1)
+listener = socket.create_server(("127.0.0.1", int(sys.argv[2])))
+while True:
+    threading.Thread(target=serve, args=(listener.accept()[0],)).start()
+"""
+
+
+def nginx(machine):
+    shutil.copy(machine.example("nginx/server.conf"), machine.directory / "conf.d")
+    run_nginx(machine)
+
+
+def python(machine):
+    machine.run("python", sys.executable, "-c", PYTHON, machine.files("web"), str(machine.port(8447)))
+
+
+def reload(machine, program):
+    if (unit := machine.directory / f"{program}.unit").exists():
+        name, process = unit.read_text().split()
+        os.kill(int(process), signal.Signals[f"SIG{name}"])
+
+
+# How it starts, its service in the examples, its port, and what must be installed.
+PROGRAMS = {
+    "nginx": (nginx, "web", 8443, "nginx"),
+    "haproxy": (run_haproxy, "edge", 8444, "haproxy"),
+    "postgresql": (run_postgresql, "db", 5432, POSTGRESQL / "initdb"),
+    "go": (run_go, "payments", 8445, "go"),
+    "envoy": (run_envoy, "orders", 8446, ENVOY),
+    "python": (python, "web", 8447, sys.executable),
+}
+
+
+class HurriedClock(SystemClock):
+    """Waits only briefly, and counts the whole time."""
+
+    ahead = 0.0
+
+    def monotonic(self):
+        return super().monotonic() + self.ahead
+
+    def timeout(self, seconds):
+        self.ahead += min(seconds * 4, GRACE / 2)
+        return super().timeout(0.05)
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(program):
+    start, service, port, needed = PROGRAMS[program]
+    if not shutil.which(needed):
+        pytest.skip(f"{program} is not installed")
+    host, at_socket, changed = Host(service), Host(), asyncio.Event()
+
+    def load(leaf, bundle):
+        at_socket.publish(replace(host.identities, leaves={service: leaf}, bundle=bundle))
+        write_files(workload, workload.directory, leaf, bundle)
+        reload(machine, program)
+
+    async def verdict(given, wanted):
+        async with asyncio.timeout(60):
+            check.expect(given, is_loading=True)
+            await asyncio.sleep(0)
+            changed.clear()
+            check.expect(given, is_loading=False)
+            await changed.wait()
+            while wanted is None and check.obstacle is not None:  # a reload takes its time
+                changed.clear()
+                await changed.wait()
+        assert check.obstacle == wanted
+
+    with ExitStack() as stack:
+        texts = {"8080": str(stack.enter_context(application())), "web.internal": LOOPBACK}
+        machine = stack.enter_context(Machine([""], texts))
+        address = LOOPBACK, machine.port(port)
+        owner = pwd.getpwnam("postgres").pw_uid if program == "postgresql" else None
+        workload = Workload(service, owner, directory=machine.files(service), check=address)
+        before = Given(host.identities.leaves[service], host.identities.bundle)
+        load(before.leaf, before.bundle)
+        server = await serve(at_socket, ServedSocket(UnixSocket(machine.files("workload.sock")), of_everyone(service)))
+        await asyncio.to_thread(start, machine)
+        sources = {"clock": HurriedClock(), "workers": DetachedWorkers()}
+        check = Check(workload, Probe(address), repeat=lambda _: None, on_change=changed.set, **sources)
+        task = asyncio.create_task(check.run())
+        try:
+            await verdict(before, None)
+            for steps in ([host.add_root, host.renew], [host.shorten], [host.withdraw]):
+                for each in steps:
+                    each()
+                given = Given(host.identities.leaves[service], host.identities.bundle)
+                await verdict(given, Obstacle.NOT_LOADED)
+                if given.leaf != before.leaf and given.bundle != before.bundle:  # it takes only the leaf
+                    load(given.leaf, before.bundle)
+                    while check.chain != given.leaf.chain:
+                        await verdict(given, Obstacle.NOT_LOADED)
+                load(given.leaf, given.bundle)
+                await verdict(given, None)
+                assert (check.chain, check.roots) == (given.leaf.chain, frozenset(given.bundle.roots))
+                assert check.shows_roots
+                before = given
+        finally:
+            task.cancel()
+            await server.close()
