@@ -22,7 +22,7 @@ from caserver.audit.trail import Trail
 from caserver.environment import Clock
 from caserver.errors import CommitFailed, Unavailable
 from caserver.internode.keyring import Keyring
-from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignForClients, SignLeaves
+from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignForClients
 from caserver.operations.cluster import LeadershipMoved
 from caserver.operations.jwts import JWTSigned, SignJWT
 from caserver.operations.request import Answer, Request
@@ -70,7 +70,7 @@ class Audit:
         trail = self._trail
 
         async def recorded(caller: Caller, request: Request[Any]) -> Answer:
-            if trail is None and isinstance(request, SignForClients | SignLeaves | SignJWT):
+            if trail is None and request.operation.signs:
                 return await execute(caller, request)
             who = self._who(caller)  # now, because a restore can remove the token
             clients = (

@@ -13,8 +13,8 @@ from typing import Any
 from caserver.acl.gate import Gate, admit
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, NotLeader
-from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignForClients, SignLeaves
-from caserver.operations.request import Answer, Request
+from caserver.operations.ca import IssuedLeaf, LeavesSigned
+from caserver.operations.request import Answer, Request, Signs
 from caserver.operations.table import Handlers, require_level_of
 from caserver.state.log import Log
 
@@ -42,7 +42,7 @@ class Dispatcher:
             require_level_of(request, self._log)
             answer = await self._handlers[type(request)](caller, request)
         except CaserverError as exc:
-            if isinstance(request, SignLeaves | SignForClients):
+            if request.operation.signs is Signs.LEAVES:
                 self.refused[exc.kind] += request.size
             raise
         if isinstance(answer, LeavesSigned):

@@ -31,9 +31,8 @@ from caserver.errors import (
 )
 from caserver.internode.releases import Release, both_releases
 from caserver.node.frames import decode_answer, decode_request, encode_request, is_unreadable
-from caserver.operations.ca import DROP_AFTER, ChangeConfiguration, SignForClients, SignLeaves
+from caserver.operations.ca import DROP_AFTER, ChangeConfiguration
 from caserver.operations.cluster import ReadIndex
-from caserver.operations.jwts import SignJWT
 from caserver.operations.request import Answer, AnswerT, Request
 from caserver.operations.table import require_level_of
 from caserver.raft.ports import Leadership
@@ -46,8 +45,6 @@ UNREADABLE_FOR = 30.0  # seconds that an unreadable frame counts; a server that 
 _REQUEST_ID_BYTES = 16
 _REROUTE_AFTER = 0.25  # seconds without an answer after which a change of leader ends the attempt
 _BACKOFF = (0.05, 0.5)  # first and longest pause while the leader stays the same, in seconds
-
-_SIGNING = (SignForClients, SignLeaves, SignJWT)  # to be repeated without a trace, so they have no request ID
 
 _Route = tuple[str | None, bool, int, str]
 
@@ -129,7 +126,7 @@ class LeaderClient:
         if isinstance(request, ReadIndex):
             answer = await self._join_round(request)
         else:
-            if not (caller.request_id or isinstance(request, _SIGNING)):
+            if not (caller.request_id or request.operation.signs):
                 request_id = self._entropy.bytes(_REQUEST_ID_BYTES).hex()
                 caller = msgspec.structs.replace(caller, request_id=request_id)
             until = self._clock.monotonic() + self._hold_timeout
@@ -203,7 +200,7 @@ class LeaderClient:
         """
         began = self._clock.monotonic()
         answer = await self._execute_or_forward(caller, request)
-        if isinstance(request, _SIGNING) and self._clock.monotonic() - began > DROP_AFTER:
+        if request.operation.signs and self._clock.monotonic() - began > DROP_AFTER:
             raise CommitUnknown(f"the leaves arrived later than {DROP_AFTER:g} s after the request and were dropped")
         return answer
 

@@ -16,6 +16,7 @@ from caserver.operations.request import (
     Answer,
     Failure,
     Request,
+    Signs,
     operation,
 )
 from caserver.state.model import Stolen
@@ -57,7 +58,7 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     ttl: int = 0  # seconds at most; 0: as granted
 
 
-@operation(SERVICE_WRITE, DROP_AFTER)  # checked again for the service of each CSR
+@operation(SERVICE_WRITE, DROP_AFTER, signs=Signs.LEAVES)  # checked again for the service of each CSR
 class SignLeaves(Request[LeavesSigned], frozen=True):
     """Sign the CSRs (PEM) of one client; each can fail on its own."""
 
@@ -88,7 +89,7 @@ class ClientCSR(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=Tru
     terms: Terms | msgspec.UnsetType = msgspec.UNSET
 
 
-@operation(None, DROP_AFTER)  # the handler checks each client
+@operation(None, DROP_AFTER, signs=Signs.LEAVES)  # the handler checks each client
 class SignForClients(Request[LeavesSigned], frozen=True):
     """Issue leaves for several clients of a server; each can fail on its own.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from caserver.acl.permissions import OPERATOR_WRITE, SERVICE_WRITE
 from caserver.operations.ca import DROP_AFTER
-from caserver.operations.request import ACL_TIMEOUT, Answer, Request, operation
+from caserver.operations.request import ACL_TIMEOUT, Answer, Request, Signs, operation
 from caserver.state.jwt_issuer import JWT_LEVEL, Algorithm
 from caserver.text.fields import Secret
 
@@ -20,7 +20,7 @@ class JWTSigned(Answer, frozen=True):
     expires_at: int
 
 
-@operation(SERVICE_WRITE, DROP_AFTER, level=JWT_LEVEL)  # checked again for the service
+@operation(SERVICE_WRITE, DROP_AFTER, level=JWT_LEVEL, signs=Signs.TOKEN)  # checked again for the service
 class SignJWT(Request[JWTSigned], frozen=True):
     """Sign a JWT-SVID."""
 

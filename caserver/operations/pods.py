@@ -6,7 +6,7 @@ import msgspec
 
 from caserver.acl.permissions import SERVICE_WRITE
 from caserver.operations.ca import DROP_AFTER, LeavesSigned, Terms
-from caserver.operations.request import Request, operation
+from caserver.operations.request import Request, Signs, operation
 from caserver.state.pods import PODS_LEVEL
 
 
@@ -20,7 +20,7 @@ class PodKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     proof: bytes = b""
 
 
-@operation(SERVICE_WRITE, DROP_AFTER, level=PODS_LEVEL)  # checked again for each service
+@operation(SERVICE_WRITE, DROP_AFTER, level=PODS_LEVEL, signs=Signs.LEAVES)  # checked again for each service
 class SignForPods(Request[LeavesSigned], frozen=True):
     """Sign the keys of pods; each can fail on its own."""
 

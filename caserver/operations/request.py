@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Any, ClassVar, Generic, TypeVar, get_args
 
 import msgspec
@@ -26,6 +27,17 @@ class Answer(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True):
 AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
+class Signs(Enum):
+    """What an operation signs.
+
+    Such an operation has no request ID, because a repetition only signs again. A late answer is dropped, and the audit trail
+    gets a line for each signature.
+    """
+
+    LEAVES = auto()  # the request has their number in ``size``
+    TOKEN = auto()
+
+
 class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
     """How the servers treat one type of request."""
 
@@ -35,12 +47,18 @@ class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
     keep_unknown: bool  # report an unknown outcome even if a retry is refused: the first attempt may be the cause
     anywhere: bool  # every server executes it, not only the leader
     level: int  # of the cluster; below it the request is refused
+    signs: Signs | None
 
 
 class Request(msgspec.Struct, Generic[AnswerT], frozen=True, tag=True, forbid_unknown_fields=True):
     """Base of all requests; the type parameter is the type of the answer."""
 
     operation: ClassVar[Operation[Any]]
+
+    @property
+    def size(self) -> int:
+        """Number of leaves."""
+        return 0
 
 
 RequestT = TypeVar("RequestT", bound=Request[Any])
@@ -53,12 +71,13 @@ def operation(
     keep_unknown: bool = False,
     anywhere: bool = False,
     level: int = FIRST_LEVEL,
+    signs: Signs | None = None,
 ) -> Callable[[type[RequestT]], type[RequestT]]:
     """Declare a request class as an operation; the arguments are the members of ``Operation``."""
 
     def declare(request: type[RequestT]) -> type[RequestT]:
         (answer,) = get_args(request.__orig_bases__[0])  # type: ignore[attr-defined]  # Request[answer]
-        request.operation = Operation(answer, permission, timeout, keep_unknown, anywhere, level)
+        request.operation = Operation(answer, permission, timeout, keep_unknown, anywhere, level, signs)
         return request
 
     return declare

@@ -27,9 +27,18 @@ from caserver.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
 from caserver.environment import InlineWorkers, SystemClock, ThreadWorkers
 from caserver.errors import CommitFailed, Unavailable
 from caserver.internode.releases import HIGHEST_LEVEL
-from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
+from caserver.operations.ca import (
+    ChangeConfiguration,
+    IssuedLeaf,
+    LeavesSigned,
+    ServiceKey,
+    SignForClients,
+    SignLeaves,
+    Terms,
+)
 from caserver.operations.cluster import LeadershipMoved
 from caserver.operations.jwts import JWTSigned, SignJWT
+from caserver.operations.pods import PodKey, SignForPods
 from caserver.operations.request import Answer, Request
 from caserver.state.acl import ACLMode, ACLState
 from caserver.state.apply import apply
@@ -118,6 +127,19 @@ async def test_issued_leaves_and_leadership_transfers_are_written(tmp_path: Path
     assert {**first, **origin, **certificate, "event": "leaf issued"} == first
     assert {**third, **origin, "event": "change", "operation": "TransferLeadership", "leader": "ca3"} == third
     assert found.trail.seq == 4
+
+
+async def test_the_leaf_of_a_pod_is_written_and_dropped_without_a_required_line(tmp_path: Path) -> None:
+    request = SignForPods((PodKey(Terms("web"), "ab"),))
+    async with running_trail(tmp_path, required=True) as found:
+        execute = found.audit.of_leader(answering(LeavesSigned((LEAF,))))
+        await execute(CALLER, request)
+        (line,) = await found.lines()
+        found.file.error = OSError(errno.ENOSPC, "No space left on device")
+        with pytest.raises(CommitFailed, match="the leaf was dropped"):
+            await execute(CALLER, request)
+
+    assert line.items() >= {"event": "leaf issued", "service": "web", "address": "10.0.0.5:4711"}.items()
 
 
 async def test_a_jwt_is_written_without_its_text_and_dropped_without_a_required_line(tmp_path: Path) -> None:

@@ -10,12 +10,16 @@ from caserver.authority.dispatch import Dispatcher
 from caserver.config.acl_settings import ACLSettings
 from caserver.errors import InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.internode.keyring import Keyring
-from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves
+from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves, Terms
 from caserver.operations.cluster import LeadershipMoved, ReadAt, ReadIndex, ReadServers, ServersRead, TransferLeadership
-from caserver.operations.request import Answer, Failure, Request
+from caserver.operations.jwts import JWTSigned, SignJWT
+from caserver.operations.pods import PodKey, SignForPods
+from caserver.operations.request import Answer, Failure, Request, Signs
 from caserver.operations.table import OPERATIONS, Handlers
 from caserver.raft.ports import Leadership
 from caserver.raft.status import PeerStatus, RaftStatus
+from caserver.state.commands import RaiseLevel
 from tests.testkit.doubles.fake_raft import FakeRaft
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
 from tests.testkit.rigs.assembled import OFF, agent_settings, assembled
@@ -37,7 +41,7 @@ def dispatcher(
         log, keyring=Keyring([bytes(32)]), clock=ManualClock(), entropy=SeededEntropy(), config=agent_settings(acl=acl)
     )
     cluster_servers = ClusterServers(log, raft=raft, clock=ManualClock(), problems=tuple, certificates=tuple)
-    handlers: Handlers = {SignLeaves: handler, ReadIndex: handler, **cluster_servers.handlers}
+    handlers: Handlers = {**dict.fromkeys(OPERATIONS, handler), **cluster_servers.handlers}
     return Dispatcher(log, handlers=handlers, gate=own.gate), raft
 
 
@@ -48,12 +52,30 @@ async def test_signed_and_refused_csrs_are_counted() -> None:
     assert (found.signed, found.refused) == (2, {"InvalidCSR": 1})
 
 
-async def test_a_request_refused_as_a_whole_counts_for_each_csr() -> None:
-    found, _ = dispatcher(FakeLog(), RateLimited("slow down"))
+@pytest.mark.parametrize(
+    ("asked", "refused"),
+    [
+        (SignLeaves(("a", "b")), {"RateLimited": 2}),
+        (SignForPods((PodKey(Terms("web"), "ab"),) * 3), {"RateLimited": 3}),
+        (SignJWT("web", ("db",)), {}),
+        (ReadIndex(), {}),
+    ],
+)
+async def test_a_request_refused_as_a_whole_counts_for_each_csr(asked: Request[Any], refused: dict[str, int]) -> None:
+    log = FakeLog()
+    log.commit(RaiseLevel(0, HIGHEST_LEVEL))
+    found, _ = dispatcher(log, RateLimited("slow down"))
     with pytest.raises(RateLimited):
-        await found.execute(Caller(), SignLeaves(("a", "b")))
+        await found.execute(Caller(), asked)
 
-    assert (found.signed, found.refused) == (0, {"RateLimited": 2})
+    assert (found.signed, dict(found.refused)) == (0, refused)
+
+
+def test_an_operation_is_declared_to_sign_exactly_if_it_answers_with_signatures() -> None:
+    declared = {each: row.signs for each, row in OPERATIONS.items()}
+    kinds = {LeavesSigned: Signs.LEAVES, JWTSigned: Signs.TOKEN}
+
+    assert declared == {each: kinds.get(row.answer) for each, row in OPERATIONS.items()}
 
 
 async def test_a_request_reaches_its_handler() -> None:

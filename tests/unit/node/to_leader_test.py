@@ -20,8 +20,17 @@ from caserver.errors import (
 )
 from caserver.node.frames import decode_request, encode_answer
 from caserver.node.to_leader import HELD_BYTES_MAX, HELD_MAX, LeaderClient
-from caserver.operations.ca import ChangeConfiguration, Effect, LeavesSigned, Plan, ReadCertificates, SignLeaves
+from caserver.operations.ca import (
+    ChangeConfiguration,
+    Effect,
+    LeavesSigned,
+    Plan,
+    ReadCertificates,
+    SignForClients,
+    SignLeaves,
+)
 from caserver.operations.cluster import ReadAt, ReadIndex
+from caserver.operations.pods import SignForPods
 from caserver.operations.request import Answer, Failure, Request
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
@@ -123,8 +132,9 @@ async def test_a_server_that_does_not_answer_is_not_waited_for() -> None:
         await asked
 
 
+@pytest.mark.parametrize("sign", [SIGN, SignForClients(()), SignForPods(())], ids=["CSRs", "clients", "pods"])
 @pytest.mark.parametrize("here", [True, False])
-async def test_late_leaves_are_dropped(here: bool) -> None:
+async def test_late_leaves_are_dropped(here: bool, sign: Request[Any]) -> None:
     late = LeavesSigned((Failure(kind="Unavailable", detail="late"),))
 
     async def paused() -> Answer:
@@ -134,8 +144,9 @@ async def test_late_leaves_are_dropped(here: bool) -> None:
     script = Script(paused, SIGNED)
     node = Node(local=script) if here else Node(remote=script)
 
-    assert await outcome(node, SIGN) == SIGNED
+    assert await outcome(node, sign) == SIGNED
     assert len(script.seen) == 2
+    assert {caller.request_id for caller, _ in script.seen} == {""}
 
 
 async def test_a_change_may_take_longer_than_a_signature() -> None:
