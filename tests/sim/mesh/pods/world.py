@@ -70,13 +70,17 @@ class PodWorld(world.World):
 
     def follow_kubelets(self, seconds: float, is_over: Callable[[], bool] = lambda: False) -> None:
         """Let a time pass, and skip only between the deadlines of the kubelets. So pods get each leaf when they would."""
-        end = self.loop.wall + seconds
+        end, busy_at = self.loop.wall + seconds, self.loop.lived
         while (left := end - self.loop.wall) > 0 and not is_over():
             free = min(left, self.kubernetes.kubelets.next_due - self.loop.wall)
             if free < 3 or (self.kubernetes.waiting and not self.has_faults):
                 self._wait(min(left, 1))
+                busy_at = self.loop.lived
+            elif self.loop.lived < busy_at + 1.5:  # a skip would delay the signer's report of a delivery
+                self._wait(min(left, 1))
             else:
                 super()._skip(free - 2)
+                busy_at = self.loop.lived
 
     def _skip(self, at_most: float) -> None:
         if not self.has_faults:
