@@ -22,6 +22,7 @@ from caserver.api.leader_watch import LeaderWatch
 from caserver.api.metrics import Telemetry
 from caserver.api.options import Options
 from caserver.api.shared_waits import SharedWaits
+from caserver.api.signs import Signs
 from caserver.config.agent_config import AgentConfig
 from caserver.environment import Clock, Entropy
 from caserver.errors import InvalidQuery, InvalidRequest, Unavailable
@@ -184,6 +185,7 @@ class NodeView(Struct, frozen=True):
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     waits: SharedWaits = field(default_factory=SharedWaits)
+    signs: Signs = field(default_factory=Signs)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, _members))
     bodies: BodyCache = field(default_factory=BodyCache)
     replies: SharedReplies = field(default_factory=SharedReplies)
@@ -206,6 +208,7 @@ class Call(Struct, frozen=True):
     body: bytes = b""
     tail: str = ""  # decoded rest of the path, behind that of the route
     on_block: Callable[[], None] = lambda: None  # call it before the request waits for a change
+    send_sign: Callable[[bytes], None] | None = None  # writes a sign of life; None if the client takes none
 
     @property
     def text(self) -> str:

@@ -7,6 +7,7 @@ during the wait and after it. Queries share these confirmations, and each confir
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import cache, partial, wraps
@@ -17,6 +18,7 @@ from caserver.acl.permissions import Caller
 from caserver.api.call import Call, Key, NodeView, Reply
 from caserver.api.options import Options
 from caserver.api.route import Handler
+from caserver.api.signs import PAUSE_MIN, Waiter
 from caserver.environment import within
 from caserver.errors import NotInitialized, Unavailable
 from caserver.operations.cluster import ReadIndex
@@ -32,6 +34,7 @@ _LONG_WAIT = 16 * WAIT_STEP  # Consul also waits up to a sixteenth longer
 APPLY_DEADLINE = 5.0  # seconds for the local state to reach an index that the leader named
 FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 CONTACT_MAX = 31536000.0  # seconds; the headers show this if the leader was never heard
+_DEFAULT = Options()
 
 IndexOf = Callable[[CAState, Leadership], int]
 
@@ -91,24 +94,50 @@ async def initialized(node: NodeView, call: Call) -> CAState:
     return state
 
 
-async def block(node: NodeView, call: Call, index_of: IndexOf) -> bool:
-    """Wait until the index passes the caller's, or until the caller's wait ends, then ``refresh``; return whether it waited."""
+async def block(node: NodeView, call: Call, index_of: IndexOf, is_same: Callable[[], bool] | None = None) -> bool:
+    """Wait until the index passes the caller's, or until the caller's wait ends, then ``refresh``; return whether it waited.
+
+    ``is_same`` says whether the caller has the present answer. While it has, signs of life extend the wait to ``?longest=``.
+    """
     options = call.options
     if not options.index or index_of(node.log.state, node.log.leadership) > options.index:
         return False
-    now = node.clock.monotonic()
-    end = now + wait_time(options, now)
-    key = (index_of, options.index, round(end, 6), options.stale, options.consistent, options.max_stale)
     with node.blocked.slot():
         call.on_block()
+        if (waiter := _waiter(node, call, is_same)) is not None:
+            confirming = partial(refresh, node, _DEFAULT)
+            with node.signs.sent_to(waiter, node.clock, confirming):
+                changed = partial(_changed, node, options, index_of)
+                await node.waits.join((index_of, options.index), changed, confirming, waiter.ended)
+            return True
+        now = node.clock.monotonic()
+        end = now + wait_time(options, now)
+        key = (index_of, options.index, round(end, 6), options.stale, options.consistent, options.max_stale)
         await node.waits.join(key, partial(_wait, node, options, index_of, end), partial(refresh, node, options))
     return True
 
 
+def _waiter(node: NodeView, call: Call, is_same: Callable[[], bool] | None) -> Waiter | None:
+    """Return None for a query that gets no signs of life. Those that get them share one kind of confirmation."""
+    options = call.options
+    if is_same is None or call.send_sign is None or options.stale or options.consistent:
+        return None
+    if not PAUSE_MIN <= options.wait < (longest := min(options.seconds("longest"), WAIT_MAX)):
+        return None
+    now = node.clock.monotonic()
+    ends_at = round(now + wait_time(replace(options, wait=longest), now), 6)
+    return Waiter(call.send_sign, is_same, options.wait, ends_at, asyncio.get_running_loop().create_future())
+
+
 async def _wait(node: NodeView, options: Options, index_of: IndexOf, end: float) -> None:
     with suppress(TimeoutError):
-        async with node.clock.timeout(end - node.clock.monotonic()), _watched(node, options):
-            await passed(node.log, index_of, options.index)
+        async with node.clock.timeout(end - node.clock.monotonic()):
+            await _changed(node, options, index_of)
+
+
+async def _changed(node: NodeView, options: Options, index_of: IndexOf) -> None:
+    async with _watched(node, options):
+        await passed(node.log, index_of, options.index)
 
 
 def with_servers(node: NodeView, options: Options, index_of: IndexOf) -> IndexOf:

@@ -61,6 +61,11 @@ class Options(Struct, frozen=True):
             raise InvalidQuery(f'Invalid {name} value "{value}"; use a whole number')
         return int(value)
 
+    def seconds(self, name: str) -> float:
+        """Return a parameter that is a duration, or 0 without it; InvalidQuery for other values."""
+        value = self.flags.get(name, "")
+        return _duration(value, f'Invalid {name} value "{value}"; use a duration such as 10m')
+
     def only(self, *names: str) -> None:
         """Raise InvalidQuery for a parameter that is not in ``names``: with a mistyped ``plan``, a plan would be a change."""
         if unknown := sorted(self.flags.keys() - _COMMON - set(names)):

@@ -24,16 +24,18 @@ class SharedWaits:
     def __init__(self) -> None:
         self._open: dict[Hashable, _Group] = {}
 
-    async def join(self, key: Hashable, wait: Step, then: Step) -> None:
+    async def join(
+        self, key: Hashable, wait: Step, then: Step, ended: asyncio.Future[Exception | None] | None = None
+    ) -> None:
         """Run ``wait`` and after it ``then``, once for all callers with this key; each caller gets their error.
 
-        A caller joins only during ``wait``, so ``then`` always begins after its call.
+        A caller joins only during ``wait``, so ``then`` always begins after its call. It leaves early if ``ended`` gets a result.
         """
         loop, group = asyncio.get_running_loop(), self._open.get(key)
         if group is None:
             group = self._open[key] = _Group()
             group.task = loop.create_task(self._run(key, group, wait, then))
-        ended: asyncio.Future[Exception | None] = loop.create_future()
+        ended = loop.create_future() if ended is None else ended
         group.callers[ended] = None
         try:
             if (error := await ended) is not None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 import re
-from collections.abc import Sequence
-from functools import lru_cache
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from hashlib import sha256
 from typing import Any
 
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -32,6 +33,7 @@ from caserver.api.freshness import (
 )
 from caserver.environment import epoch_seconds
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized, Unavailable
+from caserver.net.signs_of_life import DIGEST
 from caserver.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -103,7 +105,13 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
     """Return the trust bundle, as JSON or with ``?pem=true`` as one PEM file."""
     check_ca(node, call)
     call.options.flag("pem")
-    return _shared_roots(node, call, await newer_roots(node, call))
+    call.options.seconds("longest")
+    return _shared_roots(node, call, await newer_roots(node, call, partial(_has_roots, node, call)))
+
+
+def _has_roots(node: NodeView, call: Call) -> bool:
+    """Return whether ``?digest=`` is that of the present answer."""
+    return _shared_roots(node, call, node.log.state).headers[DIGEST] == call.options.flags.get("digest")
 
 
 def ready_roots(node: NodeView, call: Call) -> Reply | None:
@@ -121,9 +129,9 @@ def roots_now(node: NodeView, call: Call) -> CAState | None:
     return None if state.active_root is None else state
 
 
-async def newer_roots(node: NodeView, call: Call) -> CAState:
+async def newer_roots(node: NodeView, call: Call, is_same: Callable[[], bool] | None = None) -> CAState:
     """Return this server's fresh state after the wait of a blocking query, and once it has roots."""
-    if not await block(node, call, with_servers(node, call.options, roots_index)):
+    if not await block(node, call, with_servers(node, call.options, roots_index), is_same):
         await refresh(node, call.options)
     state = node.log.state
     return await initialized(node, call) if state.active_root is None else state
@@ -138,10 +146,14 @@ def _shared_roots(node: NodeView, call: Call, state: CAState) -> Reply:
 
 def _roots_reply(node: NodeView, state: CAState, key: tuple[bool, bool, bool, bool]) -> Reply:
     as_pem, pretty, with_list, stale = key
-    headers = metadata(node, state.roots_index, stale=stale) | _signing_facts(node, state)
+    facts = _signing_facts(node, state)
     if with_list:
-        headers["X-Caserver-Servers"] = ",".join(https_servers(node))
-        headers["X-Caserver-Servers-Index"] = str(node.log.leadership.list_index)
+        facts["X-Caserver-Servers"] = ",".join(https_servers(node))
+        facts["X-Caserver-Servers-Index"] = str(node.log.leadership.list_index)
+    # The window changes with the size of the fleet, and matters only together with another change.
+    digested = ascii((roots_key(state, pretty=False), facts | {"X-Caserver-Reissue-Window": ""}))
+    facts[DIGEST] = sha256(digested.encode()).hexdigest()[:16]
+    headers = metadata(node, state.roots_index, stale=stale) | facts
     if as_pem:
         body = node.bodies.get(("pem", *roots_key(state, pretty=False)), lambda: documents.pem_bundle(state))
         return Reply(body, headers, content_type=PEM_TYPE)

@@ -22,6 +22,7 @@ import structlog
 from caserver.api.http.incoming import Incoming, InvalidHTTP, Request
 from caserver.environment import Clock, within
 from caserver.errors import CaserverError, InvalidRequest, TooLarge
+from caserver.net import signs_of_life
 from caserver.net.listening import Address, Limits, Listening, client_of
 
 PIECE = 16 << 10  # bytes read from a connection at a time
@@ -162,6 +163,18 @@ class Connection(asyncio.BufferedProtocol):
         self._is_blocked = True
         if self.has_eof:
             self.transport.close()
+
+    @property
+    def takes_signs(self) -> bool:
+        """Whether the sender of the current request reads signs of life. HTTP/1.0 has no interim answers."""
+        if self.request is None or self.request.version != "1.1":
+            return False
+        return signs_of_life.OPTION in map(str.strip, self.request.headers.get("connection", "").lower().split(","))
+
+    def send_sign(self, data: bytes) -> None:
+        """Send an interim answer to the current request, unless the client has stopped reading."""
+        if self._drained is None and not self.transport.is_closing():
+            self.transport.write(data)
 
     def _advance(self) -> None:
         """Pass the waiting bytes on: to the next request, or to the handler that reads a body."""

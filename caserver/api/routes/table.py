@@ -151,6 +151,8 @@ ROUTES: tuple[Route, ...] = (
             Parameter(
                 "servers", "Names the servers in headers; waits only while X-Caserver-Servers-Index has this value."
             ),
+            Parameter("longest", "Sends a sign of life after each `wait`, for at most this long.", Duration),
+            Parameter("digest", "With `longest`: the X-Caserver-Digest of the last answer."),
         ),
         metadata=True,
         ready=connect_ca.ready_roots,

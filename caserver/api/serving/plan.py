@@ -41,7 +41,8 @@ class Plan(Struct, frozen=True):
 
     def call(self, connection: Connection) -> Call:
         """Return the request as its handler sees it, without a body."""
-        return Call(self.options, connection.remote, b"", self.tail, connection.on_block)
+        send_sign = connection.send_sign if "longest" in self.options.flags and connection.takes_signs else None
+        return Call(self.options, connection.remote, b"", self.tail, connection.on_block, send_sign)
 
 
 def plan_of(
