@@ -14,10 +14,12 @@ import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
+from caserver.net import signs_of_life
 from caserver.net.host_port import host_port
 from caserver.net.unix_socket import PATH_MAX
 from caserver.net.unix_socket import SCHEME as _UNIX
@@ -38,7 +40,6 @@ READ_TIMEOUT = 60.0
 ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
 _HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
-_CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
 _OUT_OF_DATE = {9: "is not yet valid", 10: "has expired"}  # by code of OpenSSL, whose own words vary with its version
 _RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
@@ -80,6 +81,10 @@ class ConnectionFailed(ClientError):
 
 class NotConnected(ConnectionFailed):
     """There was no connection, so the request was not sent."""
+
+
+class _FilesChanged(Exception):
+    """The TLS files have changed during a long call."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +159,7 @@ class Client:
         """ClientError if the address or the token is invalid."""
         self._settings = settings
         self._kept: Kept | None = None  # set by ``Servers``; then calls reuse connections, and may be sent twice
+        self._on_sign: Callable[[str], object] | None = None  # set by ``Servers``; gets the date of each sign of life
         if settings.token is not None and not _TOKEN.fullmatch(settings.token.reveal()):
             raise ClientError(
                 "the token has characters that are not allowed in a header",
@@ -315,7 +321,7 @@ class Client:
         # Imported here because they load slowly, and `agent` never calls the API.
         from http.client import HTTPException  # noqa: PLC0415
 
-        from caserver.client.connection import Connection, FileFailed, copy  # noqa: PLC0415
+        from caserver.client.connection import PROBED_WITHIN, Connection, FileFailed, copy  # noqa: PLC0415
 
         target = self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
         files = _tls_files(self._settings) if self._https else None
@@ -329,21 +335,24 @@ class Client:
             tls=files and _tls_context(self._settings, *files),
             server_name=name,
             timeout=CONNECT_TIMEOUT,
+            probes=self._settings.read_timeout > PROBED_WITHIN,
         )
         self._open.add(connection)
         try:
             self._connect(connection, method, target)
-            response = connection.exchange(method, target, body, _headers(self._settings, once))
+            headers = _headers(self._settings, once, takes_signs=self._on_sign is not None)
+            response = connection.exchange(method, target, body, headers, self._on_sign and partial(self._sign, files))
             answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
             if into is not None and response.status == _HTTP_OK:
                 copy(response, into)
-            is_reusable = response.status == _HTTP_OK and response.isclosed() and connection.calls < _CALLS_MAX
+            is_reusable = response.status == _HTTP_OK and response.isclosed()
         except FileFailed as exc:
             raise exc.error from None
-        except (OSError, HTTPException) as exc:
-            if response or connection.calls <= 1 or self._interrupted or isinstance(exc, TimeoutError):
+        except (OSError, HTTPException, _FilesChanged) as exc:
+            was_kept = connection.calls > 1 and not (response or self._interrupted or isinstance(exc, TimeoutError))
+            if not (was_kept or isinstance(exc, _FilesChanged)):
                 raise self._failed(method, target, exc) from exc
-            # The server has closed the kept connection.
+            # The server has closed the kept connection, or must be verified again.
             return self.call(method, path, query=query, body=body, into=into, idempotency_key=once)
         except ValueError:  # an impossible host name; from None, because http.client quotes headers in its messages
             raise _invalid(self._settings) from None
@@ -353,6 +362,13 @@ class Client:
         if response.status != _HTTP_OK:
             raise _unexpected(response, answer, is_verified=self._https and self._settings.verify)
         return Answer(response.headers, _whole(answer))
+
+    def _sign(self, files: object, date: str) -> None:
+        """Pass a sign of life on, unless the ``files`` of the handshake have changed: its CA may be removed."""
+        if self._https and _tls_files(self._settings) != files:
+            raise _FilesChanged
+        if self._on_sign is not None:
+            self._on_sign(date)
 
     def check_tls(self) -> None:
         """Raise ClientError if calls need the files with CA, certificate and key, and cannot use them."""
@@ -415,8 +431,10 @@ def new_idempotency_key() -> str:
     return os.urandom(16).hex()
 
 
-def _headers(settings: ClientSettings, idempotency_key: str) -> dict[str, str]:
+def _headers(settings: ClientSettings, idempotency_key: str, *, takes_signs: bool = False) -> dict[str, str]:
     headers = {"User-Agent": _AGENT, "Accept": "*/*"}
+    if takes_signs:
+        headers["Connection"] = signs_of_life.OPTION
     if idempotency_key:  # nginx repeats a PUT if a server ends before it answers
         headers["Idempotency-Key"] = idempotency_key
     if settings.token is not None:

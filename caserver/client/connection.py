@@ -6,11 +6,14 @@ import contextlib
 import http.client
 import socket
 import ssl
-from collections.abc import Mapping
-from typing import BinaryIO
+from collections.abc import Callable, Mapping
+from functools import partial
+from math import inf
+from typing import Any, BinaryIO
 
 # The kernel asks a silent server every 10 s whether it is still there, so a long blocking query does not wait for a dead one.
 _PROBES = {socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
+PROBED_WITHIN = 40.0  # seconds; with a shorter timeout for answers, the probes would only be traffic
 _PIECE = 64 << 10  # bytes; files are copied in such pieces
 
 
@@ -20,6 +23,22 @@ class FileFailed(Exception):
     def __init__(self, error: OSError) -> None:
         super().__init__()
         self.error = error
+
+
+class Response(http.client.HTTPResponse):
+    """An answer that reports the signs of life before it. The base class would skip them."""
+
+    def __init__(self, *args: Any, on_sign: Callable[[str], object] | None, **keywords: Any) -> None:
+        """``on_sign`` gets the date of each sign."""
+        super().__init__(*args, **keywords)
+        self._on_sign = on_sign
+
+    def _read_status(self) -> tuple[str, int, str]:
+        while True:
+            found: tuple[str, int, str] = super()._read_status()  # type: ignore[misc]
+            if self._on_sign is None or found[1] != http.client.CONTINUE:
+                return found
+            self._on_sign(http.client.parse_headers(self.fp).get("Date", ""))
 
 
 class Connection(http.client.HTTPConnection):
@@ -34,11 +53,13 @@ class Connection(http.client.HTTPConnection):
         tls: ssl.SSLContext | None,
         server_name: str,
         timeout: float,
+        probes: bool = True,
     ) -> None:
         super().__init__(host, port, timeout=timeout)
         self._socket_path = socket_path
         self._tls = tls
         self._server_name = server_name
+        self._probes = probes
         self._is_interrupted = False
         self.calls = 0
 
@@ -46,7 +67,7 @@ class Connection(http.client.HTTPConnection):
         """Connect; OSError if that is impossible. After ``interrupt`` it may return without a handshake."""
         if self._socket_path is None:
             super().connect()
-            self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, self._probes)
             for option, value in _PROBES.items():
                 self.sock.setsockopt(socket.IPPROTO_TCP, option, value)
         else:
@@ -74,10 +95,16 @@ class Connection(http.client.HTTPConnection):
                 socket.socket.shutdown(connected, socket.SHUT_RDWR)
 
     def exchange(
-        self, method: str, target: str, body: bytes | BinaryIO | None, headers: Mapping[str, str]
+        self,
+        method: str,
+        target: str,
+        body: bytes | BinaryIO | None,
+        headers: Mapping[str, str],
+        on_sign: Callable[[str], object] | None = None,
     ) -> http.client.HTTPResponse:
         """Send one request and return the answer, whose body is not read yet."""
         self.calls += 1
+        self.response_class = partial(Response, on_sign=on_sign)  # type: ignore[assignment]
         try:
             self.request(method, target, body=body, headers=headers)
         except (BrokenPipeError, ConnectionResetError):
@@ -92,6 +119,7 @@ class Kept:
 
     def __init__(self) -> None:
         self._idle: list[tuple[object, Connection]] = []
+        self.calls_max: float = inf  # a connection with so many calls is not used again
 
     def keep(self, key: object, connection: Connection) -> None:
         """Keep a connection; ``key`` has everything that it was opened with."""
@@ -100,7 +128,7 @@ class Kept:
     def take(self, key: object) -> Connection | None:
         """Return a connection that was kept with this key, and close those that come before it."""
         with contextlib.suppress(IndexError):
-            while (found := self._idle.pop())[0] != key:
+            while (found := self._idle.pop())[0] != key or found[1].calls >= self.calls_max:
                 found[1].close()
             return found[1]
         return None

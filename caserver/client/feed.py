@@ -58,6 +58,7 @@ _PARTNERS = "/the bundles of partners and JWT-SVIDs"
 _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
+_PAUSES = 4  # in a row, at most
 _RETRY = (1.0, 5.0)  # seconds until the first and the last repetition of a failed question for the roots
 _REFUSED_RETRY = (2.0, 60.0)  # the same for bundles, while the token lacks a permission
 
@@ -119,6 +120,8 @@ class Feed:
         self._changed = servers.runtime.condition()  # guards everything above
         self._closed = False
         servers.check = self._check
+        servers.expect(self._until_order)
+        servers.expect(servers.until_login)
         for work in (self._follow_roots, self._renew):
             servers.runtime.start_thread(partial(self._keep, work), THREADS)
 
@@ -185,18 +188,32 @@ class Feed:
     # -- roots
 
     def _follow_roots(self) -> None:
+        last: Answer | None = None
         index, backoff = 0, Backoff(*_RETRY, self._entropy)
         while not self._closed:
             try:
-                newest = self._learn(self._servers.newer_roots(index) if index else self._servers.roots())
+                last = self._servers.roots() if last is None else self._servers.roots_after(last, self._learn)
+                newest = self._learn(last)
             except ClientError as exc:
                 self._note({_BUNDLE: str(exc)})
                 self._pause(backoff.next())
-                index = 0
+                last, index = None, 0
             else:
-                self._pause(_RETRY[0] if newest == index else _PAUSE)
+                self._rest(has_changed=newest != index)
                 index = newest
                 backoff.reset()
+
+    def _rest(self, *, has_changed: bool) -> None:
+        """Leave the connection to other calls. After a change, the next one may follow soon, so rest only while a call is near."""
+        for _ in range(_PAUSES):
+            self._pause(_PAUSE)
+            if has_changed and self._servers.until_call() > _PAUSE:
+                return
+
+    def _until_order(self) -> float:
+        """Return the seconds until the next order."""
+        due = self._memory.due.values() if self._shown() else ()
+        return max(min(due, default=inf) - self._clock.monotonic(), 0.0)
 
     def _check(self, answer: Answer) -> None:
         """Raise ClientError if the roots in an answer must not be used."""

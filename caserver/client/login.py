@@ -213,6 +213,10 @@ class Login:
             raise self._problem.with_traceback(None)  # it would grow with each call
         return secret
 
+    def until_login(self) -> float:
+        """Return the seconds after which ``token`` logs in."""
+        return max(self._due_at() - self._clock.monotonic(), 0.0)
+
     def refused(self, token: Secret | None) -> None:
         """Note that the servers do not know this token any more."""
         with self._lock:
@@ -259,7 +263,10 @@ class Login:
         return now - refused_at < max(_REFUSAL_MEMORY, self._life)
 
     def _is_due(self, now: float) -> bool:
-        return now >= self._retry_at and (self._is_stale or now >= min(self._renew_at, self._early_at))
+        return now >= self._due_at()
+
+    def _due_at(self) -> float:
+        return max(self._retry_at, -inf if self._is_stale else min(self._renew_at, self._early_at))
 
     def _renew(self) -> None:
         now = self._clock.monotonic()

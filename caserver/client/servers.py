@@ -13,9 +13,11 @@ import ssl
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
+from math import inf
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 from weakref import WeakSet
@@ -33,6 +35,8 @@ from caserver.client.client import (
 from caserver.client.connection import Kept
 from caserver.client.join_string import is_server
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.waits import Waits
+from caserver.net.signs_of_life import DIGEST
 from caserver.text.fields import Secret
 from caserver.text.quoting import without_password
 from caserver.text.text_files import Unreadable, read_text
@@ -40,11 +44,12 @@ from caserver.text.text_files import Unreadable, read_text
 _UNKNOWN = "ACL not found"  # answer to an unknown or expired token
 _LACKS = re.compile(r"""lacks permission '([^']*)'(?: on "([^"]*)")?""")  # not the answer for a denied service
 _ROOTS, _LOGOUT = "/v1/connect/ca/roots", "/v1/acl/logout"
-# Seconds. A silent server is left after _WAIT + _LATE. Common proxies end a request after 60.
-_WAIT, _WAIT_MIN = 25, 3  # of a blocking query
-_LATE = 10.0  # by which its answer may be late
+_INDEX = "X-Consul-Index"
+# Seconds. A silent server is left after ``waits.WAIT`` + _LATE.
+_LATE = 10.0  # by which the answer to a blocking query, or a sign of life, may be late
+_SOON = 1.5  # a call waits for the connection of a blocking query that ends within this time
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
-_CONNECTION_WAIT = 2.0  # of a blocking query, while a call to the same server is in progress
+_CONNECTION_WAIT = 2.0  # for a connection that should be free by now
 _AHEAD = 30.0  # of the clock of a server, from which it may be wrong
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
@@ -80,6 +85,15 @@ class Renewable(Protocol):
 
     def give_up(self) -> Secret | None:
         """Return a former token that is to be logged out now, and forget it."""
+        ...
+
+
+@runtime_checkable
+class Expiring(Protocol):
+    """A further method of credentials that replace their token by a request."""
+
+    def until_login(self) -> float:
+        """Return the seconds after which ``token`` sends that request. It does not block."""
         ...
 
 
@@ -168,13 +182,13 @@ class Servers:
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
         self._checked: str | None = None  # the server that has passed the check, and not failed since
         self._token: Secret | None = None  # the last one; asking the credentials may take long
-        self._wait = _WAIT
         self._timeout = _FIRST_ANSWER_TIME if len(self.addresses) > 1 else _ANSWER_TIME
         self._calling: dict[Client, str | None] = {}  # with the server whose failure ends the call
         self._unawaited = WeakSet[Client]()
         self._call_ended = runtime.condition()
         self._kept, self._closed = Kept(), False
-        self._expected: list[Callable[[], float]] = []
+        self._waits = Waits()
+        self._query: tuple[Client | None, float] = None, -inf  # the last blocking query, and its planned end
         for each in self.addresses:
             self._client(each, None, 0)
 
@@ -209,7 +223,7 @@ class Servers:
                     self._use(at, failures)
                     if at in slow:  # a call that leaves its queue would only wait again at the next server
                         self._timeout = _ANSWER_TIME
-                    self._follow_list(at, answer)
+                    self._take(at, answer)
                     return answer
                 failures[at], is_due = result, False
                 idle.append(at)  # it may recover while another one hangs
@@ -225,25 +239,68 @@ class Servers:
         ``source`` returns the seconds until its owner will probably call: 0 while a change is pending, ``inf`` if nothing is
         planned. The thread of the query asks it, while it holds no lock; it must return at once.
         """
-        self._expected.append(source)
+        self._waits.expect(source)
+
+    def until_call(self) -> float:
+        """Return the least seconds that the sources of ``expect`` name; only for the thread of the blocking queries."""
+        return self._waits.until_call(self.runtime.clock.monotonic())
+
+    def until_login(self) -> float:
+        """Return the seconds after which ``log_in`` sends a request; a source for ``expect``."""
+        return self._credentials.until_login() if isinstance(self._credentials, Expiring) else inf
 
     def newer_roots(self, index: int) -> Answer:
         """Return the roots after a change or a while. If the server fails, return those of any other."""
+        return self._newer_roots(str(index), "", None)
+
+    def roots_after(self, last: Answer, on_repetition: Callable[[Answer], object]) -> Answer:
+        """Like ``newer_roots``, but wait for minutes if the server sends signs of life.
+
+        A sign says that the answer would be ``last`` again. So ``on_repetition`` gets that, with the time of the sign.
+        Calls wait for the connection of this query if it ends soon.
+        """
+
+        def repeat(date: str) -> None:
+            headers = deepcopy(last.headers)
+            headers.replace_header("Date", date)
+            answer = Answer(headers, last.body)
+            if self.check is not None:
+                self.check(answer)
+            on_repetition(answer)
+
+        return self._newer_roots(last.headers[_INDEX], last.headers.get(DIGEST, ""), repeat)
+
+    def _newer_roots(self, index: str, digest: str, repeat: Callable[[str], None] | None) -> Answer:
+        clock, signs = self.runtime.clock, 0
+
+        def on_sign(date: str) -> None:
+            nonlocal signs
+            if repeat is not None:
+                repeat(date)
+            signs += 1
+
         with self._call_ended:  # a second connection costs a handshake, just when the servers are slow
-            self._call_ended.wait_for(self._is_idle, _CONNECTION_WAIT)
-        at = self._checked
+            was_idle = self._call_ended.wait_for(self._is_idle, _CONNECTION_WAIT)
+        at, began = self._checked, clock.monotonic()
         if at is not None:
+            wait = self._waits.plan(began, digest)
             try:
                 # Roots need no token, but servers prefer clients with one.
-                client = self._client(at, self._token, self._wait + _LATE)
-                wait = max(round(min([self._wait, *(each() for each in self._expected)])), 1)
-                answer = self._roots_of(client, at, {"index": str(index), "wait": f"{wait}s"})
+                client = self._client(at, self._token, wait.silence + _LATE)
+                client._on_sign = on_sign if wait.digest else None  # noqa: SLF001 - not offered to programs
+                with self._call_ended:  # a call may have begun since
+                    self._call_ended.wait_for(self._is_idle, _CONNECTION_WAIT if was_idle else 0.0)
+                    self._query = client, clock.monotonic() + wait.seconds if repeat else inf
+                    self._calling[client] = at
+                answer = self._roots_of(client, at, {"index": index, **wait.parameters})
                 if not self.authorities.is_outdated(answer):
-                    self._follow_list(at, answer)
+                    self._take(at, answer)
                     return answer
             except ClientError as exc:
-                if isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT:
-                    self._wait = max(self._wait // 2, _WAIT_MIN)
+                if self._checked == at:  # otherwise another thread has ended the query
+                    is_proxy = isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT
+                    now = clock.monotonic()
+                    self._waits.failed(now, wait, after=now - began, signs=signs, is_proxy_timeout=is_proxy)
                 self._leave(at, interrupt=isinstance(exc.__cause__, TimeoutError))  # a busy server may still sign
         return self.roots()
 
@@ -289,7 +346,7 @@ class Servers:
         """Send a request to one server, and after a failure to the next; ClientError of the last one if all fail.
 
         Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds. Unless
-        ``is_awaited``, the next blocking query opens a second connection, and does not wait for that of this call.
+        ``is_awaited``, this call and the blocking queries do not wait for the connection of each other.
         Unless ``may_move``, a failure ends only this call, and the server stays in use.
         """
         token = None if anonymous else self.log_in()
@@ -297,7 +354,9 @@ class Servers:
             at = self._usable()
             try:
                 client = self._client(at, token, timeout or self._timeout)
-                if not is_awaited:
+                if is_awaited:
+                    self._await_query(client, at)
+                else:
                     self._unawaited.add(client)
                 return self._call_one(client, at, method, path, query=None, body=body)
             except ClientError as exc:
@@ -320,6 +379,14 @@ class Servers:
         for client in tuple(self._calling):
             client.interrupt()
 
+    def _await_query(self, client: Client, at: str) -> None:
+        """Let a blocking query end if it does so soon, and reserve its connection."""
+        with self._call_ended:
+            query, ends_at = self._query
+            if (left := ends_at - self.runtime.clock.monotonic()) <= _SOON:
+                self._call_ended.wait_for(lambda: query not in self._calling, max(left + _CONNECTION_WAIT, 0.0))
+            self._calling[client] = at
+
     def _is_idle(self) -> bool:
         """Whether no call is in progress whose connection a blocking query could use next."""
         busy = [at for client, at in tuple(self._calling.items()) if client not in self._unawaited]
@@ -337,6 +404,10 @@ class Servers:
         found = deque(self.addresses)
         found.rotate(-found.index(first) if first in found else 0)
         return found
+
+    def _take(self, at: str, roots: Answer) -> None:
+        self._waits.answered(self.runtime.clock.monotonic(), roots.headers.get(_INDEX, ""))
+        self._follow_list(at, roots)
 
     def _follow_list(self, at: str, roots: Answer) -> None:
         """Take the servers from checked roots, whose sender the leader has just confirmed to be up to date."""
@@ -420,6 +491,7 @@ class Servers:
         body: bytes | None,
     ) -> Answer:
         self._calling[client] = at
+        self._kept.calls_max = self._waits.calls_max(self.runtime.clock.monotonic())
         try:
             if self._closed:
                 raise ClientError("the client is closed")

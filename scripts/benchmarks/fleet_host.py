@@ -18,7 +18,7 @@ from http import HTTPStatus
 from typing import Any
 
 from caserver.backoff import Backoff
-from caserver.client import authorities, feed, login, servers
+from caserver.client import authorities, feed, login, servers, waits
 from caserver.client.client import CONNECT_TIMEOUT
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
@@ -147,9 +147,9 @@ class Servers:
                 async with asyncio.timeout(servers._CONNECTION_WAIT):
                     await self._is_idle.wait()
         if self._is_checked:
-            at, path = self._turn[0], f"{ROOTS}?index={index}&servers={self._list_index}&wait={servers._WAIT}s"
+            at, path = self._turn[0], f"{ROOTS}?index={index}&servers={self._list_index}&wait={waits.WAIT}s"
             try:
-                return await self._send(at, "GET", path, servers._WAIT + servers._LATE, token=self.token)
+                return await self._send(at, "GET", path, waits.WAIT + servers._LATE, token=self.token)
             except Refused as exc:
                 self._leave(at, interrupt="timeout" in str(exc))
         return await self.roots()

@@ -8,8 +8,10 @@ import re
 import shutil
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +19,7 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from caserver.client import Client, ClientError, ClientSettings, Identity, Secret
+from caserver.client.servers import Servers
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.manual import section
@@ -32,7 +35,7 @@ from tests.testkit.processes.cluster import (
 )
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, running_browser
-from tests.testkit.programs.examples import Machine, run_nginx
+from tests.testkit.programs.examples import ENVOY, Machine, run_nginx
 
 pytestmark = pytest.mark.skipif(
     os.geteuid() != 0 or not (CHROMIUM and all(map(shutil.which, ("nginx", "haproxy", "node")))),
@@ -51,6 +54,26 @@ server {{
     location /locked/ {{ proxy_pass http://ca/; auth_basic ca; auth_basic_user_file /etc/nginx/passwords; }}
     location / {{ return 404; }}
 }}
+"""
+BARE_ENVOY = """
+static_resources:
+  listeners:
+  - address: {socket_address: {address: 127.0.0.1, port_value: 8445}}
+    filter_chains:
+    - filters:
+      - name: http
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          stat_prefix: ca
+          route_config:
+            virtual_hosts: [{name: ca, domains: ["*"], routes: [{match: {prefix: /}, route: {cluster: ca, timeout: 45s}}]}]
+          http_filters:
+          - {name: router, typed_config: {"@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router}}
+  clusters:
+  - name: ca
+    load_assignment:
+      cluster_name: ca
+      endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: {address: 127.0.0.1, port_value: SERVER}}}}]}]
 """
 
 
@@ -126,6 +149,32 @@ def test_an_agent_follows_a_rotation_by_a_command(site: Site, proxy: str, tmp_pa
         wait_for("the new root", lambda: roots.read_text() != before or None)
 
         assert "cannot" not in agent.log
+
+
+@pytest.mark.skipif(not ENVOY.exists(), reason="needs Envoy")
+def test_a_waiting_client_gets_signs_of_life_or_polls(site: Site) -> None:
+    direct, envoy = site.cluster.nodes[0], f"http://{LOOPBACK}:{site.machine.port(8445)}"
+    (site.machine.directory / "envoy.yaml").write_text(
+        site.machine.adapt(BARE_ENVOY).replace("SERVER", str(direct.http_port))
+    )
+    site.machine.run("envoy", ENVOY, "-c", "envoy.yaml", "--concurrency", "1", "--use-dynamic-base-id")
+    wait_for("Envoy", lambda: site.answers(envoy))
+    addresses = {name: site.url(name) for name in ("nginx", "bare nginx", "haproxy")}
+    addresses |= {"envoy": envoy, "no proxy": direct.url}
+
+    def wait(servers: Servers) -> tuple[int, bool]:
+        """Return the number of signs, and whether the query has ended without a failure."""
+        first, signs = servers.roots(), []
+        servers.expect(lambda: 53)  # longer than the timeouts of HAProxy and Envoy
+        servers.roots_after(first, signs.append)
+        return len(signs), servers._waits.plan(time.monotonic(), "digest").seconds == 53
+
+    with ThreadPoolExecutor(len(addresses)) as pool, ExitStack() as stack:
+        settings = ClientSettings(ca_file=site.ca_file)
+        clients = [stack.enter_context(closing(Servers([each], settings=settings))) for each in addresses.values()]
+        found = dict(zip(addresses, pool.map(wait, clients), strict=True))
+
+    assert found == {name: (2 if name in {"haproxy", "no proxy"} else 0, True) for name in addresses}
 
 
 @pytest.mark.parametrize("proxy", ["nginx", "haproxy"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import ssl
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from caserver.api.http.front import PIECE
 from caserver.client.client import CONNECT_TIMEOUT, Client, ClientSettings
+from caserver.client.connection import Response
 from tests.sim.mesh.clocks import DAY, MachineClock
 from tests.sim.mesh.threads import Condition, block
 
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 LATENCY = (0.001, 0.03)  # seconds in each direction
+_SIGN = b"HTTP/1.1 100 "
 _HTTPS_VALID = (-30 * DAY, 90 * DAY)  # around the time of the server, as with tls.auto
 
 
@@ -64,7 +67,7 @@ class _Wire:
         self._uplink, self._world, self._verifies = uplink, uplink.world, verifies
         self._server = (uplink.other or uplink.world.cluster).servers[server]
         self._changed, self._timeout = Condition(), CONNECT_TIMEOUT
-        self._answer: bytes | None = None  # empty after a reset
+        self._arrived = deque[bytes]()  # signs of life, then the answer, which is empty after a reset
         self._far: Transport | None = None
         self.sock: _Wire | None = None
         self.calls = 0
@@ -87,41 +90,71 @@ class _Wire:
     def settimeout(self, seconds: float) -> None:
         self._timeout = seconds
 
-    def exchange(self, method: str, target: str, body: bytes | None, headers: Mapping[str, str]) -> HTTPResponse:
+    def exchange(
+        self,
+        method: str,
+        target: str,
+        body: bytes | None,
+        headers: Mapping[str, str],
+        on_sign: Callable[[str], object] | None,
+    ) -> HTTPResponse:
         self.calls += 1
-        headers = {**headers, "Host": self._server.name, "Connection": "close", "Content-Length": len(body or b"")}
+        options = ", ".join(filter(None, ("close", headers.get("Connection"))))
+        headers = {**headers, "Host": self._server.name, "Connection": options, "Content-Length": len(body or b"")}
         if "Idempotency-Key" in headers:  # the client draws it from the system
             headers["Idempotency-Key"] = self._world.noise.randbytes(16).hex()
         head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self._far.send(f"{method} {target} HTTP/1.1\r\n{head}\r\n".encode() + (body or b""))
-        if not self._changed.wait_for(lambda: self._answer is not None, self._timeout):
-            raise TimeoutError
-        self._travel()
-        if not self._answer or self._world.noise.random() < self._uplink.loss:
-            raise ConnectionResetError("connection reset by peer")
-        response = HTTPResponse(SimpleNamespace(makefile=lambda _: io.BytesIO(self._answer)), method=method)
+        reader = _Reader(self._receive)
+        response = Response(SimpleNamespace(makefile=lambda _: reader), method=method, on_sign=on_sign)
         response.begin()
         self._world.note(f"{self._uplink.name} -> {self._server.name} {method} {target}: {response.status}")
         if response.status == 200:
-            self._uplink.received(target.partition("?")[0], self._answer.partition(b"\r\n\r\n")[2])
+            self._uplink.received(target.partition("?")[0], reader.getvalue().partition(b"\r\n\r\n")[2])
         return response
 
     def interrupt(self) -> None:
-        self._answer = b""
+        self._arrived = deque([b""])
         self._changed.notify_all()
 
     def close(self) -> None:
         if self._far is not None:
             self._far.close()
 
-    def _arrive(self, answer: bytes) -> None:
-        if not self._uplink.is_cut and self._answer is None:
-            self._answer, self._world.busy_until = answer, self._world.loop.time() + 2 * LATENCY[1]
+    def _receive(self) -> bytes:
+        """Wait for the next sign of life, or for the answer."""
+        if not self._changed.wait_for(lambda: self._arrived, self._timeout):
+            raise TimeoutError
+        self._travel()
+        data = self._arrived.popleft()
+        if not data or self._world.noise.random() < self._uplink.loss:
+            raise ConnectionResetError("connection reset by peer")
+        if data.startswith(_SIGN):
+            self._world.counts["signs of life"] += 1
+        return data
+
+    def _arrive(self, data: bytes) -> None:
+        if not self._uplink.is_cut:
+            self._arrived.append(data)
+            self._world.busy_until = self._world.loop.time() + 2 * LATENCY[1]
             self._changed.notify_all()
 
     def _travel(self) -> None:
         self._world.busy_until = self._world.loop.time() + 2 * LATENCY[1]
         block(asyncio.sleep(self._world.noise.uniform(*LATENCY)))
+
+
+class _Reader(io.BytesIO):
+    """The last message of a wire. The line after its end is the first one of the next message."""
+
+    def __init__(self, receive: Callable[[], bytes]) -> None:
+        super().__init__()
+        self._receive = receive
+
+    def readline(self, limit: int = -1) -> bytes:
+        if self.tell() == len(self.getvalue()):
+            super().__init__(self._receive())
+        return super().readline(limit)
 
 
 class Transport:
@@ -143,7 +176,10 @@ class Transport:
         self._protocol.buffer_updated(len(piece))
 
     def write(self, data: bytes) -> None:
-        self._written += data
+        if data.startswith(_SIGN):
+            self._deliver(data)
+        else:
+            self._written += data
 
     def close(self) -> None:
         if not self.is_closing():

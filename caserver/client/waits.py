@@ -1,0 +1,80 @@
+"""How long the next blocking query for the roots waits, and when its connection is replaced. Times are monotonic.
+
+A host has one connection. So the query ends when the next call is expected, and lasts long if none is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import ceil, inf
+from typing import NamedTuple
+
+# Seconds. Common proxies end a silent request after 60.
+WAIT, _WAIT_MIN = 25, 3  # of a poll, and between two signs of life
+LONGEST = 600.0  # of a query with signs of life
+SHORT = 1.0  # of a query while a change is pending
+PENDING_MAX = 30.0  # after which a pending change is no longer expected to end soon; a command may hang
+POLLING = 3600.0  # without signs of life, after they have not arrived
+_CHANGE_LASTS = 600.0  # in which a fleet follows a change of the roots
+CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
+_CALLS_MAX_IN_CHANGE = 5 * CALLS_MAX  # a handshake would come just when the servers are busy
+_PROOF = 2  # signs that show that the way is open; some proxies pass only the first one
+
+
+class Wait(NamedTuple):
+    """The plan of one query."""
+
+    seconds: float  # until its end, if nothing changes
+    silence: float  # seconds until the server answers or sends a sign of life
+    digest: str  # of the last answer; empty for a poll
+
+    @property
+    def parameters(self) -> dict[str, str]:
+        """The same for the URL. A server that sends no signs reads only ``wait``."""
+        signs = {"digest": self.digest, "longest": f"{self.seconds:g}s"} if self.digest else {}
+        return {"wait": f"{self.silence:g}s", **signs}
+
+
+class Waits:
+    """The memory of one client. Only the thread of its queries plans."""
+
+    def __init__(self) -> None:
+        self._sources: list[Callable[[], float]] = []
+        self._pending_since: dict[int, float] = {}  # by position of the source
+        self._wait = WAIT
+        self._index, self._changed_at, self._polls_until = "", -inf, -inf
+
+    def expect(self, source: Callable[[], float]) -> None:
+        """See ``Servers.expect``."""
+        self._sources.append(source)
+
+    def until_call(self, now: float) -> float:
+        """Return the seconds until the next expected call; 0 while a change is pending."""
+        left, since = [max(each(), 0.0) for each in tuple(self._sources)], self._pending_since
+        self._pending_since = since = {at: since.get(at, now) for at, each in enumerate(left) if not each}
+        return min((each for at, each in enumerate(left) if each or now < since[at] + PENDING_MAX), default=inf)
+
+    def plan(self, now: float, digest: str) -> Wait:
+        """Plan a query. With the ``digest`` of the last answer, it may ask for signs of life."""
+        seconds = ceil(min(self.until_call(now) or SHORT, LONGEST) * 100) / 100
+        if digest and seconds > self._wait and now >= self._polls_until:
+            return Wait(seconds, self._wait, digest)
+        seconds = min(seconds, self._wait)
+        return Wait(seconds, seconds, "")
+
+    def answered(self, now: float, index: str) -> None:
+        """Note the index of the roots in an answer."""
+        if self._index not in {"", index}:
+            self._changed_at, self._pending_since = now, {}
+        self._index = index
+
+    def failed(self, now: float, wait: Wait, *, after: float, signs: int, is_proxy_timeout: bool) -> None:
+        """Adapt to a proxy, after a query has failed ``after`` seconds with so many signs of life."""
+        if is_proxy_timeout and not signs:
+            self._wait = max(self._wait // 2, _WAIT_MIN)
+        if wait.digest and (is_proxy_timeout or (signs < _PROOF and after > wait.silence - 1)):
+            self._polls_until = now + POLLING
+
+    def calls_max(self, now: float) -> int:
+        """Return after how many calls a connection is replaced."""
+        return _CALLS_MAX_IN_CHANGE if now < self._changed_at + _CHANGE_LASTS else CALLS_MAX

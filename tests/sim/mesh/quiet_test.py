@@ -1,0 +1,55 @@
+"""Real agents wait with signs of life, and still notice everything that a poll would have shown."""
+
+import re
+
+from tests.sim.mesh.plan import Episode, Plan
+from tests.sim.mesh.world import World, simulate
+
+_ANSWER = re.compile(r"day \S+ (\S+) (\S+) -> (\S+) (\w+) (\S+): 200")
+
+
+def answers(world: World, since: int) -> list[tuple[float, str, str, str]]:
+    """Return time, host, server and target of each answer since a line of the trace."""
+    hosts = {each.name for each in world.hosts}
+    found = filter(None, map(_ANSWER.match, world.trace[since:]))
+    return [(float(each[1]), each[2], each[3], each[5]) for each in found if each[2] in hosts]
+
+
+def run(story) -> None:
+    def fault(world: World):
+        world._wait(70)
+        story(world)
+        yield
+
+    assert simulate(Plan(1, [Episode([fault], seconds=0)])).violation == ""
+
+
+def test_an_idle_agent_gets_an_answer_every_ten_minutes_and_signs_in_between():
+    def story(world: World) -> None:
+        since, before = len(world.trace), world.counts["signs of life"]
+        world._wait(600)
+        signs = (world.counts["signs of life"] - before) / len(world.hosts)
+        hosts = sorted(host for _, host, _, _ in answers(world, since))
+
+        assert hosts == sorted(each.name for each in world.hosts)
+        assert 22 <= signs <= 24
+        assert all(host.healthy() == list(host.services) for host in world.hosts)
+
+    run(story)
+
+
+def test_an_agent_leaves_a_server_that_hangs_between_two_signs_within_45_seconds():
+    def story(world: World) -> None:
+        last = {host: server for _, host, server, _ in answers(world, 0)}
+        server = world.cluster.servers[next(each for each in last.values() if each != world.cluster.leader.name)]
+        since = len(world.trace)
+        server.process.paused = True
+        world.cluster.refresh()
+        world._wait(45)
+        moved = {host for _, host, _, _ in answers(world, since)}
+        world.loop.go_on(server.process)
+        world.cluster.refresh()
+
+        assert moved >= {host for host, at in last.items() if at == server.name}
+
+    run(story)

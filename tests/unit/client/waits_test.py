@@ -1,0 +1,69 @@
+"""A blocking query ends when the next call is expected, and adapts to proxies."""
+
+from math import inf
+
+import pytest
+
+from caserver.client.waits import Waits
+
+SIGNS, POLL = {"wait": "25s", "digest": "d", "longest": "600s"}, {"wait": "25s"}
+
+
+def expecting(*seconds: float) -> Waits:
+    waits = Waits()
+    for each in seconds:
+        waits.expect(lambda each=each: each)
+    return waits
+
+
+@pytest.mark.parametrize(
+    ("calls", "digest", "parameters"),
+    [
+        ((), "d", SIGNS),
+        ((inf, 86400), "d", SIGNS),
+        ((inf, 86400), "", POLL),
+        ((900, 70.001), "d", SIGNS | {"longest": "70.01s"}),
+        ((900, 7.5), "d", {"wait": "7.5s"}),
+        ((1e-9,), "d", {"wait": "0.01s"}),  # 0 would mean five minutes
+        ((900, 0), "d", {"wait": "1s"}),
+    ],
+)
+def test_the_query_ends_at_the_first_expected_call(calls, digest, parameters):
+    assert expecting(*calls).plan(0, digest).parameters == parameters
+
+
+def test_a_change_that_stays_pending_causes_short_waits_only_after_each_change_of_the_roots():
+    waits = expecting(0, 100)
+    waits.answered(0, "7")
+    assert [waits.plan(now, "d").seconds for now in (0, 29, 31, 500)] == [1, 1, 100, 100]
+
+    waits.answered(501, "8")
+    assert waits.plan(501, "d").seconds == 1
+
+
+@pytest.mark.parametrize(
+    ("after", "signs", "is_proxy_timeout", "parameters"),
+    [
+        pytest.param(35, 0, False, POLL, id="a proxy drops the signs"),
+        pytest.param(60, 1, False, POLL, id="a proxy passes only the first sign"),
+        pytest.param(60, 2, True, POLL, id="a proxy limits the whole request"),
+        pytest.param(15, 0, True, {"wait": "12s"}, id="a proxy limits even a poll"),
+        pytest.param(135, 4, False, SIGNS, id="the server hangs"),
+        pytest.param(3, 0, False, SIGNS, id="the server ends"),
+    ],
+)
+def test_a_client_polls_for_an_hour_if_signs_may_not_arrive(after, signs, is_proxy_timeout, parameters):
+    waits = Waits()
+    waits.failed(after, waits.plan(0, "d"), after=after, signs=signs, is_proxy_timeout=is_proxy_timeout)
+
+    assert waits.plan(3500, "d").parameters == parameters
+    assert waits.plan(4000, "d").seconds == 600
+
+
+def test_a_connection_is_not_replaced_while_the_fleet_follows_a_change():
+    waits = Waits()
+    waits.answered(0, "7")
+    assert waits.calls_max(1) == 40
+
+    waits.answered(100, "8")
+    assert [waits.calls_max(now) for now in (100, 699, 701)] == [200, 200, 40]
