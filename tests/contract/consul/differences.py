@@ -334,6 +334,7 @@ OWN_HEADERS: Mapping[str, str] = {
     "X-Caserver-Renew-After": "tells a client when to request its next leaf",
     "X-Caserver-Backups": "tells the doctor whether a server writes automatic backups",
     "X-Caserver-Level": "tells a command whether every server knows a repeated write",
+    "X-Caserver-Digest": "lets a client wait with signs of life while the answer stays the same",
     "X-Caserver-Datacenter": "tells a client the datacenter of the SPIFFE ID in its CSR",
     "X-Caserver-Reissue-Window": "tells a client over how many seconds to spread its new leaves after a rotation",
     "X-Caserver-Leaf-Domains": "tells a client when its leaf has other DNS names than a new one",
