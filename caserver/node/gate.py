@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Sequence
 
 from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, recorded
-from caserver.acl.permissions import AGENT_READ, Caller, Permission
+from caserver.acl.permissions import AGENT_READ, SERVICE_WRITE, Caller, Permission
 from caserver.environment import Clock, within
 from caserver.errors import CaserverError, PermissionDenied
 from caserver.node.to_leader import LeaderClient
@@ -18,10 +18,12 @@ from caserver.operations.cluster import ReadIndex
 from caserver.state.acl import ACLMode, Token
 from caserver.state.lifecycle import applied_index
 from caserver.state.log import Log, passed
+from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.text.fields import Secret
 
 CATCH_UP = 2.0  # seconds that a refused caller waits at most for the copy to catch up
+_NO_HOST = "this token belongs to a joined host; use one from `caserver acl token create`, or from a login"
 
 
 class NodeGate:
@@ -72,6 +74,13 @@ class NodeGate:
         refusal = await self._refusal(caller, permission)
         if refusal is not None:
             raise recorded(self._gate, refusal, caller, permission, operation=operation)
+
+    def refuse_host(self, caller: Caller, *, operation: str) -> None:
+        """Raise and record PermissionDenied for the token of a joined host. Call it after ``require``, which catches up."""
+        token = self._gate.token(caller) if self.mode.enabled else None
+        if token is not None and token.auth_method == HOST_METHOD:
+            refusal = PermissionDenied(f"{DENIED}: {_NO_HOST}")
+            raise recorded(self._gate, refusal, caller, SERVICE_WRITE, operation=operation)
 
     async def covered(self, caller: Caller, permissions: Sequence[Permission], *, operation: str) -> list[bool]:
         """Return which of the permissions the caller has; PermissionDenied for an invalid token."""

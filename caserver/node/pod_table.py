@@ -9,10 +9,11 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from functools import cache
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from caserver.state.acl import ACLState
-from caserver.state.pods import PodReceipt, Signer, latest_leaves
+from caserver.state.login import HOST_METHOD
+from caserver.state.pods import PodReceipt, ServedPod, Signer, latest_leaves
 
 MaySign = Callable[[str, str], bool]  # whether the token with an accessor ID may have leaves of a service
 
@@ -54,21 +55,33 @@ class PodTable:
                 yield from (each for each in latest_leaves(leaves, now) if each.is_held and each.not_after > now)
 
     def for_plans(self, acl: ACLState, now: float) -> list[PodReceipt]:
-        """Return the leaves in use. Those without a signer that may get their successors have no time of refresh."""
-        tokens = defaultdict[str, list[str]](list)
+        """Return the leaves in use, with the signers that may get their successors; without one, with no time of refresh."""
+        by_cluster = defaultdict[str, list[Signer]](list)
         for each in self._working(acl):
-            tokens[each.cluster].append(each.accessor_id)
+            by_cluster[each.cluster].append(each)
 
         @cache
-        def is_served(cluster: str, service: str) -> bool:
-            return any(not each or self._may_sign(each, service) for each in tokens[cluster])
+        def signers_of(cluster: str, service: str) -> tuple[str, ...] | None:
+            found = [
+                each
+                for each in by_cluster[cluster]
+                if not each.accessor_id or self._may_sign(each.accessor_id, service)
+            ]
+            return _titles(found) if found else None
 
-        leaves = self.in_use(now)
-        return [each if is_served(each.pod.cluster, each.service) else replace(each, refresh_at=0) for each in leaves]
+        def planned(leaf: PodReceipt) -> PodReceipt:
+            signers = signers_of(leaf.pod.cluster, leaf.service)
+            return replace(leaf, refresh_at=0) if signers is None else ServedPod(*astuple(leaf), signers)  # type: ignore[call-arg]
+
+        return [*map(planned, self.in_use(now))]
 
     def renewal(self, acl: ACLState, now: float) -> int:
         """Return the seconds in which all pods get new leaves, also those without a receipt; 0 without a signer."""
-        return max((each.renewal for each in self._working(acl) if abs(now - each.seen_at) < _LASTS), default=0)
+        return max((each.renewal for each in self._recent(acl, now)), default=0)
+
+    def renewers(self, acl: ACLState, now: float) -> tuple[str, ...]:
+        """Name the signers that count for ``renewal``."""
+        return _titles(self._recent(acl, now))
 
     def add_signer(self, signer: Signer, now: float) -> None:
         """Note a call of a signer, unless a later one is known. A time in the future comes from a wrong clock."""
@@ -78,7 +91,22 @@ class PodTable:
             self.signers[key] = signer
         if len(self.signers) > SIGNERS_MAX:  # a caller that makes up clusters displaces only its own
             counts = Counter(account for _, account in self.signers)
-            del self.signers[max(self.signers, key=lambda each: counts[each[1]])]
+            # Shared clusters go last: plans would name only the other signer beside the pods of this caller.
+            callers = Counter(cluster for cluster, _ in self.signers)
+            del self.signers[max(self.signers, key=lambda each: (counts[each[1]], callers[each[0]] == 1))]
+
+    def _recent(self, acl: ACLState, now: float) -> list[Signer]:
+        return [each for each in self._working(acl) if abs(now - each.seen_at) < _LASTS]
 
     def _working(self, acl: ACLState) -> Iterator[Signer]:
-        return (each for each in self.signers.values() if not each.accessor_id or each.accessor_id in acl.tokens)
+        """Yield the signers whose token exists. A server of 0.3.0 also passes on hosts, which are no signers."""
+        for each in self.signers.values():
+            token = acl.tokens.get(each.accessor_id)
+            if not each.accessor_id or (token is not None and token.auth_method != HOST_METHOD):
+                yield each
+
+
+def _titles(signers: list[Signer]) -> tuple[str, ...]:
+    """Name the signers that have a token, slowest first."""
+    slowest = sorted(signers, key=lambda each: (-each.renewal, each.accessor_id))
+    return tuple(dict.fromkeys(each.title for each in slowest if each.accessor_id))

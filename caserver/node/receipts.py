@@ -191,6 +191,7 @@ class Receipts:
             unheard = {each.root_id for each in receipts if each.cache and not (each.holder or each.cache in heard)}
             complete = self._tallies.complete_roots(state, floor, now) - unheard
             found.pods, found.pod_renewal = self.pod_leaves(state), self._pods.renewal(state.acl, now)
+            found.pod_signers = self._pods.renewers(state.acl, now)
             for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete):
                 await self._clock.sleep(0)
         return found

@@ -18,7 +18,7 @@ from caserver.state.hosts import NAMES_LEVEL, host_title
 from caserver.state.ledger import hour_is_over
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import HOUR, CAState, LeafBatch
-from caserver.state.pods import PodReceipt
+from caserver.state.pods import PodReceipt, named_signers
 from caserver.state.receipt import Receipt
 from caserver.state.removals import removals_of
 
@@ -54,6 +54,7 @@ class Census(Struct):
     )  # service, root ID -> the host that makes it unknown
     pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
+    pod_signers: tuple[str, ...] = ()  # whose calls have set that time
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
@@ -73,6 +74,7 @@ class Census(Struct):
         if reasons and self.pod_renewal:
             minutes = ceil(self.pod_renewal / 60)
             reasons.append(f"restart all pods from before the rotation, or wait until {minutes} min after it")
+            reasons += [named_signers(self.pod_signers)] if self.pod_signers else []
         return "; ".join(reasons)
 
     def take(

@@ -16,6 +16,7 @@ from msgspec import Struct
 from caserver.state.model import CAState
 from caserver.state.receipt import Receipt
 from caserver.state.value import Value
+from caserver.text.quoting import first_few
 
 PODS_LEVEL = 3
 # Seconds, as Kubernetes has them.
@@ -30,6 +31,7 @@ OLD_ROOTS = (
 RESTARTED = ("deployment", "statefulset", "daemonset")  # kinds that ``kubectl rollout restart`` knows
 _KEPT = 3  # delivered leaves for each projection
 _NAMED_MAX = 20  # workloads in a text
+_SIGNERS_NAMED_MAX = 5
 
 
 def pod_holder(uid: str) -> str:
@@ -74,6 +76,15 @@ class PodReceipt(Receipt, frozen=True, array_like=True, gc=False):
         return min(self.refresh_at + REFRESH_DELAY + PROJECTION, self.not_after)
 
 
+class ServedPod(PodReceipt, frozen=True, array_like=True, gc=False):
+    """A leaf in a plan, with the callers that can get its successor. It is never stored or sent.
+
+    Any caller with the permission can make a pod up, and so choose the time and the advice of a plan.
+    """
+
+    signers: tuple[str, ...] = ()  # their ``Signer.title``; none while ACLs are off
+
+
 PodLeaves = Callable[[CAState], Sequence[PodReceipt]]  # returns those in use
 
 
@@ -85,6 +96,11 @@ class Signer(Value, frozen=True, array_like=True):
     accessor_id: str  # of its token; empty while ACLs are off
     renewal: int  # seconds in which each of its pods gets a new leaf
     seen_at: float
+
+    @property
+    def title(self) -> str:
+        """The name for operators. The command line of 0.3.0 repeats a line of advice unless it ends with KIND/NAME."""
+        return f"token/{self.accessor_id}"
 
 
 def renewal_time(refresh_after: int) -> int:
@@ -135,20 +151,18 @@ class PodWait(Struct, frozen=True):
     def of(cls, leaves: Sequence[PodReceipt], now: int) -> PodWait:
         """Return the wait for the successors of these leaves."""
         served = [each for each in leaves if each.refresh_at]
-        targets = sorted({_target(each.pod) for each in served})
+        # The slowest come first, so that the signer that decides the time is always named.
+        targets = [*dict.fromkeys(map(_target, sorted(served, key=attrgetter("renewed_by"), reverse=True)))]
         groups = defaultdict[tuple[str, str], list[str]](list)
-        for cluster_name, verb, name in targets[:_NAMED_MAX]:
-            groups[cluster_name, verb].append(name)
+        for comment, verb, name in sorted(targets[:_NAMED_MAX]):
+            groups[comment, verb].append(name)
         pods, with_signer = {each.holder for each in leaves}, {each.holder for each in served}
         return cls(
             pods=len(pods),
             seconds=max([0, *(each.renewed_by - now for each in served)]),
             overdue=len(with_signer - {each.holder for each in served if each.renewed_by > now}),
             unserved=len(pods - with_signer),
-            restarts=tuple(
-                f"{verb} {' '.join(names)}" + (f"  # in {cluster}" if cluster else "")
-                for (cluster, verb), names in groups.items()
-            ),
+            restarts=tuple(f"{verb} {' '.join(names)}{comment}" for (comment, verb), names in groups.items()),
             unnamed=max(0, len(targets) - _NAMED_MAX),
         )
 
@@ -170,8 +184,19 @@ class PodWait(Struct, frozen=True):
 NO_PODS = PodWait()
 
 
-def _target(pod: Pod) -> tuple[str, str, str]:
-    """Return cluster, beginning and end of the advice. Any caller can name a pod, so no command deletes one."""
+def _target(leaf: PodReceipt) -> tuple[str, str, str]:
+    """Return comment, beginning and workload of the advice. Any caller can name a pod, so no command deletes one."""
+    pod, facts = leaf.pod, list[str]()
+    if pod.cluster_name:
+        facts.append(f"in {pod.cluster_name}")
+    if isinstance(leaf, ServedPod) and leaf.signers:
+        facts.append(named_signers(leaf.signers))
+    comment = f"  # {'; '.join(facts)}" if facts else ""
     if pod.workload.partition("/")[0] in RESTARTED:
-        return pod.cluster_name, f"kubectl -n {pod.namespace} rollout restart", pod.workload
-    return pod.cluster_name, "# replace by hand:", f"{pod.namespace}/{pod.name}"
+        return comment, f"kubectl -n {pod.namespace} rollout restart", pod.workload
+    return comment, "# replace by hand:", f"{pod.namespace}/{pod.name}"
+
+
+def named_signers(titles: Sequence[str]) -> str:
+    """Return the words that name signers beside an advice."""
+    return f"signer: {first_few(list(titles), _SIGNERS_NAMED_MAX)}"

@@ -92,8 +92,10 @@ def _note_signer(node: NodeView, call: Call, cluster: str, refresh_after: int) -
 
 
 def _check(node: NodeView, call: Call) -> None:
+    """Refuse a host: no signer joins, and a stolen host could make up pods for which a revocation then waits."""
     check_ca(node, call)
     require_level(node.log.state, node.log.leadership, PODS_LEVEL, "a signer for pods")
+    node.gate.refuse_host(call.caller(node), operation="SignForPods")
 
 
 def _key(pod: PodRequest) -> PodKey:

@@ -28,7 +28,7 @@ _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
 _UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
-_ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # in \S+)?")  # command, workloads and cluster
+_ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
 
 Report = Mapping[str, Any]
 Send = Callable[[Mapping[str, str]], Report]

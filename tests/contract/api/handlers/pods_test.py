@@ -72,6 +72,14 @@ async def change(fleet, verb):
     return read(await put(fleet.world, f"/v1/connect/ca/{verb}"))
 
 
+async def signer_of(fleet, token=MASTER):
+    return f"signer: token/{read(await get(fleet.world, '/v1/acl/token/self', token))['AccessorID']}"
+
+
+async def restart(fleet, token=MASTER):
+    return f"{RESTART}  # {await signer_of(fleet, token)}"
+
+
 async def behind(fleet):
     found = read(await get(fleet.world, "/v1/connect/ca/leaves?root=former"))
     assert found["Unknown"] == ""
@@ -170,8 +178,8 @@ async def test_plans_give_the_time_of_the_last_pod_and_the_workloads(fleet):
     await sign(fleet, pod("db-0", Workload="statefulset/db", Service="db"))
     advice = [
         "Pods get new leaves only when their kubelet asks: 3 within 68 min. To be faster, restart them:",
-        f"{RESTART} statefulset/db",
-        "  # replace by hand: shop/job-1  # in prod",
+        f"  # replace by hand: shop/job-1  # in prod; {await signer_of(fleet)}",
+        f"{RESTART} statefulset/db  # {await signer_of(fleet)}",
     ]
     old = fleet.state.active_root.id
 
@@ -182,7 +190,7 @@ async def test_plans_give_the_time_of_the_last_pod_and_the_workloads(fleet):
     assert "\n".join(advice) in "\n".join((await change(fleet, f"withdraw?plan&root={old}"))["Warnings"])
     assert (await change(fleet, "renew?plan&service=db"))["Effects"][
         -1
-    ] == "  kubectl -n shop rollout restart statefulset/db"
+    ] == f"  kubectl -n shop rollout restart statefulset/db  # {await signer_of(fleet)}"
     status = read(await get(fleet.world, "/v1/connect/ca/status"))["Rotation"]
     assert (datetime.fromisoformat(status["MovedAt"]) - fleet.world.clock.now()).total_seconds() == RENEWAL
     assert (await get(fleet.world, "/v1/connect/ca/roots")).headers["X-Caserver-Reissue-Window"] == "30"
@@ -203,8 +211,8 @@ async def test_other_names_need_the_time_of_the_pods_and_other_settings_do_not(f
     async def effects(**config):
         return read(await put(fleet.world, "/v1/connect/ca/plan?patch", {"Config": config}))["Effects"]
 
-    assert RESTART in await effects(LeafDNSNames="{service}.mesh")
-    assert RESTART not in await effects(CSRMaxPerSecond=9)
+    assert await restart(fleet) in await effects(LeafDNSNames="{service}.mesh")
+    assert await restart(fleet) not in await effects(CSRMaxPerSecond=9)
 
 
 async def test_a_pod_is_behind_until_its_kubelet_has_written_its_own_new_leaf(fleet):
@@ -319,16 +327,16 @@ async def test_a_lifetime_that_kubernetes_refuses_costs_no_leaf(fleet):
 
 @pytest.mark.parametrize("cluster", ["made up", "one"])
 async def test_a_revocation_neither_waits_for_the_pods_of_the_thief_nor_restarts_them(fleet, cluster):
-    thief, signer = await fleet.host("thief", "db"), await secret_of(fleet.world, 'service "web" { policy = "write" }')
+    thief, signer = await fleet.token("db"), await secret_of(fleet.world, 'service "web" { policy = "write" }')
     forged = pod("coredns", Workload="deployment/coredns", Service="db")
     await sign(fleet, forged, token=thief.token, Cluster=cluster, RefreshAfter="30h", is_delivered=False)
     await sign(fleet, pod(), token=signer)
     for number in range(SIGNERS_MAX):
         read(await get(fleet.world, f"{PODS}?cluster={number or 'one'}&refresh-after=10m", thief.token))
 
-    for query in ({"host": "thief", "plan": "true"}, {"host": "thief"}):
+    for query in ({"accessor-id": thief.id, "plan": "true"}, {"accessor-id": thief.id}):
         found = read(await fleet.ask(query))
-        assert (found["PodSeconds"], found["PodAdvice"][1:]) == (RENEWAL, [RESTART])
+        assert (found["PodSeconds"], found["PodAdvice"][1:]) == (RENEWAL, [await restart(fleet, signer)])
         assert "1 without a signer" in found["PodAdvice"][0]
 
 
@@ -350,7 +358,7 @@ async def test_pods_whose_signer_has_lost_its_token_stay_in_all_warnings():
         assert any("pods accept the stolen leaves" in each for each in found["Warnings"])
 
         read(await get(fleet.world, f"{PODS}?cluster=one&refresh-after=1h", other.token))
-        assert read(await fleet.ask({}))["PodAdvice"][1:] == [RESTART]
+        assert read(await fleet.ask({}))["PodAdvice"][1:] == [await restart(fleet, other.token)]
 
 
 async def test_a_server_knows_the_pods_of_another_one_and_only_leaves_that_were_sent():
@@ -404,7 +412,7 @@ async def test_the_leader_knows_the_pods_of_a_follower_and_their_end():
         old = fleet.state.active_root.id
         await sign(fleet, pod())
         await change(fleet, "rotate")
-        assert RESTART in (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"]
+        assert await restart(fleet) in (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"]
 
         await tell(fleet, Gone=[pod()["UID"]])
 
@@ -427,7 +435,9 @@ async def test_pods_are_named_among_unknown_holders_while_a_signer_calls():
             await later(fleet, 1)
             read(await get(fleet.world, f"{PODS}?cluster={cluster}&refresh-after={wish}"))
             assert re.search(r" (2169|129) min", await doubt())  # at most half of LeafCertTTL
-        assert (await doubt()).endswith("restart all pods from before the rotation, or wait until 129 min after it")
+        assert (await doubt()).endswith(
+            f"restart all pods from before the rotation, or wait until 129 min after it; {await signer_of(fleet)}"
+        )
         await later(fleet, 24 * HOUR)
         assert "pods" not in await doubt()
 
@@ -449,7 +459,7 @@ async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
         True,
     ]
     assert "java-spiffe" in warnings[0]
-    assert warnings[1] == "  kubectl -n shop rollout restart deployment/early"
+    assert warnings[1] == f"  kubectl -n shop rollout restart deployment/early  # {await signer_of(fleet)}"
     assert warnings[2].startswith("pods accept the stolen leaves for up to 100 s")
 
 
@@ -457,7 +467,7 @@ async def test_a_revocation_waits_until_the_operator_has_restarted_the_pods(flee
     await fleet.host("thief")
     await sign(fleet, pod())
     plan = read(await fleet.ask({"host": "thief", "plan": "true"}))
-    assert (plan["PodSeconds"], plan["PodAdvice"][-1]) == (RENEWAL, RESTART)
+    assert (plan["PodSeconds"], plan["PodAdvice"][-1]) == (RENEWAL, await restart(fleet))
     began, chains = fleet.world.clock.monotonic(), []
 
     async def restart_late():
@@ -497,7 +507,7 @@ async def test_force_does_not_wait_for_pods_and_names_them(fleet):
 
     report = await fleet.revoke({"host": "thief"}, force=True)
 
-    assert (report["RootIDs"], report["PodAdvice"][-1]) == ([], RESTART)
+    assert (report["RootIDs"], report["PodAdvice"][-1]) == ([], await restart(fleet))
     assert fleet.world.clock.monotonic() - began < 120
 
 

@@ -185,6 +185,8 @@ def test_each_workload_is_named_once_also_if_it_appears_later():
         waiting(f"{shop} deployment/web", f"{canary} deployment/api", "and 2 more; see"),
         waiting(f"{canary} deployment/api deployment/web", "and 1 more; see"),
         waiting(f"{canary} deployment/web", f"{canary} deployment/web  # in prod"),
+        waiting(f"{shop} deployment/a deployment/b  # signer: token/1"),
+        waiting(f"{shop} deployment/b  # signer: token/1", f"{shop} deployment/b  # signer: token/2"),
         DONE,
     ]
     told = []
@@ -194,6 +196,7 @@ def test_each_workload_is_named_once_also_if_it_appears_later():
     assert [line.strip() for each in told for line in each.splitlines() if "kubectl" in line] == [
         *(f"{shop} deployment/web", f"{canary} deployment/api"),
         *(f"{canary} deployment/web", f"{canary} deployment/web  # in prod"),
+        *(f"{shop} deployment/a deployment/b  # signer: token/1", f"{shop} deployment/b  # signer: token/2"),
     ]
 
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.pods.world import PodWorld
 
 FORGOTTEN = 75  # seconds until no server counts a pod that is gone
-_RESTART = re.compile(r"  kubectl -n (\S+) rollout restart (.*)|  # replace by hand: (.*)")
+_RESTART = re.compile(r"(?:  kubectl -n (\S+) rollout restart (.*?)|  # replace by hand: (.*?))(?:  # .*)?")
 
 
 class Advice(NamedTuple):
