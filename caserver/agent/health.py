@@ -22,7 +22,7 @@ from caserver.raft.ports import Leadership
 from caserver.state.lifecycle import leader_of
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
-from caserver.state.revocation import revoked_roots
+from caserver.state.revocation import is_unfinished
 from caserver.state.sealing import keys_in_state
 
 EXPIRY_CHECK = 600.0  # seconds between two checks of what expires
@@ -172,7 +172,7 @@ def _unlisted(leadership: Leadership) -> str:
 def trust_problems(state: CAState) -> list[Problem]:
     """Report an unfinished revocation, and each distrusted root that is still in the trust bundle."""
     unfinished = "services still accept stolen leaves; run: caserver connect ca revoke -continue"
-    found = [("RevocationUnfinished", unfinished)] if revoked_roots(state) else []
+    found = [("RevocationUnfinished", unfinished)] if is_unfinished(state) else []
     reason = "proxies still trust a root whose key is compromised; run: caserver connect ca withdraw"
     return found + [("RootDistrusted", f"{reason} {root.id}") for root in state.roots if root.distrusted_at is not None]
 

@@ -29,6 +29,7 @@ from caserver.state.commands import (
     DistrustRoot,
     EndCleanup,
     ExpireLeaves,
+    IssueHeldLeaves,
     IssueLeaves,
     LoginCommand,
     PartnerCommand,
@@ -61,7 +62,7 @@ from caserver.text.fields import REDACTED, Secret
 
 TEXT_MAX = 2000  # characters of a value
 # Leaves have their own lines. The other commands change no settings.
-ROUTINE = (IssueLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort, RaiseSequence)
+ROUTINE = (IssueLeaves, IssueHeldLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort, RaiseSequence)
 
 _log = structlog.get_logger("caserver.audit")
 

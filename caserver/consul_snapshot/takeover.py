@@ -23,7 +23,7 @@ from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.acl import ANONYMOUS_ID, ACLState, with_tokens
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
 from caserver.state.lineage import root_of
-from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, Removals
+from caserver.state.model import TAKEN_OVER, CARoot, CAState, Configuration, Effective, Index, Removals
 from caserver.state.sealing import sealed_values, with_sealed_values
 from caserver.text import pem
 from caserver.text.fields import Fields, Secret, fold
@@ -236,7 +236,7 @@ def _root(given: records.Root, epoch: int, leaf_ttl: int, saved_at: int) -> CARo
         activated_at=saved_at if given.active else facts.not_before,
         rotated_out_at=None if given.active else given.rotated_out_at or saved_at,
         leaf_ttl_max=leaf_ttl,
-        create_index=Index(1),
+        create_index=TAKEN_OVER,
         epoch=epoch,
     )
 

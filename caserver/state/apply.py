@@ -17,7 +17,7 @@ from typing import Any, get_args
 
 from immutables import Map
 from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from caserver.state.acl_apply import apply_acl, without_expired
 from caserver.state.commands import (
@@ -31,9 +31,11 @@ from caserver.state.commands import (
     BeginRevocation,
     Command,
     EndCleanup,
+    EndRevocation,
     ExpireLeaves,
     Initialize,
     InitializeWithDomain,
+    IssueHeldLeaves,
     IssueLeaves,
     PartnerCommand,
     PruneRoots,
@@ -66,6 +68,7 @@ from caserver.state.model import (
     CAState,
     Change,
     Configuration,
+    HeldBatch,
     Index,
     LeafBatch,
     PendingCleanup,
@@ -76,7 +79,7 @@ from caserver.state.model import (
 from caserver.state.removals import bar_roots, readmit_roots, remember_chain
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
-from caserver.state.revocation import after_return, begin_revocation
+from caserver.state.revocation import after_return, begin_revocation, end_revocation
 from caserver.state.sealing import sealed_values, with_sealed_values
 from caserver.state.trust_apply import apply_trust, distrusted, pending_after, without_other_keys
 
@@ -294,7 +297,8 @@ def issue_leaves(state: CAState, command: IssueLeaves) -> Step:
     if command.batch.root_id != active.id:
         return state, Refused(Reason.ROOT_NOT_ACTIVE, f"{command.batch.root_id} is not active, {active.id} is")
     batch = command.batch
-    if not _is_valid(batch, active):
+    holders = command.holders if isinstance(command, IssueHeldLeaves) else None
+    if not _is_valid(batch, active) or (holders is not None and len(holders) != len(batch.services)):
         return state, Refused(Reason.INVALID, "a leaf has no service or serial number, or expires after its root")
     index = state.next_index
     recorded = LeafBatch(
@@ -306,7 +310,8 @@ def issue_leaves(state: CAState, command: IssueLeaves) -> Step:
         index,
         command.at - batch.not_before,
     )
-    ledger, number = record(state.ledger, recorded)
+    stored = recorded if holders is None else HeldBatch(**asdict(recorded), holders=tuple(map(intern, holders)))
+    ledger, number = record(state.ledger, stored)
     hour, live = batch.not_after // HOUR, active.live_by_hour
     root = replace(
         active,
@@ -529,7 +534,9 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     EndCleanup: end_cleanup,
     PruneRoots: prune_roots,
     BeginRevocation: begin_revocation,
+    EndRevocation: end_revocation,
     IssueLeaves: issue_leaves,
+    IssueHeldLeaves: issue_leaves,
     RecordSerials: record_serials,
     SetServiceGrant: set_service_grant,
     RenewService: renew_service,

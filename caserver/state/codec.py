@@ -27,9 +27,9 @@ from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.acl import Policy, Token, with_hosts, with_tokens
 from caserver.state.collector import hide
 from caserver.state.commands import Command, RaiseLevel
-from caserver.state.ledger import with_batches
+from caserver.state.ledger import HOLDERS_LEVEL, with_batches
 from caserver.state.login import Host
-from caserver.state.model import CAState, Index, LeafBatch, Ledger, LedgerHour, Restoring, RootID
+from caserver.state.model import CAState, HeldBatch, Index, LeafBatch, Ledger, LedgerHour, Restoring, RootID
 from caserver.state.value import Value
 
 T = TypeVar("T")
@@ -85,6 +85,12 @@ class Batches(Line, frozen=True):
     batches: tuple[StoredBatch, ...]
 
 
+class HeldBatches(Batches, frozen=True):
+    """The same with the holders of each batch; none for a batch that is no ``HeldBatch``. Level 4."""
+
+    holders: tuple[tuple[str, ...], ...]
+
+
 class Restore(Line, frozen=True):
     """The lines so far are those of a state that is being restored."""
 
@@ -110,7 +116,7 @@ def _pairs_to_map(kind: Any, pairs: object) -> Map[Any, Any]:
 _encode = Encoder(enc_hook=_map_to_pairs).encode
 _COMMANDS: Decoder[Command] = Decoder(Command, dec_hook=_pairs_to_map)
 _LINES: Decoder[Line] = Decoder(
-    Format | Policies | Tokens | Hosts | Batches | Restore | Rest,
+    Format | Policies | Tokens | Hosts | Batches | HeldBatches | Restore | Rest,
     dec_hook=_pairs_to_map,
 )
 
@@ -200,7 +206,9 @@ def _lines(state: CAState) -> Iterator[Line | None]:
     for hour in sorted(ledger.hours):
         within = ledger.hours[hour]
         for root_id, batches in _batch_slices(within):
-            yield Batches(hour, within.first, within.next, root_id, batches)
+            members = hour, within.first, within.next, root_id, batches
+            holders = tuple(getattr(within.batches[each[0]], "holders", ()) for each in batches)
+            yield HeldBatches(*members, holders) if any(holders) else Batches(*members)
     requests = []  # hundreds of thousands after many hosts have joined
     for ids in (yield from _key_slices(state.requests)):
         requests.append(_encode([(each, state.requests[each]) for each in ids])[1:-1])
@@ -237,9 +245,15 @@ def _batch_slices(within: LedgerHour) -> Iterator[tuple[RootID, tuple[StoredBatc
 def _batches(line: Batches) -> Iterator[tuple[int, LeafBatch]]:
     """Yield the numbered batches of a line; each name is kept in memory once."""
     root_id = RootID(intern(line.root_id))
-    for number, not_before, not_after, services, serials, index, backdated in line.batches:
-        shared = tuple(map(intern, services))
-        yield number, LeafBatch(root_id, not_before, not_after, shared, serials, index, backdated)
+    named = line.holders if isinstance(line, HeldBatches) else ((),) * len(line.batches)
+    if len(named) != len(line.batches):
+        raise Corrupt("stored data cannot be read: the holders do not fit their batches")
+    for stored, holders in zip(line.batches, named, strict=True):
+        number, not_before, not_after, services, serials, index, backdated = stored
+        if len(holders) not in {0, len(services)}:
+            raise Corrupt("stored data cannot be read: the holders do not fit their leaves")
+        members = root_id, not_before, not_after, tuple(map(intern, services)), serials, index, backdated
+        yield number, HeldBatch(*members, tuple(map(intern, holders))) if holders else LeafBatch(*members)
 
 
 def _key_slices(table: Map[K, Any]) -> Generator[None, None, Iterator[tuple[K, ...]]]:
@@ -273,6 +287,7 @@ def _with_line(state: CAState, line: Line, level: int, keep: Keep) -> CAState:
             # Only ``Rest`` sets the expiry, as in every release: servers also hash a partly restored state.
             return replace(state, acl=replace(acl, next_expiry=state.acl.next_expiry))
         case Batches(hour=hour, first=first, next=following):
+            _require_readable("the snapshot", HOLDERS_LEVEL if isinstance(line, HeldBatches) else FIRST_LEVEL, level)
             return replace(state, ledger=with_batches(state.ledger, hour, first, following, _batches(line)))
         case Restore(restoring=restoring):
             return CAState(restoring=replace(restoring, state=state))

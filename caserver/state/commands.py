@@ -214,12 +214,28 @@ class BeginRevocation(_Command, frozen=True):
     root_ids: tuple[RootID, ...]
 
 
+class EndRevocation(_Command, frozen=True):
+    """Close the latest revocation: its holders have confirmed the withdrawal, or the operator has skipped them."""
+
+    level: ClassVar[int] = 4
+
+    at: int
+
+
 class IssueLeaves(_Command, frozen=True):
     """Record a batch of leaves under the active root. No leaf is signed before this is committed."""
 
     at: int
     ca_epoch: int
     batch: LeafBatch  # apply sets its index
+
+
+class IssueHeldLeaves(IssueLeaves, frozen=True):
+    """Also record who has asked for the leaves."""
+
+    level: ClassVar[int] = 4
+
+    holders: tuple[str, ...]  # as in ``HeldBatch``
 
 
 class RecordSerials(_Command, frozen=True):
@@ -530,7 +546,9 @@ Command = (
     | EndCleanup
     | PruneRoots
     | BeginRevocation
+    | EndRevocation
     | IssueLeaves
+    | IssueHeldLeaves
     | RecordSerials
     | SetServiceGrant
     | RenewService

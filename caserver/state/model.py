@@ -27,6 +27,7 @@ BackendFacts = tuple[tuple[str, str], ...]  # where a provider finds its objects
 HOUR = 3600  # seconds; the ledger groups leaves by the hour in which they expire
 REQUEST_IDS_KEPT = 600  # seconds for which a request ID is remembered at least, by the leader's clock
 REQUEST_IDS_MIN = 1000  # latest request IDs that are remembered even if a clock was set forward
+TAKEN_OVER = Index(1)  # ``CARoot.create_index`` of the roots of Consul; here, the configuration has that index
 BELOW_MAX = 50  # certificates in ``CARoot.below``; ``GivenRoot`` has them all
 RESTORE_IDLE = 30  # seconds without another piece after which a restore is given up
 
@@ -148,6 +149,12 @@ class LeafBatch(Value, frozen=True, array_like=True, gc=False):  # gc: there may
     def issued_at(self) -> int:
         """Instant at which the batch was recorded."""
         return self.not_before + self.backdated
+
+
+class HeldBatch(LeafBatch, frozen=True, array_like=True, gc=False):
+    """A batch that names who has asked for each leaf, so that the holders outlast all servers; level 4."""
+
+    holders: tuple[str, ...] = ()  # as in receipts; empty for a leaf of a cache or a pod
 
 
 class LeafRecord(Value, frozen=True):
@@ -281,13 +288,14 @@ class Stolen(Value, frozen=True):
 
 
 class Revocation(Value, frozen=True):
-    """The latest revocation. It is unfinished while one of its roots is in the trust bundle."""
+    """The latest revocation. It is unfinished while one of its roots is in the trust bundle, or while it is open."""
 
     stolen: tuple[Stolen, ...]  # a further revocation joins an unfinished one
     root_ids: tuple[RootID, ...]  # to withdraw
     compromised: tuple[RootID, ...]  # those of them to distrust first
     valid_until: int  # last expiry of stolen leaves under roots that stay; 0: there are none
     deletions: tuple[bytes, str] = (b"", "")  # ``latest_deletions`` at the beginning; it covers all up to these
+    is_open: bool | UnsetType = UNSET  # the holders have yet to confirm the withdrawal; level 4
 
 
 class PendingKey(Value, frozen=True):

@@ -1,6 +1,6 @@
 """Revocations in the state: their beginning, and what they keep away. Pure functions.
 
-Only the beginning is a command. The other steps are a rotation and withdrawals, and the trust bundle tells how far they are.
+Only beginning and end are commands. The other steps are a rotation and withdrawals, and the trust bundle tells how far they are.
 """
 
 from __future__ import annotations
@@ -13,7 +13,16 @@ from caserver.errors import InvalidCSR
 from caserver.pki.key_marks import mark_of_key, mark_of_serial
 from caserver.state.acl import ACLState, with_hosts, with_tokens
 from caserver.state.acl_apply import apply_acl
-from caserver.state.commands import Applied, BeginRevocation, DeleteHost, DeleteToken, Reason, Refused, Result
+from caserver.state.commands import (
+    Applied,
+    BeginRevocation,
+    DeleteHost,
+    DeleteToken,
+    EndRevocation,
+    Reason,
+    Refused,
+    Result,
+)
 from caserver.state.hosts import open_join_tokens
 from caserver.state.lifecycle import unexpired
 from caserver.state.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
@@ -26,6 +35,11 @@ STOLEN_MAX = 100  # identities that an unfinished revocation names
 def revoked_roots(state: CAState) -> list[CARoot]:
     """Return the roots that an unfinished revocation has yet to withdraw."""
     return [root for root in state.roots if root.id in state.revocation.root_ids] if state.revocation else []
+
+
+def is_unfinished(state: CAState) -> bool:
+    """Return whether a revocation has roots to withdraw, or awaits the confirmation of their withdrawal."""
+    return bool(state.revocation and (state.revocation.is_open or revoked_roots(state)))
 
 
 def latest_deletions(state: CAState) -> tuple[bytes, str]:
@@ -53,6 +67,14 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         revocation=replace(_joined(state, command), deletions=latest_deletions(after)),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "revoked")),
     ), Applied(index)
+
+
+def end_revocation(state: CAState, _command: EndRevocation) -> tuple[CAState, Result]:
+    """Close the latest revocation; refused while one of its roots is in the trust bundle."""
+    if not state.revocation or revoked_roots(state):
+        return state, Refused(Reason.INVALID, "no revocation has withdrawn all its roots")
+    index = state.next_index
+    return replace(state, index=index, revocation=replace(state.revocation, is_open=False)), Applied(index)
 
 
 def after_return(state: CAState, root_ids: tuple[RootID, ...]) -> CAState:
@@ -96,7 +118,7 @@ def _remembered(state: CAState, command: BeginRevocation) -> Removals:
 
 def _joined(state: CAState, command: BeginRevocation) -> Revocation:
     """Return the new revocation together with an unfinished one."""
-    before = state.revocation if state.revocation and revoked_roots(state) else Revocation((), (), (), 0)
+    before = state.revocation if state.revocation and is_unfinished(state) else Revocation((), (), (), 0)
     compromised = (*before.compromised, *(command.root_ids if command.stolen.kind == "all" else ()))
     root_ids = tuple(root.id for root in state.roots if root.id in (*before.root_ids, *command.root_ids))
     return Revocation(
@@ -104,6 +126,7 @@ def _joined(state: CAState, command: BeginRevocation) -> Revocation:
         root_ids=root_ids,
         compromised=tuple(each for each in root_ids if each in compromised),
         valid_until=max([0, *(_last_leaf(state, each, command.at) for each in state.roots if each.id not in root_ids)]),
+        is_open=bool(root_ids or before.is_open) if state.level >= EndRevocation.level else UNSET,
     )
 
 

@@ -44,7 +44,7 @@ from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.key_marks import marked_serials
 from caserver.pki.key_proof import key_proven_by
 from caserver.providers.ports import SignedLeaf, SigningOrder
-from caserver.state.commands import IssueLeaves, Reason, Refused
+from caserver.state.commands import IssueHeldLeaves, IssueLeaves, Reason, Refused
 from caserver.state.denial import denial
 from caserver.state.grants import OUTDATED, LeafGrant, grant_for, revision_for, settings_of
 from caserver.state.ledger import BACKDATED
@@ -71,6 +71,7 @@ class _Wanted(Struct, frozen=True):
     csr: NamedCSR | None  # None for a key that a server created, or that came with another proof
     caller: str  # name in the limiter
     host_id: str = ""  # whose names the grant has
+    holder: str = ""  # for the ledger
 
 
 _Outcome = IssuedLeaf | CaserverError
@@ -187,7 +188,7 @@ class Issuance:
             self._limiter.admit(caller, effective)
         except Exception as exc:  # noqa: BLE001 see ``_refusal``
             return _refusal(exc)
-        return _Wanted(grant, b"", named, caller, host_id)
+        return _Wanted(grant, b"", named, caller, host_id, (terms and terms.holder) or "")
 
     def _check_pod(
         self, key: PodKey, state: CAState, effective: Effective, authorize: _Authorize
@@ -416,6 +417,8 @@ class Issuance:
             services=tuple([each.grant.service for each in wanted]),
             serials=marked_serials(keys, self._entropy.bytes) if issuer.signs_here else (None,) * len(wanted),
         )
+        if any(holders := tuple([each.holder for each in wanted])) and self._log.state.level >= IssueHeldLeaves.level:
+            return IssueHeldLeaves(now, issuer.epoch, batch, holders)
         return IssueLeaves(at=now, ca_epoch=issuer.epoch, batch=batch)
 
     def _orders(self, requests: Sequence[_Request], recorded: _Recorded) -> list[SigningOrder]:

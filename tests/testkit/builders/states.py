@@ -24,9 +24,11 @@ from caserver.state.commands import (
     DistrustRoot,
     DropLinks,
     EndCleanup,
+    EndRevocation,
     ExpireLeaves,
     Initialize,
     InitializeWithDomain,
+    IssueHeldLeaves,
     IssueLeaves,
     PruneRoots,
     RaiseLevel,
@@ -155,6 +157,11 @@ def issue(
     return IssueLeaves(at, state.ca_epoch, LeafBatch(state.active_root.id, NOW - 60, not_after, services, serials))
 
 
+def held(command: IssueLeaves, *holders: str) -> IssueHeldLeaves:
+    """Return the same leaves with their holders."""
+    return IssueHeldLeaves(command.at, command.ca_epoch, command.batch, holders)
+
+
 # Strategies: values that often mean something (few ids, instants that cross hours and prune dates) and often nothing.
 
 request_ids = st.sampled_from(["", "r1", "r2", "r3", "r4", "r5", "r6"])
@@ -257,7 +264,9 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
         tuples(root_ids),
     ),
     st.builds(PruneRoots, instants, epochs, tuples(root_ids)),
+    st.builds(EndRevocation, instants),
     st.builds(IssueLeaves, instants, epochs, batches),
+    st.builds(IssueHeldLeaves, instants, epochs, batches, tuples(texts)),
     st.builds(
         RecordSerials,
         instants,

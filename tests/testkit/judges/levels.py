@@ -143,7 +143,7 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
     return _ca_commands(data, state, earlier, name, at, chance)
 
 
-def _ca_commands(data, state, earlier, name, at, chance):
+def _ca_commands(data, state, earlier, name, at, chance):  # noqa: PLR0911 - one for each kind
     match chance.randrange(28):
         case number if number >= 22:
             endings = [[each] for each in _endings(state, name, at)]
@@ -176,6 +176,11 @@ def _ca_commands(data, state, earlier, name, at, chance):
                 if chance.random() < 0.3
                 else commands.BeginChange(*begin, distrusts=distrusts),
                 commands.ActivateRoot(name, at, state.ca_epoch, data.draw(states.new_roots), at),
+            ]
+        case 14 if state.active_root is not None and state.level >= commands.IssueHeldLeaves.level:
+            leaves = states.issue(state, "web", "db", not_after=at + chance.randrange(1, states.DAY), at=at)
+            return [
+                states.held(leaves, *chance.choices(["", "host a at ::1", "token b on c"], k=chance.choice([1, 2, 2])))
             ]
         case 15 | 16:
             return [data.draw(states.commands)]
@@ -239,6 +244,7 @@ def _endings(state: CAState, name: str, at: int) -> list[commands.Command]:
     named = {"all": [""], "service": services, "host": hosts, "token": sorted(state.acl.tokens)}
     return [
         commands.ExpireLeaves(later),
+        commands.EndRevocation(at),
         *(
             commands.BeginRevocation(name, at, state.roots_index, Stolen(kind, ids[-1]), tuple(roots))
             for kind, ids in named.items()

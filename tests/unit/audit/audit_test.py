@@ -265,6 +265,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "BeginChange",
         "BeginReturn",
         "BeginRevocation",
+        "EndRevocation",
         "Initialize",
         "DeleteAuthMethod",
         "DeleteBindingRule",
