@@ -209,7 +209,7 @@ class Authority:
         )
         self._cleanups = Cleanups(log, tasks=self._tasks, keys=self._keys, clock=clock)
         self._former_roots = FormerRoots(log, tasks=self._tasks, census=census, clock=clock)
-        revocations = Revocations(
+        self._revocations = Revocations(
             log,
             take=self._take_step,
             rotation=self._rotation,
@@ -260,7 +260,7 @@ class Authority:
             DistrustRoot: self._change_root,
             ShortenChains: self._change_root,
             WithdrawRoot: self._change_root,
-            Revoke: revocations.revoke,
+            Revoke: self._revocations.revoke,
             ReadCleanups: self._cleanups.read,
             ReadForecast: self._read_forecast,
             AbandonCleanup: self._abandon_cleanup,
@@ -330,7 +330,7 @@ class Authority:
         unattended.
         """
         term: _Term = None
-        work = self._run_term, self._health.run, self._refresh.run, self._jwt_keys.run
+        work = self._run_term, self._health.run, self._refresh.run, self._jwt_keys.run, self._revocations.run
         try:
             while True:
                 changed = asyncio.ensure_future(self._log.changed(term_led, term))

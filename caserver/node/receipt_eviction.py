@@ -8,9 +8,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from operator import attrgetter
+from typing import TypeVar
 
+from caserver.state.holders import without_name
 from caserver.state.pods import PodReceipt
 from caserver.state.receipt import Receipt
+
+T = TypeVar("T")
 
 
 def evicted(receipts: Iterable[Receipt], kept: int, pods: Iterable[Receipt] = ()) -> tuple[list[Receipt], int]:
@@ -33,19 +37,19 @@ def evicted(receipts: Iterable[Receipt], kept: int, pods: Iterable[Receipt] = ()
             needed[_caller(each) or f"cache {each.service}"].append(each)
         else:
             outdated[_caller(each)].append(each)
-    lost = _above_share(needed.values(), kept)
+    lost = above_share(needed.values(), kept)
     places = max(0, kept - sum(map(len, needed.values())))
-    return lost + _above_share(outdated.values(), places), max((each.index for each in lost), default=0)
+    return lost + above_share(outdated.values(), places), max((each.index for each in lost), default=0)
 
 
 def _caller(receipt: Receipt) -> str:
     """Return the holder without the names that a caller can make up."""
-    return f"pods {receipt.service}" if isinstance(receipt, PodReceipt) else receipt.holder.partition(" on ")[0]
+    return f"pods {receipt.service}" if isinstance(receipt, PodReceipt) else without_name(receipt.holder)
 
 
-def _above_share(groups: Collection[list[Receipt]], places: int) -> list[Receipt]:
-    """Return the receipts that get no place if the groups share them equally. Each group has its newest first."""
-    found = list[Receipt]()
+def above_share(groups: Collection[list[T]], places: int) -> list[T]:
+    """Return the entries that get no place if the groups share them equally. Each group has its newest first."""
+    found = list[T]()
     for done, group in enumerate(sorted(groups, key=len)):
         share = min(len(group), places // (len(groups) - done))
         found += group[share:]

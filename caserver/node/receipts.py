@@ -1,6 +1,6 @@
-"""Receipts: which holder got which leaf. See ``state.holders`` for their use.
+"""Receipts and reports: which holder got which leaf, and what it has in effect. See ``state.holders`` for their use.
 
-A read must not cause a log entry, so receipts are only in memory. Each server passes all that it knows to the others: soon
+A read must not cause a log entry, so both are only in memory. Each server passes all that it knows to the others: soon
 after it sent a leaf, when a server connects, before a census, and before it stops. They last while any server runs.
 """
 
@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from operator import itemgetter
 from sys import intern
 
@@ -23,6 +24,7 @@ from caserver.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import CaserverError
 from caserver.node.pod_table import MaySign, PodTable
 from caserver.node.receipt_eviction import evicted
+from caserver.node.report_table import ReportTable
 from caserver.node.tallies import Tallies
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import IssuedLeaf
@@ -36,11 +38,13 @@ from caserver.state.model import HOUR, CAState, LeafBatch
 from caserver.state.pods import Pod, PodReceipt, Signer, pod_holder
 from caserver.state.receipt import RELEASED, Receipt
 from caserver.state.reissue import SPARE, reissued_leaves, renew_window
+from caserver.state.reported import Reported, takes_reports
 
 RECEIPTS_MAX = 100_000  # then a quarter is evicted
 PAGE = 1000  # receipts in a message
 _PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
 _RECOUNT = 16  # the leaves of a window are counted again after changes of one part in so many
+_READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
 _TICK = 1e-6  # seconds
 _EXCHANGE = ExchangeReceipts.operation
 
@@ -86,6 +90,9 @@ class Receipts:
         self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
         self._restore = (0, 0)
         self._pods = PodTable(may_sign)
+        self._reports = ReportTable(clock)
+        self._bundle_read_at = 0
+        self._started_at = clock.monotonic()
         self._peers = defaultdict[str, _Peer](_Peer)
         self._grown = asyncio.Event()
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
@@ -136,6 +143,38 @@ class Receipts:
         self._tally(self._tallies.count(batch.root_id, batch.not_after, batch.index))
         self._pass_on()
 
+    @property
+    def process(self) -> str:
+        """The random ID of this process."""
+        return self._process
+
+    @property
+    def running_for(self) -> float:
+        """Seconds in which holders could report to this server."""
+        return self._clock.monotonic() - self._started_at
+
+    def admit_report(self, holder: str, services: int) -> None:
+        """Count a report on so many services, or raise RateLimited."""
+        self._reports.admit(holder, services)
+
+    def note_reports(self, reports: Iterable[Reported]) -> None:
+        """Note what a holder has in effect."""
+        for each in reports:
+            self._add_report(replace(each, at=self._next_time()))
+        self._pass_on()
+
+    def void_reports(self, holder: str, service: str, *, has_ended: bool) -> None:
+        """Note that a holder has ended, or has got a leaf without reporting. Another of its processes may still fail."""
+        now, known = self._clock.now().timestamp(), self._reports.of(holder, service)
+        if over := [each for each in known if not each.is_void and (has_ended or not each.obstacle_at(now))]:
+            self.note_reports(replace(each, is_void=True) for each in over)
+
+    def note_bundle_read(self) -> None:
+        """Note that a program has fetched the SPIFFE bundle, and so may depend on it."""
+        if abs((now := epoch_seconds(self._clock)) - self._bundle_read_at) > _READ_EVERY:
+            self._bundle_read_at = now
+            self._pass_on()
+
     async def gather(self) -> None:
         """Get the latest receipts of the other servers that answer."""
         await self._exchange_with_all()
@@ -157,6 +196,7 @@ class Receipts:
         """Note that their holders do not use these leaves."""
         for each in receipts:
             self._write(replace(each, first_at=RELEASED, at=self._next_time()))
+            self.void_reports(each.holder, each.service, has_ended=True)
 
     def pod_leaves(self, state: CAState) -> list[PodReceipt]:
         """Return the leaves that pods use, as plans need them."""
@@ -178,9 +218,9 @@ class Receipts:
         return renew_window(state, leaves)
 
     async def census(self, state: CAState, *, always: bool = False) -> Census:
-        """Return who depends on the former roots of ``state``. A server that hangs delays this by a second at most.
+        """Return the holders. A server that hangs delays this by a second at most.
 
-        Without a former root in the trust bundle, only ``always`` finds the holders under a withdrawn or lost one.
+        Without a former root in the trust bundle, it is empty unless ``always`` is given.
         """
         found = Census()
         if always or len(state.roots) > 1:
@@ -192,7 +232,12 @@ class Receipts:
             complete = self._tallies.complete_roots(state, floor, now) - unheard
             found.pods, found.pod_renewal = self.pod_leaves(state), self._pods.renewal(state.acl, now)
             found.pod_signers = self._pods.renewers(state.acl, now)
-            for _ in found.take(state, receipts, heard=heard, restored_at=restored_at, now=now, complete=complete):
+            found.is_bundle_read = abs(now - self._bundle_read_at) < _READ_LASTS
+            reports = [*self._reports] if self._takes_reports else []
+            steps = found.take(
+                state, receipts, reports, heard=heard, restored_at=restored_at, now=now, complete=complete
+            )
+            for _ in steps:
                 await self._clock.sleep(0)
         return found
 
@@ -262,6 +307,16 @@ class Receipts:
         elif len(self._order) > 2 * self._sweep_above:
             self._order = list(self._known.values())
 
+    def _add_report(self, report: Reported) -> None:
+        self._number += 1
+        self._reports.add(_with_shared_names(report), self._number)
+        self._latest = max(self._latest, report.at)
+        self._grown.set()
+
+    @property
+    def _takes_reports(self) -> bool:
+        return takes_reports(self._log.state, self._log.leadership)
+
     def _sweep(self) -> None:
         """Drop the receipts of expired leaves, and those above the limit."""
         now, kept = self._clock.now().timestamp(), self._most * 3 // 4
@@ -320,15 +375,19 @@ class Receipts:
 
     def _page(self, peer: _Peer) -> ReceiptPage:
         first = bisect_right(self._order, peer.sent, key=itemgetter(0))
-        news, more = self._order[first : first + PAGE], first + PAGE < len(self._order)
+        news, reported = self._order[first : first + PAGE + 1], self._reports.after(peer.sent, PAGE + 1)
+        numbers = sorted([number for part in (news, reported) for number, _ in part])
+        more = len(numbers) > PAGE
+        until, has_reports = numbers[PAGE - 1] if more else self._number, self._takes_reports
         has_tallies = not more and self._log.state.level >= TALLIES_LEVEL  # never before the receipts that they count
         if has_tallies:
             peer.offered = self._number
-        current = [each for number, each in news if self._known[each.serial, each.holder][0] == number]
+        current = [each for number, each in news if until >= number == self._known[each.serial, each.holder][0]]
+        reports = [each for number, each in reported if number <= until and self._reports.is_current(number, each)]
         return ReceiptPage(
             process=self._process,
             after=peer.sent,
-            until=news[-1][0] if more else self._number,
+            until=until,
             more=more,
             receipts=tuple([each for each in current if not isinstance(each, PodReceipt)]),
             received=(peer.process, peer.received),
@@ -337,6 +396,8 @@ class Receipts:
             tallies=tuple(self._tallies.after(peer.tallied)) if has_tallies else UNSET,
             pod_receipts=tuple([each for each in current if isinstance(each, PodReceipt)]) or UNSET,
             signers=tuple(self._pods.signers.values()) or UNSET,
+            reports=tuple(reports) if has_reports and reports else UNSET,
+            bundle_read_at=self._bundle_read_at if has_reports and self._bundle_read_at else UNSET,
         )
 
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
@@ -360,6 +421,25 @@ class Receipts:
         for tally in page.tallies or ():
             if (tally.hour + 1) * HOUR > now:
                 self._tally(tally)
+        self._merge_reports(page, now)
+
+    def _merge_reports(self, page: ReceiptPage, now: float) -> None:
+        # The nearer time wins, so that one from a wrong clock does not stay.
+        self._bundle_read_at = min(self._bundle_read_at, page.bundle_read_at or 0, key=lambda each: abs(now - each))
+        for each in page.reports or ():
+            if each.not_after > now and self._reports.is_newer(each):
+                self._add_report(each)
+
+
+def _with_shared_names(report: Reported) -> Reported:
+    """Return a report whose names are in memory once."""
+    service, holder = intern(report.service), intern(report.holder)
+    return replace(report, service=service, holder=holder, roots=_shared(report.roots), path=_shared(report.path))
+
+
+@lru_cache(maxsize=256)
+def _shared(tags: tuple[str, ...]) -> tuple[str, ...]:
+    return tags
 
 
 def _occasions(state: CAState, leadership: Leadership) -> object:

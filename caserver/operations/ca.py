@@ -19,7 +19,9 @@ from caserver.operations.request import (
     Signs,
     operation,
 )
+from caserver.state.evidence import Finding
 from caserver.state.model import Stolen
+from caserver.state.reported import RevocationStep
 from caserver.state.settings import SettingChange
 from caserver.text.fields import Secret
 
@@ -56,6 +58,7 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
 
     service: str = ""  # empty: the CSR names it
     ttl: int = 0  # seconds at most; 0: as granted
+    holder: str | msgspec.UnsetType = msgspec.UNSET  # the client's name in receipts; level 4
 
 
 @operation(SERVICE_WRITE, DROP_AFTER, signs=Signs.LEAVES)  # checked again for the service of each CSR
@@ -244,19 +247,24 @@ class ShortenChains(Request[Plan], frozen=True):
     dry_run: bool = False  # only plan
 
 
-class RevocationStep(StrEnum):
-    """The steps of a revocation, in their order."""
+class Confirmations(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The evidence for the last step of a revocation; ``state.evidence`` explains the members."""
 
-    ROTATE = "rotate"  # stop new leaves for the thief, and replace the root
-    SHORTEN = "shorten"  # take the revoked roots out of all chains
-    WITHDRAW = "withdraw"  # and out of the trust bundle
+    step: RevocationStep  # the last one that is done
+    confirmed: int
+    written: int
+    unable: int
+    moving: int
+    due_seconds: int
+    undelivered: tuple[str, ...]
+    findings: tuple[Finding, ...]  # of the holders in ``RevocationReport.behind``
 
 
 class RevocationReport(Answer, frozen=True):
     """How far the latest revocation is, or the plan of one."""
 
     stolen: tuple[str, ...]
-    root_ids: tuple[str, ...]  # that have yet to leave the trust bundle; none: it is finished
+    root_ids: tuple[str, ...]  # that have yet to leave the trust bundle, or that of a holder; none: it is finished
     steps: tuple[str, ...]  # that this request took; in a plan, all that are left
     warnings: tuple[str, ...]
     valid_until: int | None  # epoch seconds; last expiry of stolen leaves under roots that stay
@@ -267,6 +275,7 @@ class RevocationReport(Answer, frozen=True):
     unknown: str = ""  # why further holders may be behind
     pod_seconds: int = 0  # until the pods that need these roots have new leaves without a restart
     pod_advice: tuple[str, ...] = ()  # lines with that time, and the workloads to restart
+    confirmations: Confirmations | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports
 
 
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=3)
@@ -278,6 +287,9 @@ class Revoke(Request[RevocationReport], frozen=True):
     force: bool = False  # after the reissue window, do not wait for holders
     leave_root: bool = False  # with all roots: also those that an operator or a provider gave
     dry_run: bool = False  # only plan
+    delivered: tuple[str, ...] | msgspec.UnsetType = (
+        msgspec.UNSET
+    )  # partners with the present bundle; as ``confirmations``
 
 
 class DenialChanged(Answer, frozen=True):

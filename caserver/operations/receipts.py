@@ -7,6 +7,7 @@ import msgspec
 from caserver.operations.request import PEER_TIMEOUT, Answer, Request, operation
 from caserver.state.pods import PodReceipt, Signer
 from caserver.state.receipt import Receipt
+from caserver.state.reported import Reported
 
 TALLIES_LEVEL = 3
 
@@ -35,6 +36,8 @@ class ReceiptPage(Answer, frozen=True):
     tallies: tuple[Tally, ...] | msgspec.UnsetType = msgspec.UNSET  # from level 3 on, and only on a last page
     pod_receipts: tuple[PodReceipt, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
     signers: tuple[Signer, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
+    reports: tuple[Reported, ...] | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports, as is the next
+    bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
 
 
 @operation(None, PEER_TIMEOUT, anywhere=True, level=2)

@@ -15,9 +15,13 @@ from caserver.state.model import CAState
 from caserver.state.removals import named_roots
 from caserver.text.quoting import first_few
 
-REFRESH_HINT = 60  # seconds after which other programs should fetch the bundle of a cluster with partners or JWT keys
+REFRESH_HINT = 60  # seconds after which other programs should fetch the bundle again
 CONFIRMED_WITHIN = 20  # seconds in which a caserver fetches a change, and this cluster its confirmation
-_LOADED = 15  # seconds that they may need to pass it on
+POLLED_WITHIN = REFRESH_HINT + 15  # seconds in which such a program has a change, and has passed it on
+READERS = (
+    f"other programs fetch our SPIFFE bundle, as at a bundle_endpoint. They confirm nothing, so they get {POLLED_WITHIN} s for "
+    f"the new root, and accept leaves under the old one for up to {REFRESH_HINT} s after its withdrawal"
+)
 _CHECK = "see: caserver connect ca partner list"
 
 fingerprint = lru_cache(maxsize=1024)(ca_list.fingerprint)
@@ -34,15 +38,20 @@ def lacks_root(state: CAState, partner: Partner) -> bool:
     return confirmed is not None and active is not None and fingerprint(active.pem) not in confirmed.roots
 
 
+def trusts_withdrawn(state: CAState, partner: Partner) -> bool:
+    """Return whether the last confirmation of a partner has a withdrawn root."""
+    confirmed = confirmed_by(partner)
+    return confirmed is not None and any(fingerprint(each.pem) in confirmed.roots for each in named_roots(state))
+
+
 def arrears(state: CAState, partner: Partner) -> list[str]:
     """Say which changes of this cluster a partner has not confirmed."""
     if (confirmed := confirmed_by(partner)) is None:
         return []
-    withdrawn = {fingerprint(each.pem) for each in named_roots(state)}
     keys = {each.id for each in state.jwt.published} if state.jwt else set()
     found = {
         "lacks the active root": lacks_root(state, partner),
-        "trusts a withdrawn root": not withdrawn.isdisjoint(confirmed.roots),
+        "trusts a withdrawn root": trusts_withdrawn(state, partner),
         "has other JWT keys": bool(confirmed.authorities) and keys != set(confirmed.jwt_keys),
     }
     return [text for text, applies in found.items() if applies]
@@ -61,17 +70,18 @@ def lacking_authority(state: CAState, authority: str) -> list[str]:
 
 def polling_time(state: CAState) -> int:
     """Return the seconds after which partners that fetch the bundle by a standard profile should have a change."""
-    return REFRESH_HINT + _LOADED if any(map(_may_poll, partners_of(state))) else 0
+    return POLLED_WITHIN if any(map(may_poll, partners_of(state))) else 0
 
 
-def _may_poll(partner: Partner) -> bool:
+def may_poll(partner: Partner) -> bool:
+    """Return whether a partner may fetch our bundle by a standard profile."""
     confirmed = confirmed_by(partner)
     return partner.endpoint.profile.startswith("https") or (confirmed is not None and not confirmed.authorities)
 
 
 def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[str]:
     """Say what a new root means for partners."""
-    if not is_cross_signed and (names := _names(each for each in partners_of(state) if _may_trust(each))):
+    if not is_cross_signed and (names := _names(each for each in partners_of(state) if may_trust(each))):
         yield f"services of the partners {names} reject the new leaves until they have the new root; {_CHECK}"
     elif names := first_few(lacking_root(state)):
         yield f"the partners {names} have not even confirmed the present root; {_CHECK}"
@@ -104,16 +114,17 @@ def _unconfirmed_withdrawal(state: CAState) -> Iterator[str]:
 
 
 def revocation_warnings(state: CAState) -> Iterator[str]:
-    """Say what a revocation cannot end at partners. Those that lack the new root are listed as holders."""
+    """Say what a revocation cannot see at partners. Those that it waits for are listed as holders."""
     yield from _unconfirmed_withdrawal(state)
-    if _names(each for each in partners_of(state) if confirmed_by(each)):
+    if names := _names(each for each in partners_of(state) if confirmed_by(each)):
         yield (
-            "a partner accepts the stolen leaves until it has fetched the withdrawal, usually within seconds. Afterwards, "
-            f"check that none trusts a withdrawn root; {_CHECK}"
+            f"the servers of the partners {names} confirm the withdrawal, but their hosts do not; such a host accepts the "
+            "stolen leaves until it has loaded our new bundle, usually within seconds"
         )
 
 
-def _may_trust(partner: Partner) -> bool:
+def may_trust(partner: Partner) -> bool:
+    """Return whether a partner has our bundle, or may have it."""
     return partner.remote is None or partner.remote.confirmed is not None
 
 

@@ -73,7 +73,7 @@ def _last_expiries(state: CAState, census: Census) -> Iterator[int]:
     for root in state.roots:
         if root.rotated_out_at is not None and not root.active:
             yield root.leaf_not_after_max
-            if root.id in census.unlisted:
+            if root.id in census.unlisted or root.id in census.restored:
                 yield root.rotated_out_at + root.leaf_ttl_max
     yield from (leaf.not_after for leaves in census.behind.values() for leaf in leaves.values())
 

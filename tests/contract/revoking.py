@@ -6,12 +6,16 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from urllib.parse import urlencode
 
-from caserver.cli.ca.revoke import SETTLE, Run
+from caserver.cli.ca.revoke import Run
 from caserver.cli.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 from caserver.environment import SystemEntropy
+from caserver.pki.certificates import describe, load_certificate
+from caserver.pki.chain import leads_to
 from caserver.pki.csr import make_csr
+from caserver.pki.effect_report import tag_of_id
 from caserver.pki.spiffe import ServiceID
+from caserver.state.links import offered
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.hosts_test import join, made, proof
 from tests.contract.world import World
@@ -19,6 +23,7 @@ from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import split_chain
 
 REVOKE = "/v1/connect/ca/revoke"
+REPORT = "/v1/connect/ca/report"
 
 
 def new_key():
@@ -43,14 +48,64 @@ class Holder:
     key: object = None
     is_running: bool = True
 
+    query = ""  # of its orders
+
     async def renew(self, key=None):
         """Ask for a leaf, and return the answer."""
         state, key = self.world.leader_log.state, key or new_key()
         csr = make_csr(key, ServiceID(state.trust_domain, "dc1", self.service).uri)
-        answer = await put(self.world, "/v1/connect/ca/sign", {"CSR": csr}, self.token)
+        answer = await put(self.world, f"/v1/connect/ca/sign{self.query}", {"CSR": csr}, self.token)
         if answer.status == 200:
             self.chain, self.root_id, self.key = read(answer)["CertPEM"], state.active_root.id, key
         return answer
+
+
+@dataclass
+class Agent(Holder):
+    """Also reports. Its program has only what the last successful delivery gave it."""
+
+    obstacle: str = ""  # while it is set, the program loads nothing
+    confirms: bool = True
+    reporter: str = "0" * 16
+    extra: dict = field(default_factory=dict)  # further members of its reports
+    roots: tuple = ()  # of the program, in PEM
+    path: tuple = ()
+    leaf: str = ""
+
+    query = "?reporter=true"
+
+    async def follow(self):
+        """Get the roots and a leaf under the active one, deliver them, and report."""
+        state = self.world.leader_log.state
+        if self.root_id != state.active_root.id and (await self.renew()).status != 200:
+            return
+        if not self.obstacle:
+            self.roots, self.leaf = tuple(root.pem for root in state.roots), self.chain
+            chain = [split_chain(self.chain)[0], *offered(state, state.active_root)]
+            self.path = tuple(
+                root.id
+                for each in chain
+                for root in state.roots
+                if leads_to(load_certificate(each), load_certificate(root.pem))
+            )
+        await self.report()
+
+    async def report(self, *, is_last=False, query="", **changes):
+        entry = {
+            "Service": self.service,
+            "ExpiresAt": describe(split_chain(self.chain)[0]).not_after,
+            "Roots": [tag_of_id(describe(each).id) for each in self.roots],
+            "Path": [*map(tag_of_id, self.path)],
+            "Confirmed": self.confirms,
+            "Obstacle": self.obstacle,
+        }
+        body = {"Reporter": self.reporter, "Services": [entry | self.extra | changes], "IsLast": is_last}
+        return await put(self.world, REPORT + query, body, self.token)
+
+    def accepts(self, chain):
+        """Return whether its program accepts a chain."""
+        leaf, *rest = split_chain(chain)
+        return verify_chain(leaf, rest, [*self.roots], self.world.clock.now()) is None
 
 
 @dataclass
@@ -59,10 +114,24 @@ class Fleet:
     holders: list[Holder] = field(default_factory=list)
     told: list[str] = field(default_factory=list)  # progress of the command
     each_second: list = field(default_factory=list)  # called after each pause of the command
+    before_holders: list = field(default_factory=list)  # the same, but before the holders follow
 
     @property
     def state(self):
         return self.world.leader_log.state
+
+    async def agent(self, name, service="web", **settings):
+        return await self.reporting(await self.host(name, service), **settings)
+
+    async def reporting(self, holder, **settings):
+        """Let a holder report from now on."""
+        agent = Agent(**vars(holder), **settings)
+        self.holders[self.holders.index(holder)] = agent
+        await agent.follow()
+        return agent
+
+    async def survey(self):
+        return read(await get(self.world, "/v1/connect/ca/holders"))
 
     async def host(self, name, service="web"):
         host = await made(self.world, service, HostName=name)
@@ -91,30 +160,42 @@ class Fleet:
         return await put(self.world, f"{REVOKE}?{urlencode(query)}", token=token)
 
     async def pass_time(self, seconds):
-        """Let running holders under a former root renew in the last second of the shortest window."""
+        """Let running agents follow at once, and other holders in the last second of the routine window."""
         await self.world.clock.advance(seconds)
+        for action in self.before_holders:
+            await action()
         active = self.state.active_root
-        if self.world.clock.now().timestamp() >= active.activated_at + 29:
-            for each in self.holders:
-                if each.is_running and each.root_id != active.id:
-                    await each.renew()
+        is_late = self.world.clock.now().timestamp() >= active.activated_at + 29
+        for each in (each for each in self.holders if each.is_running):
+            if isinstance(each, Agent):
+                await each.follow()
+            elif is_late and each.root_id != active.id:
+                await each.renew()
         for action in self.each_second:
             await action()
 
-    async def revoke(self, query, *, force=False):
+    async def revoke(self, query, *, force=False, settle=None):
         """Run the command to its end, and return its last report."""
+
+        def run(call, pause):
+            def send(asked):
+                answer = call(self.ask(asked))
+                if answer.status != 200:
+                    raise CommandFailed(answer.text) from UnexpectedResponse(answer.status, answer.text)
+                return json.loads(answer.text)
+
+            return Run(send, pause, self.told.append, force=force, settle=settle).finish(query)
+
+        return await self.in_thread(run)
+
+    async def in_thread(self, command):
+        """Run a command that blocks. It gets a function that awaits a coroutine, and one that pauses."""
         loop = asyncio.get_running_loop()
 
-        def send(asked):
-            answer = asyncio.run_coroutine_threadsafe(self.ask(asked), loop).result()
-            if answer.status != 200:
-                raise CommandFailed(answer.text) from UnexpectedResponse(answer.status, answer.text)
-            return json.loads(answer.text)
+        def call(coroutine):
+            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
 
-        def pause(seconds):
-            asyncio.run_coroutine_threadsafe(self.pass_time(seconds), loop).result()
-
-        return await asyncio.to_thread(Run(send, pause, self.told.append, force=force, settle=SETTLE).finish, query)
+        return await asyncio.to_thread(command, call, lambda seconds: call(self.pass_time(seconds)))
 
 
 @asynccontextmanager

@@ -56,7 +56,7 @@ from caserver.operations.ca import (
     WithdrawRoot,
 )
 from caserver.operations.request import Failure, Request
-from caserver.pki import bundle_list
+from caserver.pki import bundle_list, effect_report
 from caserver.pki.certificates import load_certificate
 from caserver.pki.java_paths import csr_warnings
 from caserver.pki.spiffe import check_service_name
@@ -64,12 +64,14 @@ from caserver.state.commands import SetCSR
 from caserver.state.federation_apply import bundles_version
 from caserver.state.given_roots import stored_given
 from caserver.state.grants import grants_version
+from caserver.state.ledger import HOLDERS_LEVEL
 from caserver.state.levels import GRANTS_LEVEL, require_level
 from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
 from caserver.state.model import CAState
 from caserver.state.receipt import RELEASE_LEVEL
 from caserver.state.removals import REMOVALS_LEVEL, ROOTS_LEVEL, named_roots
+from caserver.state.reported import takes_reports
 from caserver.text.fields import Secret
 from caserver.text.text_files import decode, der_as_pem
 
@@ -183,11 +185,19 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         **({"X-Caserver-Leaf-Subject": subject} if subject else {}),
         **({"X-Caserver-Grants": grants_version(state)} if state.grants and state.roots else {}),
         **({bundle_list.HEADER: version} if (version := bundles_version(state)) else {}),
+        **report_header(node, state),
         "X-Caserver-Level": str(state.level),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
         **({"X-Caserver-Https-Ca": ",".join(node.https_ca.fingerprints)} if node.settings().tls else {}),
         **(past if state.level >= REMOVALS_LEVEL else {}),
     }
+
+
+def report_header(node: NodeView, state: CAState) -> dict[str, str]:
+    """Return the header that asks holders for reports; none while the servers take none. A restore can void reports."""
+    if not takes_reports(state, node.log.leadership):
+        return {}
+    return {effect_report.HEADER: f"{node.receipts.process}.{state.restored_index}"}
 
 
 @lru_cache(512)
@@ -321,7 +331,8 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     """Sign one CSR, or each CSR of a list independently."""
     check_ca(node, call)
     body = documents.decode_sign(call.text)
-    caller, holder, terms = call.caller(node), call.holder(node), _terms(node, body)
+    caller, holder = call.caller(node), call.holder(node)
+    terms = _terms(node, body, holder)
     if body.csr:
         leaf = (await node.leaf_requests.sign(caller, body.csr, terms)).leaf
         return _signed_reply(node, call, Leaf.of(leaf), [leaf], holder)
@@ -330,13 +341,15 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     return _signed_reply(node, call, [_result(each) for each in results], leaves, holder)
 
 
-def _terms(node: NodeView, body: documents.SignRequest) -> Terms | UnsetType:
+def _terms(node: NodeView, body: documents.SignRequest, holder: str) -> Terms | UnsetType:
     """Return what the client asks for beside its CSRs, if all servers can read that."""
     state, terms = node.log.state, Terms(body.service, 0 if body.ttl == "0" else read_ttl(body.ttl))
     if terms.service:
         check_service_name(terms.service)
     if terms.service or terms.ttl:
         require_level(state, node.log.leadership, GRANTS_LEVEL, "Service" if terms.service else "TTL")
+    if state.level >= HOLDERS_LEVEL:
+        return replace(terms, holder=holder)
     return terms if state.level >= GRANTS_LEVEL else UNSET
 
 
@@ -384,6 +397,8 @@ def _signed_reply(node: NodeView, call: Call, document: object, leaves: Sequence
     def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
         for leaf in leaves:
             node.receipts.note(leaf, holder if is_sent else "")
+            if is_sent and effect_report.REPORTER not in call.options.flags:
+                node.receipts.void_reports(holder, leaf.service, has_ended=False)
 
     return replace(json_reply(node, call, document, _renewal(node, leaves)), on_end=note)
 

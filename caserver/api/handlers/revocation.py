@@ -5,30 +5,32 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import asdict, replace
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document, instant
+from caserver.api.documents.holders import Confirmed, DueSeconds, Moving, Straggler, Unable, Written
 from caserver.api.handlers.connect_ca import check_ca
-from caserver.errors import InvalidQuery
-from caserver.operations.ca import RevocationReport, RevocationStep, Revoke
+from caserver.errors import Conflict, InvalidQuery
+from caserver.operations.ca import RevocationReport, Revoke
 from caserver.state.model import Stolen
+from caserver.state.reported import RevocationStep, takes_reports
 
+_ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
 _KINDS: dict[str, Literal["host", "token", "service"]] = {"host": "host", "accessor-id": "token", "service": "service"}
-
-
-class Straggler(Document, frozen=True):
-    """A holder whose leaf stops working when the revocation ends."""
-
-    service: str
-    holder: str
 
 
 class RevocationStatus(Document, frozen=True):
     """How far the latest revocation is, or the plan of one."""
 
     stolen: tuple[str, ...]
-    root_ids: Annotated[tuple[str, ...], Meta(description="Roots that must still go; none: it is finished.")]
+    root_ids: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="Roots that must still leave the bundle of the servers, or of a holder; none: it is finished."
+        ),
+    ]
     steps: Annotated[tuple[str, ...], Meta(description="Steps that this request took; in a plan, all that are left.")]
     warnings: tuple[str, ...]
     valid_until: Annotated[datetime | None, Meta(description="When stolen leaves expire that it cannot end.")]
@@ -39,11 +41,18 @@ class RevocationStatus(Document, frozen=True):
     unknown: Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]
     pod_seconds: Annotated[int, Meta(description="Until the pods that need these roots have new leaves by themselves.")]
     pod_advice: Annotated[tuple[str, ...], Meta(description="Lines with that time, and the workloads to restart.")]
+    step: Annotated[RevocationStep | UnsetType, Meta(description="The last one that is done. " + _ABSENT)] = UNSET
+    confirmed: Confirmed | UnsetType = UNSET
+    written: Written | UnsetType = UNSET
+    unable: Unable | UnsetType = UNSET
+    moving: Moving | UnsetType = UNSET
+    due_seconds: DueSeconds | UnsetType = UNSET
+    undelivered: Annotated[tuple[str, ...] | UnsetType, Meta(description="Partners that need a new file.")] = UNSET
 
     @classmethod
     def of(cls, report: RevocationReport) -> RevocationStatus:
         """Build the document."""
-        return cls(
+        document = cls(
             stolen=report.stolen,
             root_ids=report.root_ids,
             steps=report.steps,
@@ -57,13 +66,17 @@ class RevocationStatus(Document, frozen=True):
             pod_seconds=report.pod_seconds,
             pod_advice=report.pod_advice,
         )
+        if not (found := report.confirmations):
+            return document
+        members = asdict(found)
+        return replace(document, behind=tuple(map(Straggler.of, members.pop("findings"))), **members)
 
 
 async def revoke(node: NodeView, call: Call) -> Reply:
-    """Begin a revocation, or continue the latest one, up to ``?step=``. It stops after the rotation while holders are behind."""
+    """Begin a revocation, or continue the latest one, up to ``?step=``. A step waits until holders have followed the last."""
     check_ca(node, call)
     options = call.options
-    options.only(*_KINDS, "all", "step", "force", "leave-root", "plan")
+    options.only(*_KINDS, "all", "step", "force", "leave-root", "delivered", "plan")
     step = options.flags.get("step", RevocationStep.ROTATE)
     if step not in tuple(RevocationStep):
         raise InvalidQuery(f"Invalid step; use one of {', '.join(RevocationStep)}")
@@ -73,8 +86,17 @@ async def revoke(node: NodeView, call: Call) -> Reply:
         force=options.flag("force"),
         leave_root=options.flag("leave-root"),
         dry_run=options.flag("plan"),
+        delivered=_delivered(node, call),
     )
     return json_reply(node, call, RevocationStatus.of(await node.leader.execute(call.writer(node, request), request)))
+
+
+def _delivered(node: NodeView, call: Call) -> tuple[str, ...] | UnsetType:
+    if "delivered" not in call.options.flags:
+        return UNSET
+    if not takes_reports(node.log.state, node.log.leadership):  # an older leader could not read the request
+        raise Conflict("delivered needs release 0.4.0 on all servers; until then, a revocation waits for no file")
+    return tuple(each.strip().lower() for each in call.options.flags["delivered"].split(","))
 
 
 def _stolen(call: Call) -> Stolen | None:

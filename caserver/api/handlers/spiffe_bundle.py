@@ -23,11 +23,9 @@ from caserver.pki.certificates import load_certificate, public_key_der
 from caserver.pki.jws import public_jwk
 from caserver.pki.jwt_svid import key_set
 from caserver.raft.ports import Leadership
-from caserver.state import partner_views
 from caserver.state.federation_apply import sequence_of
 from caserver.state.model import CAState
-
-REFRESH_HINT = 300  # seconds; a distrusted root must disappear soon
+from caserver.state.partner_views import REFRESH_HINT
 
 _Number = Annotated[str, Meta(description="Unsigned number, base64url.")] | UnsetType
 
@@ -67,8 +65,7 @@ class SpiffeBundle(Document, frozen=True, rename=None):
         """Build the bundle of a state."""
         roots = filter(None, (SpiffeKey.of(root.pem) for root in state.roots))
         jwt_keys = convert(key_set(state.jwt.published if state.jwt else (), "jwt-svid"), list[SpiffeKey])
-        hint = partner_views.REFRESH_HINT if state.federation or state.jwt else REFRESH_HINT
-        return cls(spiffe_sequence=sequence, spiffe_refresh_hint=hint, keys=(*roots, *jwt_keys))
+        return cls(spiffe_sequence=sequence, spiffe_refresh_hint=REFRESH_HINT, keys=(*roots, *jwt_keys))
 
 
 async def get_bundle(node: NodeView, call: Call) -> Reply:
@@ -100,6 +97,8 @@ def _sequence(state: CAState, _leadership: Leadership) -> int | None:
 def _reply(node: NodeView, call: Call, state: CAState) -> Reply | None:
     if (sequence := sequence_of(state)) is None:
         return None
+    if call.options.token is None:  # otherwise an operator exports it
+        node.receipts.note_bundle_read()
     pretty = call.is_pretty(node)
     key = ("spiffe", sequence, *roots_key(state, pretty=pretty))
     return Reply(node.bodies.get(key, lambda: documents.render(SpiffeBundle.of(state, sequence), pretty=pretty)))

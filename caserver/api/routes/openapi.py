@@ -18,6 +18,7 @@ from caserver.authority.federation.offers import SignedOffer
 from caserver.environment import release
 from caserver.pki.bundle_list import BundleList
 from caserver.pki.ca_list import CAList
+from caserver.pki.effect_report import Report
 
 Schema = dict[str, Any]
 
@@ -74,7 +75,7 @@ def document(routes: Iterable[Route]) -> Schema:
         path = f"{route.path}{{{route.variable}}}" if route.variable else route.path
         paths.setdefault(path, {})[route.method.lower()] = _operation(route, path)
     shapes = [each for base in Document.__subclasses__() for each in (base, *base.__subclasses__())]
-    _, schemas = msgspec.json.schema_components([*shapes, CAList, BundleList, SignedOffer], ref_template=REF)
+    _, schemas = msgspec.json.schema_components([*shapes, CAList, BundleList, Report, SignedOffer], ref_template=REF)
     return {
         "openapi": "3.1.0",
         "info": {

@@ -59,9 +59,11 @@ from caserver.api.handlers import (
     connect_ca,
     denials,
     grants,
+    holders,
     nodes,
     operator,
     pods,
+    reports,
     revocation,
     snapshot,
     spiffe_bundle,
@@ -79,7 +81,9 @@ from caserver.operations import ca, cluster
 from caserver.operations.grants import ChangeGrant, RenewLeaves
 from caserver.operations.pods import SignForPods
 from caserver.operations.request import Request
+from caserver.pki import effect_report
 from caserver.pki.ca_list import CAList
+from caserver.state.reported import RevocationStep
 
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
 _Refused = Annotated[str, Meta(max_length=0)]
@@ -204,8 +208,9 @@ ROUTES: tuple[Route, ...] = (
         Parameter("service", "Service whose key was copied."),
         Parameter("all", "The keys of all present roots were stolen.", _Flag),
         Parameter("leave-root", "With all: also gives up roots that caserver has not generated.", _Flag),
-        Parameter("step", "The last step to take; wait some seconds before each later one.", ca.RevocationStep),
+        Parameter("step", "The last step to take; wait for MayWithdraw before each later one.", RevocationStep),
         Parameter("force", "Cuts off holders that are behind or unknown after the reissue window.", _Flag),
+        Parameter("delivered", "Partners that have got the present bundle as a file, with commas between them."),
         _PLAN,
     ),
     Route(
@@ -215,10 +220,15 @@ ROUTES: tuple[Route, ...] = (
         needs(ca.SignLeaves),
         answer=(Leaf, SignResults),
         takes=SignRequest,
-        parameters=(_HOLDER,),
+        parameters=(_HOLDER, Parameter(effect_report.REPORTER, "The caller will report on these leaves.", _Flag)),
         media_takes=connect_ca.PEM_TYPE,
         body_max=LARGE_BODY_MAX,
         protected=True,
+    ),
+    replace(
+        _action(effect_report.PATH, reports.put_report, ca.SignLeaves, None, _HOLDER),
+        takes=effect_report.Report,
+        body_max=LARGE_BODY_MAX,
     ),
     _action("/v1/connect/ca/release", connect_ca.release_leaves, ca.SignLeaves, None, _HOLDER),
     Route(
@@ -254,6 +264,7 @@ ROUTES: tuple[Route, ...] = (
         Parameter("offset", "Services to skip.", Count),
         Parameter("limit", "Services in the answer: 100 by default, 1000 at most.", Count),
     ),
+    _report("/v1/connect/ca/holders", holders.get_holders, holders.Holders, *FRESHNESS),
     _report("/v1/connect/ca/forecast", connect_ca.get_forecast, Forecast, *FRESHNESS),
     _report("/v1/connect/ca/cleanup", connect_ca.get_cleanups, Cleanups),
     _action("/v1/connect/ca/cleanup/forget", connect_ca.forget_cleanup, ca.AbandonCleanup, Success, _CLEANUP),

@@ -5,8 +5,10 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from typing import Protocol
 
 import structlog
 from msgspec.structs import replace
@@ -27,15 +29,26 @@ from caserver.state.commands import Applied, DropLinks, PruneRoots, Refused
 from caserver.state.config_reader import SHARED_KEYS
 from caserver.state.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.state.custody import Keeper
-from caserver.state.holders import Census
+from caserver.state.evidence import Timing, weigh
+from caserver.state.holders import AFTER_RESTORE, Census
 from caserver.state.lifecycle import unexpired
 from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, KeyName, LeafBatch
-from caserver.state.partner_views import CONFIRMED_WITHIN, lacking_root, polling_time, withdrawal_warnings
+from caserver.state.partner_views import (
+    CONFIRMED_WITHIN,
+    POLLED_WITHIN,
+    READERS,
+    lacking_root,
+    polling_time,
+    withdrawal_warnings,
+)
 from caserver.state.pods import OLD_ROOTS, PodReceipt, PodWait
+from caserver.state.reasons import WORDS, Reason
+from caserver.state.reissue import RENEW_WINDOW_MIN
 from caserver.state.removals import REMOVALS_LEVEL, withdrawn_ids
+from caserver.state.reported import Goal
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
@@ -43,9 +56,16 @@ _NAMED_MAX = 5  # services or holders in a warning
 _CHAINED = "Pods have chains that end at this root, so verifiers of whole chains, such as java-spiffe, will reject them"
 
 RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
-TakeCensus = Callable[[CAState], Awaitable[Census]]
 
 _log = structlog.get_logger("caserver.authority.former_roots")
+
+
+class TakeCensus(Protocol):
+    """Counts the holders, as ``node.receipts`` does."""
+
+    async def __call__(self, state: CAState, *, always: bool = False) -> Census:
+        """Return the census; without a former root, it is empty unless ``always`` is given."""
+        ...
 
 
 def way_back(state: CAState, now: int) -> CARoot | None:
@@ -153,9 +173,12 @@ class FormerRoots:
         """
         state = self._log.state
         age = epoch_seconds(self._clock) - state.active_root.activated_at if state.active_root else -1
-        if 0 <= age < polling_time(state):
+        needed = polling_time(state)
+        if 0 <= age < POLLED_WITHIN and not needed and (await self._census(state)).is_bundle_read:
+            needed = POLLED_WITHIN
+        if 0 <= age < needed:
             _inactive(state, root_id)  # a mistake need not wait
-            raise RateLimited("partners may not have fetched the new root yet", retry_after=polling_time(state) - age)
+            raise RateLimited("partners may not have fetched the new root yet", retry_after=needed - age)
         if lacking_root(state):
             left = min(CONFIRMED_WITHIN, CONFIRMED_WITHIN - age)
             await wait_at_most(self._clock, max(0, left), self._log.changed(_is_confirmed, False))
@@ -363,6 +386,7 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         ),
     }
     warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
+    warnings += _reported(state, census, gone, now)
     warnings += pods_ending_with(state, census.pods, gone, now).lines()
     warnings += _chains_of_pods(state, census.pods, gone, now)
     if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):
@@ -372,7 +396,25 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         )
     if doubt := census.doubt(gone):
         warnings.append(f"it is unknown who else needs these roots: {doubt}")
+    elif census.restored.intersection(gone):
+        warnings.append(AFTER_RESTORE)
     return warnings
+
+
+def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
+    """Say why holders are behind or fail, and what to do. Those that cannot report have nothing to add."""
+    timing = Timing.of(state, now, RENEW_WINDOW_MIN)
+    evidence, names = (
+        weigh(state, census, Goal.without(state, gone), timing, going=gone),
+        defaultdict[str, list[str]](list),
+    )
+    for each in (
+        each for each in evidence.findings if each.reason not in {Reason.MOVING, Reason.NO_NEW_LEAF, Reason.POD}
+    ):
+        contact = f" (last contact: {format_time(each.last_contact)})" if each.reason == Reason.SILENT else ""
+        names[each.reason].append(f"{each.service} on {each.holder}{contact}")
+    found = [f"{_some(holders)}: {'; '.join(WORDS[reason])}" for reason, holders in names.items()]
+    return found + ([READERS] if census.is_bundle_read or evidence.serves_bundle else [])
 
 
 def _chains_of_pods(state: CAState, leaves: Sequence[PodReceipt], gone: Sequence[str], now: int) -> tuple[str, ...]:

@@ -1,15 +1,19 @@
 """Ends stolen leaves, on the leader: stop new leaves for the thief, rotate, shorten the chains, withdraw the old roots.
 
 Each request reads from the state what is left, and takes the steps that are possible now. So any leader continues, and a
-repeated request has no second effect. The caller waits between the steps, while services load their new files.
+repeated request has no second effect. A step needs the evidence that the holders have followed the former one, and so does
+the end. The caller waits in between.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from math import ceil
 
 import structlog
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.acl.gate import Gate, admit
@@ -18,28 +22,36 @@ from caserver.authority.access.tokens import Tokens
 from caserver.authority.clock_guard import ClockGuard
 from caserver.authority.rotation import revocation_plan as plans
 from caserver.authority.rotation.former_roots import TakeCensus, pods_ending_with
+from caserver.authority.rotation.revocation_progress import Verdict, judge
 from caserver.authority.rotation.rotation import Rotation
+from caserver.backoff import Backoff
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized, PermissionDenied, Unavailable
 from caserver.operations.ca import (
+    Confirmations,
     DistrustRoot,
     Plan,
     RevocationReport,
-    RevocationStep,
     Revoke,
     RotateRoot,
     ShortenChains,
     WithdrawRoot,
 )
-from caserver.state.commands import BeginRevocation, Refused
+from caserver.raft.ports import Leadership
+from caserver.state.commands import BeginRevocation, EndRevocation, Refused
+from caserver.state.evidence import Timing
+from caserver.state.federation_apply import partners_of
 from caserver.state.log import Log, submit
-from caserver.state.model import CARoot, CAState, Stolen
-from caserver.state.partner_views import polling_time
+from caserver.state.model import CARoot, CAState, Revocation, RootID, Stolen
 from caserver.state.pods import OLD_ROOTS, PodLeaves
-from caserver.state.reissue import renew_window
-from caserver.state.revocation import begin_revocation, revoked_roots
+from caserver.state.reissue import urgent_window
+from caserver.state.reported import RevocationStep, takes_reports
+from caserver.state.revocation import begin_revocation, is_unfinished, revoked_roots
+from caserver.text.quoting import first_few
 
 NAMED_MAX = 100  # holders in a report
+_SHOWN_MAX = 64  # characters of an unknown name
+_LOOK_EVERY = (2.0, 30.0)  # seconds until the first and the last look at an open revocation
 
 Step = RotateRoot | DistrustRoot | ShortenChains | WithdrawRoot
 TakeStep = Callable[[Caller, Step], Awaitable[Plan]]
@@ -76,6 +88,20 @@ class Revocations:
         self._guard = guard
         self._clock = clock
         self._turn = asyncio.Lock()  # two callers must not both find that the root needs a rotation
+        self._ended: Revocation | None = None  # below level 4, only the leader remembers an end
+        self._step_seen: tuple[object, float] = None, 0.0  # the present step, and since when (monotonic)
+
+    async def run(self) -> None:
+        """End an open revocation when its holders have confirmed it, also if nobody continues it; until cancelled."""
+        while True:
+            await self._log.changed(_awaits_only_holders, False)
+            backoff = Backoff(*_LOOK_EVERY)
+            while _awaits_only_holders(self._log.state, self._log.leadership):
+                await self._clock.sleep(backoff.next())
+                with suppress(CaserverError):  # the next look tries again
+                    async with self._turn:
+                        if not self._guard.fault() and _awaits_only_holders(self._log.state, self._log.leadership):
+                            await self._end(await self._report(self._log.state, Revoke(None)))
 
     async def revoke(self, caller: Caller, request: Revoke) -> RevocationReport:
         """Take the steps up to ``request.step`` that are left; InvalidRequest for an unknown name, which changes nothing."""
@@ -89,17 +115,18 @@ class Revocations:
             if self._log.state.change is not None and not request.dry_run:
                 await self._rotation.resume()
             before = self._log.state
+            _require_files(before, request.delivered or ())
             command = self._beginning(before, caller, request)
             if request.dry_run:
-                report = await self._plan(caller, begin_revocation(before, command)[0] if command else before)
+                report = await self._plan(caller, begin_revocation(before, command)[0] if command else before, request)
             else:
                 await self._begin(caller, command)
-                report = await self._continue(caller, request)
+                report = await self._continue(caller, request, before)
         stolen = command.stolen if command else request.stolen and plans.repeated(before, request.stolen)
         if stolen is None:
             return report
         steps, warnings = _first_steps(before, stolen) if command else [], plans.other_ways(before, stolen)
-        if command is None and revoked_roots(before) and caller.request_id not in before.requests:
+        if command is None and is_unfinished(before) and caller.request_id not in before.requests:
             warnings.insert(0, plans.REPEATED)
         return replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
 
@@ -129,7 +156,7 @@ class Revocations:
             raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
         _log.warning("revocation began", stolen=str(command.stolen), source=caller.source, index=result.index)
 
-    async def _plan(self, caller: Caller, state: CAState) -> RevocationReport:
+    async def _plan(self, caller: Caller, state: CAState, request: Revoke) -> RevocationReport:
         """Return all steps that are left in ``state``, which may be that after a beginning."""
         gone = plans.roots_to_go(state, epoch_seconds(self._clock))
         changes, steps, warnings = _changes(state, gone), list[str](), list[str]()
@@ -140,26 +167,45 @@ class Revocations:
             steps.append(_described(state, change, plan))
             warnings += plan.warnings if isinstance(change, RotateRoot) else ()
         steps += ["Wait until the honest holders have new leaves, then shorten the chains."] if gone else []
-        steps += [_described(state, WithdrawRoot(root.id), None) for root in gone]
-        report = await self._report(state, gone, steps, warnings)
+        steps += [_removal(root.id) for root in gone]
+        report = await self._report(state, replace(request, force=False))
+        report = replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
         return replace(report, reissue_left=0) if changes else report
 
-    async def _continue(self, caller: Caller, request: Revoke) -> RevocationReport:
+    async def _continue(self, caller: Caller, request: Revoke, before: CAState) -> RevocationReport:
         steps, warnings = list[str](), list[str]()
-        while changes := _changes(state := self._log.state, self._gone()):
+        while changes := _changes(self._log.state, self._gone()):
             plan = await self._step(caller, changes[0], steps)
             warnings += plan.warnings if isinstance(changes[0], RotateRoot) else ()
-        report = await self._report(state, self._gone(), steps, warnings, force=request.force)
-        if request.step is RevocationStep.ROTATE or not (report.root_ids and report.may_withdraw):
+
+        async def look() -> RevocationReport:
+            is_same = _root_ids(self._log.state) == _root_ids(before)  # otherwise the delivered file is outdated
+            return await self._report(self._log.state, request if is_same else replace(request, delivered=UNSET))
+
+        report = await look()
+        if request.step is not RevocationStep.ROTATE and report.may_withdraw and self._gone():
+            index = self._log.state.roots_index
+            for root in self._gone():
+                await self._step(caller, ShortenChains(root.id), [])
+            report = report if self._log.state.roots_index == index else await look()
+            if request.step is RevocationStep.WITHDRAW and report.may_withdraw:
+                while gone := self._gone():
+                    await self._step(caller, WithdrawRoot(gone[0].id), [])
+                steps += map(_removal, report.root_ids)
+                report = replace(await look(), unknown=report.unknown)  # the ledger has dropped those leaves
+        report = await self._end(report)
+        return replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
+
+    async def _end(self, report: RevocationReport) -> RevocationReport:
+        """End the revocation if its roots are withdrawn, and no holder is left to wait for."""
+        state = self._log.state
+        if not (state.revocation and report.root_ids and report.may_withdraw) or revoked_roots(state):
             return report
-        for root in self._gone():
-            await self._step(caller, ShortenChains(root.id), [])
-        if request.step is RevocationStep.WITHDRAW:
-            while gone := self._gone():
-                await self._step(caller, WithdrawRoot(gone[0].id), [])
-            steps += [_described(state, WithdrawRoot(each), None) for each in report.root_ids]
-            _log.warning("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
-        return replace(report, steps=tuple(steps), root_ids=tuple(root.id for root in self._gone()))
+        if state.level >= EndRevocation.level:
+            await submit(self._log, EndRevocation(epoch_seconds(self._clock)))
+        self._ended = state.revocation
+        _log.warning("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
+        return replace(report, root_ids=())
 
     def _gone(self) -> list[CARoot]:
         return plans.roots_to_go(self._log.state, epoch_seconds(self._clock))
@@ -176,34 +222,79 @@ class Revocations:
         steps.append(_described(state, step, plan))
         return plan
 
-    async def _report(
-        self, state: CAState, gone: list[CARoot], steps: list[str], warnings: list[str], *, force: bool = False
-    ) -> RevocationReport:
+    async def _report(self, state: CAState, request: Revoke) -> RevocationReport:
+        """Return how far the holders are. After the withdrawal, the report has the withdrawn roots until ``_end``."""
         revocation, now = state.revocation, epoch_seconds(self._clock)
+        gone = plans.roots_to_go(state, now)
+        going = tuple(root.id for root in gone) or (revocation.root_ids if revocation else ())
+        has_ended = not gone and revocation and (revocation.is_open is False or revocation == self._ended)
         report = RevocationReport(
             stolen=tuple(map(str, revocation.stolen if revocation else ())),
-            root_ids=tuple(root.id for root in gone),
-            steps=tuple(steps),
-            warnings=(*warnings, *plans.limits(state, self._gate.mode)),
+            root_ids=() if has_ended else going,
+            steps=(),
+            warnings=tuple(plans.limits(state, self._gate.mode)),
             valid_until=revocation.valid_until if revocation and revocation.valid_until else None,
         )
-        if not gone:
+        if not going:
             return report
-        behind, unknown = plans.stragglers(state, await self._census(state), gone)
-        left = plans.reissue_left(state, max(renew_window(state, self._reissued(state)), polling_time(state)), now)
-        leaves = self._pod_leaves(state)
-        pods = pods_ending_with(state, leaves, report.root_ids, now)
+        timing = Timing.of(state, now, urgent_window(state, self._reissued(state)), waited=self._waited())
+        census, has_reports = await self._census(state, always=True), takes_reports(state, self._log.leadership)
+        # A server of an earlier release cannot pass on that a file was delivered.
+        partners = [each.trust_domain for each in partners_of(state)]
+        delivered = (request.delivered or ()) if has_reports and not has_ended else partners
+        verdict = judge(state, census, going, timing, force=request.force, delivered=delivered)
+        behind, leaves = verdict.evidence.behind, self._pod_leaves(state)
+        pods = pods_ending_with(state, leaves, going, now)
         return replace(
             report,
-            warnings=(*report.warnings, *([OLD_ROOTS] if leaves else [])),
-            pod_seconds=pods.seconds,
+            warnings=(*report.warnings, *plans.blind_spots(verdict, census, going), *([OLD_ROOTS] if leaves else [])),
+            pod_seconds=pods.seconds if gone else 0,
             pod_advice=pods.lines(),
-            may_withdraw=not (left or _changes(state, gone)) and (force or not (behind or unknown)),
-            reissue_left=left,
+            may_withdraw=bool(has_ended) or (verdict.may_go_on and not _changes(state, gone)),
+            reissue_left=verdict.seconds_left,
             holders_behind=len(behind),
-            behind=tuple(behind[:NAMED_MAX]),
-            unknown=unknown,
+            behind=tuple((each.service, each.holder) for each in behind[:NAMED_MAX]),
+            unknown=verdict.unknown,
+            confirmations=_confirmations(verdict, now) if has_reports else UNSET,
         )
+
+    def _waited(self) -> float:
+        """Return the seconds that holders have had for the present step under this leader."""
+        state, now = self._log.state, self._clock.monotonic()
+        step = self._log.leadership.term, [(root.id, root.active, root.intermediates) for root in state.roots]
+        if step != self._step_seen[0]:
+            self._step_seen = step, now
+        return now - self._step_seen[1]
+
+
+def _awaits_only_holders(state: CAState, _leadership: Leadership) -> bool:
+    return is_unfinished(state) and not revoked_roots(state)
+
+
+def _root_ids(state: CAState) -> list[RootID]:
+    return [root.id for root in state.roots]
+
+
+def _require_files(state: CAState, delivered: Sequence[str]) -> None:
+    """Raise InvalidRequest unless all these trust domains are partners with a file."""
+    known = [each.trust_domain for each in partners_of(state) if each.endpoint.profile == "file"]
+    for name in (each for each in delivered if each not in known):
+        remedy = f"name one of: {first_few(known)}" if known else "there is none, so leave it out"
+        raise InvalidRequest(f'delivered: "{name[:_SHOWN_MAX]}" is no partner with the profile file; {remedy}')
+
+
+def _confirmations(verdict: Verdict, now: int) -> Confirmations:
+    evidence = verdict.evidence
+    return Confirmations(
+        step=verdict.step,
+        confirmed=evidence.confirmed,
+        written=evidence.written,
+        unable=evidence.unable,
+        moving=evidence.moving,
+        due_seconds=evidence.due_seconds(now),
+        undelivered=tuple(evidence.undelivered),
+        findings=tuple(evidence.behind[:NAMED_MAX]),
+    )
 
 
 def _changes(state: CAState, gone: list[CARoot]) -> list[RotateRoot | DistrustRoot]:
@@ -225,12 +316,17 @@ def _first_steps(state: CAState, stolen: Stolen) -> list[str]:
     return [f"Delete the {stolen}."] if exists else []
 
 
-def _described(state: CAState, step: Step, plan: Plan | None) -> str:
-    seconds = plan.rotation.reissue_seconds if plan and plan.rotation else None
+def _described(state: CAState, step: Step, plan: Plan) -> str:
+    seconds = ceil(urgent_window(state, plan.rotation.leaves)) if plan.rotation else None
     reissue = "" if seconds is None else f" Holders get new leaves within {seconds} s."
     if isinstance(step, RotateRoot):
         return f"Replace the root {state.active_root.id if state.active_root else ''}.{reissue}"
     if isinstance(step, DistrustRoot):
         jwts = " Replace the keys of JWT-SVIDs." if state.jwt and state.jwt.settings else ""
-        return f"{'Replace the root' if reissue else 'Distrust the root'} {step.root_id}, and erase its key.{jwts}{reissue}"
-    return f"Remove the root {step.root_id} from the trust bundle."
+        verb = "Replace" if reissue else "Distrust"
+        return f"{verb} the root {step.root_id}, and erase its key.{jwts}{reissue}"
+    return _removal(step.root_id)
+
+
+def _removal(root_id: str) -> str:
+    return f"Remove the root {root_id} from the trust bundle."

@@ -2,40 +2,41 @@
 
 from __future__ import annotations
 
-from math import ceil
+from collections.abc import Sequence
 
 from caserver.authority.rotation.cross_signers import leaving
-from caserver.authority.rotation.former_roots import ending_with
+from caserver.authority.rotation.revocation_progress import Verdict
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.certificates import format_time
 from caserver.pki.granted_names import is_address
 from caserver.state.acl import WRITE, ACLMode, Grant
 from caserver.state.contacts import successors
-from caserver.state.holders import Census
+from caserver.state.holders import AFTER_RESTORE, Census
 from caserver.state.hosts import find_host, host_title, open_join_tokens, same_group
 from caserver.state.lifecycle import is_replaceable, unexpired
 from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
-from caserver.state.partner_views import lacking_root, revocation_warnings
+from caserver.state.partner_views import READERS, revocation_warnings
 from caserver.state.removals import removals_of
-from caserver.state.revocation import latest_deletions, revoked_roots
+from caserver.state.reported import RevocationStep
+from caserver.state.revocation import is_unfinished, latest_deletions, revoked_roots
 from caserver.state.settings import short_duration
+from caserver.text.quoting import first_few
 
 _SHOWN_MAX = 64  # characters of an unknown name
-_NAMED_MAX = 5  # services with unknown holders
 _BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
 _AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
 REPEATED = (
     "this continues an earlier revocation, and does not end leaves under the new root; if the same name was stolen "
     "again, run the command once more after it has finished"
 )
-_LIMITS = (
-    "connections that are open stay open; restart the services that the thief may have called",
-    "a host whose agent does not run, or reaches no server, keeps the old roots and accepts the stolen leaves",
-    (
-        "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
-        "ones until you restart them, unless exec_roots does that"
-    ),
+_OPEN = "connections that are open stay open; restart the services that the thief may have called"
+_UNSEEN = (
+    "an older host whose agent does not run, and any other holder that cannot report, may keep the old roots unnoticed"
+)
+_AT_START = (
+    "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
+    "ones until you restart them, unless exec_roots does that"
 )
 
 
@@ -46,7 +47,7 @@ def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
     further deletion: the name may mean that host, whose name the state has forgotten.
     """
     former = repeated(state, wanted)
-    if former and revoked_roots(state):
+    if former and is_unfinished(state):
         return None
     covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
     try:
@@ -134,28 +135,6 @@ def roots_to_go(state: CAState, now: int) -> list[CARoot]:
     return sorted(found, key=lambda root: -root.epoch)
 
 
-def reissue_left(state: CAState, window: float, now: int) -> int:
-    """Return the seconds until the window after the latest rotation ends.
-
-    Until then, no census proves that all holders have moved: one whose token was replaced is listed as deleted.
-    """
-    began = state.active_root.activated_at if state.active_root else 0
-    return ceil(max(0, began + window - now)) if began <= now + window else 0  # otherwise a clock was wrong
-
-
-def stragglers(state: CAState, census: Census, gone: list[CARoot]) -> tuple[list[tuple[str, str]], str]:
-    """Return service and holder of the leaves that stop working with these roots, and why there may be more."""
-    root_ids = [root.id for root in gone]
-    behind = [
-        *(("(all)", f"partner {each}") for each in lacking_root(state)),
-        *ending_with(state, census.behind, root_ids),
-    ]
-    services = sorted(name for name, leaves in census.unknown.items() if leaves.keys() & root_ids)
-    more = f" and {len(services) - _NAMED_MAX} more" if len(services) > _NAMED_MAX else ""
-    named = f" (services: {', '.join(services[:_NAMED_MAX])}{more})" if services else ""
-    return behind, census.doubt(root_ids) + named
-
-
 def limits(state: CAState, mode: ACLMode) -> list[str]:
     """Say what the latest revocation cannot end."""
     revocation, found = state.revocation, []
@@ -170,7 +149,19 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
         found.append(
             f"JWT-SVIDs that the thief already has stay valid for up to {short_duration(state.jwt.settings.ttl)}"
         )
-    return [*found, *_LIMITS, *revocation_warnings(state)] if revocation and revocation.root_ids else found
+    return [*found, _OPEN, *revocation_warnings(state)] if revocation and revocation.root_ids else found
+
+
+def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> list[str]:
+    """Say what the holders cannot confirm."""
+    evidence = verdict.evidence
+    found = [_UNSEEN] if evidence.has_unseen or not evidence.has_reports else []
+    found += [_AT_START]
+    found += [AFTER_RESTORE] if census.restored.intersection(going) else []
+    found += [READERS] if verdict.has_readers else []
+    if evidence.ended and verdict.step is RevocationStep.WITHDRAW:
+        found.append(f"these holders accept the stolen leaves until they run again: {first_few(evidence.ended)}")
+    return found
 
 
 def other_ways(state: CAState, stolen: Stolen) -> list[str]:

@@ -11,6 +11,8 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
+from caserver.cli.ca.follow import follow, holders_of, is_done
+from caserver.cli.ca.holders import say_now
 from caserver.cli.ca.status import pause
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
@@ -93,6 +95,16 @@ def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
         if ignored := ignored_in_chain(text):
             complain(f"Warning: {name}: {ignored}")
     return _change(Parsed(parsed.given, ()), environ, "install-chain", "Chain installed!", body="".join(chain).encode())
+
+
+def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    if not parsed.switch(_WAIT.name) or parsed.switch(DRY_RUN.name):
+        return _change(parsed, environ, "rotate", "Root rotated!")
+    read = partial(holders_of, API(parsed, environ))
+    read()  # a server or token that cannot follow the rotation must not begin it
+    if code := _change(parsed, environ, "rotate", "Root rotated!"):
+        return code
+    return 0 if is_done(follow(read, complain if parsed.text("format") == "json" else say_now)) else 1
 
 
 def _distrust(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -299,6 +311,11 @@ _NOW = Flag(
     f"Do not warn first, wait for partners, or shorten chains {_SHORTEN_WAIT} s before. Java services may then reject peers for a moment.",
     takes=Takes.NOTHING,
 )
+_WAIT = Flag(
+    "wait",
+    "Wait until all holders have the new root and a leaf under it. If they stall, name them and exit with 1.",
+    takes=Takes.NOTHING,
+)
 _ALLOW_WITHDRAWN = Flag(
     "allow-withdrawn-root",
     "Let a withdrawn root return whose own key is safe. Every intermediate that the cluster held below it must have "
@@ -344,8 +361,8 @@ COMMANDS = (
         description="Replace the root by a new one with the same settings. A root of your own is replaced by a generated "
         "one. With Vault, the new default issuer at RootPKIPath becomes the root.",
         example="caserver connect ca rotate -dry-run",
-        flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
-        run=partial(_change, verb="rotate", done="Root rotated!"),
+        flags=api_flags(DRY_RUN, _WAIT, _FORCE_FLAG, _FORMAT),
+        run=_rotate,
     ),
     Command(
         words="connect ca csr",

@@ -3,34 +3,27 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Callable, Mapping
-from http import HTTPStatus
+from functools import partial
 from math import ceil, inf
-from typing import Any
 
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, say_now
 from caserver.cli.ca.status import pause
-from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
-from caserver.client import UnexpectedResponse
+from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Takes, UsageError
+from caserver.cli.output import as_json, complain, escaped, format_flag, say
 from caserver.text.fields import go_duration
 
 SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
-STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
-OUTAGE_MAX = 90  # attempts, a second apart
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
-_LOOK = 7  # seconds without progress after which -force goes on; they count towards -settle
-_SHOWN_EVERY = 5  # seconds between two lines of progress
-_HOLDERS_PER_SECOND, _PAUSE_MAX = 250, 15  # the pause between two requests grows with the holders that are behind
-_WINDOW_LEFT = 15  # seconds; half of the shortest reissue window
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
 _UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
+_GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
+_UNCONFIRMED = ("Written", "Unable", "HoldersBehind", "Unknown")
 _ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
 
-Report = Mapping[str, Any]
 Send = Callable[[Mapping[str, str]], Report]
 
 
@@ -46,7 +39,7 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
         report = send({**query, "plan": "true"})
         say(as_json(report) if is_json else _plan_text(escaped(report), force=parsed.switch("force")))
         return 0
-    run = Run(send, pause, complain if is_json else _say_now, force=parsed.switch("force"), settle=settle)
+    run = Run(send, pause, complain if is_json else say_now, force=parsed.switch("force"), settle=settle)
     try:
         report = run.finish(query)
     except KeyboardInterrupt:
@@ -54,12 +47,6 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
         raise
     say(as_json(report) if is_json else _result_text(escaped(report)))
     return 1 if report["RootIDs"] else 0
-
-
-def _say_now(text: str) -> None:
-    """Print a line before a wait. A pipe would otherwise hold the advice back until the end."""
-    say(text)
-    sys.stdout.flush()
 
 
 def _query(parsed: Parsed) -> dict[str, str]:
@@ -73,12 +60,15 @@ def _query(parsed: Parsed) -> dict[str, str]:
         raise UsageError(f"-{name} is empty; nothing has changed")
     if parsed.switch("leave-root") and name != "all":
         raise UsageError("-leave-root needs -all")
-    return {} if name == "continue" else {name: value} | ({"leave-root": "true"} if parsed.switch("leave-root") else {})
+    query = (
+        {} if name == "continue" else {name: value} | ({"leave-root": "true"} if parsed.switch("leave-root") else {})
+    )
+    return query | ({"delivered": ",".join(parsed.texts("delivered"))} if "delivered" in parsed.given else {})
 
 
-def _settle(parsed: Parsed) -> float:
+def _settle(parsed: Parsed) -> float | None:
     if "settle" not in parsed.given:
-        return SETTLE
+        return None
     try:
         seconds = go_duration(parsed.text("settle"))
     except ValueError:
@@ -92,51 +82,83 @@ class Run:
     """Leads a revocation to its end, or to the point where holders stay behind."""
 
     def __init__(
-        self, send: Send, pause: Callable[[float], None], tell: Callable[[str], None], *, force: bool, settle: float
+        self,
+        send: Send,
+        pause: Callable[[float], None],
+        tell: Callable[[str], None],
+        *,
+        force: bool,
+        settle: float | None,
     ) -> None:
-        """``send`` makes one request, ``pause`` waits for seconds, and ``tell`` prints a line of progress."""
+        """``send`` makes one request, ``pause`` waits for seconds, and ``tell`` prints a line of progress.
+
+        Without ``settle``, only holders that confirm nothing get time to load their files.
+        """
         self._send = send
         self._pause = pause
         self._tell = tell
         self._force = force
         self._settle = settle
         self._warnings: dict[str, None] = {}
+        self._told = set[str]()
+        self._delivered: dict[str, str] = {}  # part of each request, while the bundle stays the same
+        self._bundle: object = None  # its roots, and whether they are withdrawn
+        self._unknown = ""  # before the withdrawal; afterwards, the servers know nothing of those leaves
 
     def finish(self, query: Mapping[str, str]) -> Report:
         """Return the last report, with the warnings of all. It has ``RootIDs`` if the revocation is unfinished."""
-        report = self._ask(query, is_first=True)
+        self._delivered = {name: value for name, value in query.items() if name == "delivered"}
+        report, shortened = self._ask(query, is_first=True), None
         while report["RootIDs"]:
+            roots = report["RootIDs"]
+            step = "withdraw" if shortened == roots or _is_withdrawn(report) else "shorten"
             report, loading = self._wait_for_holders(report)
-            if not (report["RootIDs"] and (report["MayWithdraw"] or self._force)):
+            if report["RootIDs"] == roots and self._may_go_on(report) and loading and not _is_withdrawn(report):
+                files = "the new root" if step == "shorten" else "their new chains"
+                self._tell(f"Waiting {ceil(loading)} s until services have loaded {files}.")
+                self._pause(loading)
+                report = self._look(report)
+            elif report["RootIDs"] == roots and not self._may_go_on(report):
                 break
-            report = self._withdraw(report, loading)
-        return {**report, "Warnings": list(self._warnings)}
+            # Otherwise a further revocation or rotation has got in between, or a holder has fallen behind again.
+            if report["RootIDs"] == roots and self._may_go_on(report):
+                report = self._ask({"step": step} | ({"force": "true"} if self._force else {}))
+                shortened = roots if report["MayWithdraw"] or report.get("Step", "rotate") != "rotate" else None
+        return {**report, "Unknown": report["Unknown"] or self._unknown, "Warnings": list(self._warnings)}
+
+    def _may_go_on(self, report: Report) -> bool:
+        return self._force or bool(report["MayWithdraw"])
 
     def _wait_for_holders(self, report: Report) -> tuple[Report, float]:
         """Wait until no holder is behind, or until nothing has changed for a while.
 
-        Also return the seconds that programs may still need to load the new root. Hosts get it at the rotation, but a holder
-        that moves after the window may have got it just now.
+        Also return the seconds that programs may still need to load their files. Hosts get the new root at the rotation, but a
+        holder that moves after the window may have got it just now.
         """
-        # With -force after the window, the operator has waited already. Only look whether holders are still moving,
-        # unless some are unknown: their moves do not show.
-        idle = STALLED_AFTER - _LOOK if self._force and not (report["ReissueSeconds"] or report["Unknown"]) else 0
-        quiet, overdue, loading, shown = _SHOWN_EVERY, 0, self._settle, ""
-        advised = set[tuple[str, str, str]]()
-        while report["RootIDs"] and not report["MayWithdraw"] and idle < STALLED_AFTER:
+        wait, roots = Wait(report, self._pause, self._tell, self._told), report["RootIDs"]
+        advised, overdue, waited = set[tuple[str, str, str]](), 0.0, 0.0
+        while report["RootIDs"] == roots and self._is_worth_waiting(report) and not wait.has_stalled:
             self._advise(report, advised)
-            if quiet >= _SHOWN_EVERY and not (report.get("PodSeconds") and _progress(report) == shown):
-                quiet = 0
-                self._tell(shown := _progress(report))
-            self._pause(seconds := _until_next_look(report))
-            before, report, quiet = report, self._ask({}), quiet + seconds
-            has_moved, window = report["HoldersBehind"] < before["HoldersBehind"], report["ReissueSeconds"]
-            pods_are_due = report.get("PodSeconds") and not self._force
-            idle = 0 if has_moved or pods_are_due or window != before["ReissueSeconds"] else idle + seconds
-            overdue = 0 if window else overdue + max(0, seconds - before["ReissueSeconds"])
-            is_new = (has_moved and overdue > _LATE) or report["RootIDs"] != before["RootIDs"]
-            loading = self._settle if is_new else max(0, loading - seconds)
-        return report, loading
+            seconds = wait.pause(report, report["Behind"], _GOALS[report.get("Step", "rotate")])
+            before, report = report, self._look(report)
+            has_moved = wait.note(report, is_patient=not self._force)
+            overdue = 0 if report["ReissueSeconds"] else overdue + max(0, seconds - before["ReissueSeconds"])
+            is_seen = report.get("Unable") == 0 or report.get("Step", "rotate") != "rotate"
+            waited = 0 if has_moved and (is_seen or overdue > _LATE) else waited + seconds
+        is_confirmed = report.get("Confirmed") and not (report["Written"] or report["Unable"] or report["Unknown"])
+        settle = self._settle if self._settle is not None else 0.0 if is_confirmed else SETTLE
+        return report, max(0.0, settle - waited)
+
+    def _is_worth_waiting(self, report: Report) -> bool:
+        if self._force and "Moving" in report:
+            return bool(report["Moving"] or (report["ReissueSeconds"] and not report["MayWithdraw"]))
+        if report["MayWithdraw"] or report["ReissueSeconds"]:
+            return not report["MayWithdraw"]
+        return (
+            bool(report["Unknown"])
+            or report["HoldersBehind"] > len(report.get("Undelivered", ()))
+            or not report["Behind"]
+        )
 
     def _advise(self, report: Report, advised: set[tuple[str, str, str]]) -> None:
         """Name each workload to restart once. Those beyond the first ones, or of a signer with a new token, come later."""
@@ -151,41 +173,19 @@ class Run:
             if new and not is_first:
                 self._tell(f"Also restart:\n{command} {' '.join(new)}{cluster}")
 
-    def _withdraw(self, report: Report, loading: float) -> Report:
-        """Take the last steps, unless a further revocation or rotation gets in between."""
-        roots = report["RootIDs"]
-        for step, seconds, files in (
-            ("shorten", loading, "the new root"),
-            ("withdraw", self._settle, "their new chains"),
-        ):
-            if seconds:
-                self._tell(f"Waiting {seconds:g} s until services have loaded {files}.")
-                self._pause(seconds)
-            if seconds > _WINDOW_LEFT:  # after a shorter wait, the window of a further rotation stops the step
-                report = self._ask({})
-            if report["RootIDs"] == roots:
-                report = self._ask({"step": step} | ({"force": "true"} if self._force else {}))
-            if report["RootIDs"] != roots or not report["MayWithdraw"]:
-                break
-        return report
+    def _look(self, last: Report) -> Report:
+        """Ask how far the holders are. With force, a server of release 0.3.0 would not say that some are still moving."""
+        return self._ask({"force": "true"} if self._force and "Moving" in last else {})
 
     def _ask(self, query: Mapping[str, str], *, is_first: bool = False) -> Report:
         """Send a request until a leader answers it. That is safe: a repeated request continues."""
-        for attempt in range(1, OUTAGE_MAX + 1):
-            try:
-                report = self._send(query)
-                break
-            except CommandFailed as exc:
-                status = exc.__cause__.status if isinstance(exc.__cause__, UnexpectedResponse) else 0
-                if is_first and attempt == 1 and not status:  # perhaps a wrong address
-                    raise CommandFailed(f"{exc}\nWhen a server answers, repeat the command") from exc
-                if 0 < status < HTTPStatus.INTERNAL_SERVER_ERROR:
-                    raise
-                if attempt == OUTAGE_MAX:
-                    raise CommandFailed(f"{exc}\n{_UNFINISHED}") from exc
-                if attempt == 1:
-                    complain(str(exc).partition("\n")[0] + "\nTrying again until a leader answers.")
-                self._pause(1)
+        send = partial(self._send, {**query, **self._delivered})
+        report = persistently(send, self._pause, _UNFINISHED, is_first=is_first)
+        before, self._bundle = self._bundle, (report["RootIDs"], _is_withdrawn(report))
+        if self._bundle != before and (report["Steps"] or not is_first):
+            self._delivered = {}
+        if report["RootIDs"] and not _is_withdrawn(report):
+            self._unknown = report["Unknown"]
         for step in escaped(report["Steps"]):
             self._tell(f"Done: {step}")
         # Warn now: some warnings need action before the end, and an interruption would lose them.
@@ -195,20 +195,8 @@ class Run:
         return report
 
 
-def _until_next_look(report: Report) -> int:
-    """Return the seconds until the next request. The leader counts all holders for it, and is busy with their leaves."""
-    seconds: int = min(
-        1 + report["HoldersBehind"] // _HOLDERS_PER_SECOND, _PAUSE_MAX, report["ReissueSeconds"] or _LATE
-    )
-    return seconds
-
-
-def _progress(report: Report) -> str:
-    parts = [f"holders behind: {report['HoldersBehind']}"]
-    parts += ["others are unknown"] if report["Unknown"] else []
-    parts += [f"running holders move within {report['ReissueSeconds']} s"] if report["ReissueSeconds"] else []
-    parts += [f"pods within {ceil(report['PodSeconds'] / 60)} min"] if report.get("PodSeconds") else []
-    return f"Waiting for new leaves; {'; '.join(parts)}."
+def _is_withdrawn(report: Report) -> bool:
+    return report.get("Step") == "withdraw"
 
 
 def _plan_text(report: Report, *, force: bool) -> str:
@@ -220,15 +208,15 @@ def _plan_text(report: Report, *, force: bool) -> str:
 
 def _result_text(report: Report) -> str:
     if report["RootIDs"]:
-        has_partner = any(each["Service"] == "(all)" for each in report["Behind"])
-        partners = ", and the way from those partners to these servers" if has_partner else ""
-        repair = f"Repair these holders (caserver help host-problem){partners}. Then run:\n  {_CONTINUE}\n"
-        check = "Check that your services have new leaves, as with `caserver connect ca doctor -tls`.\n"
-        force = f"To cut off those that are left, until they have new leaves, run:\n  {_CONTINUE} -force"
-        advice = (repair if report["Behind"] else "") + (check if report["Unknown"] else "") + force
         head = "Not finished: services still accept the stolen leaves."
-        return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is behind"), advice])
-    head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves as soon as they have loaded the new trust bundle."
+        if _is_withdrawn(report):
+            head = "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
+        return "\n\n".join(
+            [f"\n{head}", *counts(report), *_holders(report, "Holder that is behind"), _next_steps(report)]
+        )
+    is_confirmed = report.get("Confirmed") and not any(report[each] for each in _UNCONFIRMED)
+    when = "" if is_confirmed else " as soon as they have loaded the new trust bundle"
+    head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves{when}."
     if report["ValidUntil"]:
         head = f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
     exposed = (
@@ -236,7 +224,19 @@ def _result_text(report: Report) -> str:
     )
     reminder = [exposed] if report["Behind"] or report["Unknown"] else []
     reminder += ["The warnings above say what is left to do."] if report["Warnings"] else []
-    return "\n\n".join([f"\n{head}", *_holders(report, "Holder that is cut off"), *reminder])
+    return "\n\n".join([f"\n{head}", *counts(report), *_holders(report, "Holder that is cut off"), *reminder])
+
+
+def _next_steps(report: Report) -> str:
+    again = " ".join([_CONTINUE, *(f"-delivered={each}" for each in report.get("Undelivered", ()))])
+    lines = ["Repair these holders (caserver help host-problem). Then run:", f"  {again}"] if report["Behind"] else []
+    if any(each.get("HostID") for each in report["Behind"]):
+        lines += ["If one of these hosts is lost or stolen, revoke it, too:", "  caserver connect ca revoke -host=NAME"]
+    if report["Unknown"]:
+        lines.append("Check that your services have new leaves, as with `caserver connect ca doctor -tls`.")
+    return "\n".join(
+        [*lines, "To cut off those that are left, until they have new leaves, run:", f"  {_CONTINUE} -force"]
+    )
 
 
 def _stolen(report: Report) -> str:
@@ -244,9 +244,7 @@ def _stolen(report: Report) -> str:
 
 
 def _holders(report: Report, title: str) -> list[str]:
-    rows = [[each["Service"], each["Holder"]] for each in report["Behind"]]
-    more = report["HoldersBehind"] - len(rows)
-    found = [table([["Service", title], *rows]).rstrip() + (f"\nand {more} more" if more else "")] if rows else []
+    found = listed(report["Behind"], report["HoldersBehind"], title)
     found += [f"It is unknown who else needs the old roots: {report['Unknown']}."] if report["Unknown"] else []
     return found + _pods(report)
 
@@ -263,7 +261,8 @@ COMMANDS = (
     Command(
         words="connect ca revoke",
         description="End the leaves of a stolen host, token or key. The command deletes the host or token, rotates the root, "
-        "waits until the honest holders have new leaves, and withdraws the old roots. Repeat it after an interruption. "
+        "and withdraws the old roots. It takes each step when the holders have confirmed the former one, and names those "
+        "that fail. Repeat it after a repair or an interruption. "
         "For several hosts or tokens, delete the others first: one revocation ends all their leaves.\n\n"
         "It cannot end open connections, or reach programs that do not reload their roots. Below your company's root or "
         "with Vault, it stops new leaves, and says when the stolen ones expire. The exit code is 1 while it is unfinished.",
@@ -283,14 +282,21 @@ COMMANDS = (
             Flag("continue", "Continue the unfinished revocation.", takes=Takes.NOTHING),
             Flag(
                 "force",
-                "Cut off holders that stay behind or unknown. Running agents still get their time to move, pods do not.",
+                "Skip failing, silent and unknown holders, which cuts them off. Healthy agents still get their time for each "
+                "step. Pods and a planned exec_roots do not.",
                 takes=Takes.NOTHING,
+            ),
+            Flag(
+                "delivered",
+                "Partner that has got the present output of `partner export` as a file. Repeat it for several.",
+                takes=Takes.VALUES,
+                placeholder="trust-domain",
             ),
             Flag("leave-root", "With -all: also give up your company's root, or one in Vault.", takes=Takes.NOTHING),
             Flag(
                 "settle",
-                f"Time that services get to load new files before each of the last steps. The default is {SETTLE:g}s. With "
-                "exec_roots, give the longest exec_roots_spread.",
+                "Least time that services get to load new files before each of the last steps. The default is "
+                f"{SETTLE:g}s, or none if all holders have confirmed the former step.",
                 placeholder="duration",
             ),
             DRY_RUN,

@@ -364,15 +364,13 @@ async def test_revoke_waits_for_a_partner_that_lacks_the_new_root(net):
 
     report = await us.revoke({"service": "web"})
     assert report["RootIDs"]
-    assert report["Behind"] == [{"Service": "(all)", "Holder": f"partner {eu.domain}"}]
+    assert [(each["Service"], each["Holder"]) for each in report["Behind"]] == [("(all)", f"partner {eu.domain}")]
     plan = await us.do(f"withdraw?plan&root={report['RootIDs'][0]}")
     assert f"{eu.domain} have not confirmed the active root" in plan["Warnings"][0]
 
     net.cut.clear()
     assert (await us.revoke({}))["RootIDs"] == []
-    assert (await us.listed())["Behind"] == ["trusts a withdrawn root"]
-    await net.clock.advance(ROUND_TRIP)
-    assert (eu.foreign_roots, (await us.listed())["Behind"]) == (us.roots, [])
+    assert (eu.foreign_roots, (await us.listed())["Behind"]) == (us.roots, [])  # it has waited for that, too
 
 
 async def test_chains_are_shortened_only_after_the_partner_has_had_time_for_the_new_root(net):

@@ -189,12 +189,14 @@ async def test_after_a_restore_holders_are_named_and_others_unknown_for_one_leaf
         assert read(await world.fetch("GET", LEAVES))["Unknown"] == ""
 
 
-async def test_holders_are_unknown_after_the_restore_of_a_backup_without_leaves():
-    async with running(config={"LeafCertTTL": "1h"}) as world:
+@pytest.mark.parametrize("level", [3, 4])
+async def test_holders_are_unknown_after_a_restore_unless_the_ledger_names_them(level):
+    releases = dict.fromkeys(("n1", "n2", "n3"), Release("1.0", level))
+    async with running(dev=False, releases=releases, config={"LeafCertTTL": "1h"}) as world:
         await restore(world, await save(world))
         await put(world, "distrust")
 
-        assert "restored backup" in (await rotation(world))["Unknown"]
+        assert ("restored backup" in (await rotation(world))["Unknown"]) == (level == 3)
         await world.clock.advance(HOUR)
         assert await rotation(world) is None
 

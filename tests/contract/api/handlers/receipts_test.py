@@ -10,12 +10,13 @@ from caserver.api.handlers.ca_status import get_status
 from caserver.api.options import Options
 from caserver.errors import ProviderUnavailable
 from caserver.internode.releases import Release
-from caserver.node.receipts import Receipts
+from caserver.node.receipts import PAGE, Receipts
 from caserver.operations.ca import IssuedLeaf, SignLeaves
 from caserver.operations.receipts import ExchangeReceipts
 from caserver.state.commands import IssueLeaves
 from caserver.state.model import HOUR, LeafBatch
 from caserver.state.reissue import HOLDER_LEAVES_MAX
+from caserver.state.reported import Reported
 from tests.contract.api.handlers.holders_test import put
 from tests.contract.world import running
 from tests.testkit.doubles.external import FakeVault
@@ -26,6 +27,18 @@ from tests.unit.authority.external_test import vault
 MOST = 400  # receipts in a table
 HONEST = [f"address 192.0.2.{number}" for number in range(20)]
 LOOP = "address 198.51.100.1"
+
+
+def record_leaves(world, *services):
+    """Enter leaves in the ledger, and return them."""
+    log, at = world.leader_log, int(world.clock.now().timestamp())
+    state, times = log.state, (at - 60, at + 72 * HOUR)
+    serials = tuple((state.index << 32) + number for number in range(len(services)))
+    log.commit(IssueLeaves(at, state.ca_epoch, LeafBatch(state.active_root.id, *times, services, serials)))
+    return [
+        IssuedLeaf(serial, "", service, "", *times, state.active_root.id, state.ca_epoch, state.next_index)
+        for service, serial in zip(services, serials, strict=True)
+    ]
 
 
 class Servers:
@@ -54,15 +67,7 @@ class Servers:
         return await self.tables[name].handlers[ExchangeReceipts](caller, request)
 
     def record(self, *services):
-        """Enter leaves in the ledger, and return them."""
-        log, at = self.world.leader_log, int(self.world.clock.now().timestamp())
-        state, times = log.state, (at - 60, at + 72 * HOUR)
-        serials = tuple((state.index << 32) + number for number in range(len(services)))
-        log.commit(IssueLeaves(at, state.ca_epoch, LeafBatch(state.active_root.id, *times, services, serials)))
-        return [
-            IssuedLeaf(serial, "", service, "", *times, state.active_root.id, state.ca_epoch, state.next_index)
-            for service, serial in zip(services, serials, strict=True)
-        ]
+        return record_leaves(self.world, *services)
 
     def send(self, name, holder, *services):
         for leaf in self.record(*services):
@@ -148,7 +153,7 @@ async def test_the_window_follows_the_holders_and_not_their_renewals():
         servers = Servers(world, most=100_000)
         for _ in range(3):
             for number, leaf in enumerate(servers.record(*["web"] * 1000)):
-                servers.tables["n2"].note(leaf, f"host {number}")
+                servers.tables["n2"].note(leaf, f"token {number}")
         await servers.exchange()
         assert servers.window() == 40  # at half of the default limit
 
@@ -173,3 +178,18 @@ async def test_leaves_that_vault_did_not_sign_are_not_live_and_have_no_holder():
         plan = await node.configure(vault("root-b", "inter-b", CSRMaxPerSecond=2), provider="vault")
         assert (plan.rotation.leaves, plan.rotation.reissue_seconds) == (1, 30)
         assert (await node.view.receipts.census(node.state)).doubt() == ""
+
+
+async def test_reports_reach_the_other_server_in_pages_and_after_its_restart():
+    async with cluster(4) as world:
+        servers, holders = Servers(world, most=10 * PAGE), [f"address 192.0.2.{number}" for number in range(PAGE + 200)]
+        for holder, leaf in zip(holders, servers.record(*["db"] * len(holders)), strict=True):
+            servers.tables["n2"].note(leaf, holder)
+            report = Reported("db", holder, "a", leaf.not_after, (), (), True, "", 0, False, False, 0, 0.0)
+            servers.tables["n2"].note_reports([report])
+        servers.tables["n2"].note_bundle_read()
+
+        for _ in range(2):
+            census = await servers.tables["n1"].census(world.log.state, always=True)
+            assert (sum(len(each.reports) for each in census.holdings), census.is_bundle_read) == (len(holders), True)
+            servers.restart("n1")

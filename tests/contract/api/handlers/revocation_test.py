@@ -137,14 +137,29 @@ async def test_a_holder_that_moves_late_is_waited_for(fleet):
     assert "Waiting 7 s until services have loaded the new root." in fleet.told
 
 
-async def test_unknown_holders_need_force(fleet):
-    await fleet.host("web-1")
-    await fleet.host("db-1", "db")
-    await restore(fleet, await save(fleet))
+async def test_unknown_holders_need_force():
+    async with fleet_of(dev=False, releases=dict.fromkeys(("n1", "n2", "n3"), Release("0.3.0", 3))) as fleet:
+        await fleet.host("web-1")
+        await fleet.host("db-1", "db")
+        await restore(fleet, await save(fleet))
 
-    report = await fleet.revoke({"host": "web-1"})
-    assert (bool(report["RootIDs"]), "not in the ledger" in report["Unknown"]) == (True, True)
-    assert (await fleet.revoke({}, force=True))["RootIDs"] == []
+        report = await fleet.revoke({"host": "web-1"})
+        assert (bool(report["RootIDs"]), "not in the ledger" in report["Unknown"]) == (True, True)
+        assert (await fleet.revoke({}, force=True))["RootIDs"] == []
+
+
+async def test_force_does_not_wait_again_for_the_unknown_readers_of_a_cache(fleet):
+    await fleet.host("web-1")
+    read(await get(fleet.world, "/v1/agent/connect/ca/leaf/db"))
+    async with fleet_of(seed=2, cluster_id="838f036d-2872-2c69-9558-000000000002") as new:
+        await restore(new, await save(fleet))
+        report = await new.revoke({"host": "web-1"})
+        assert (bool(report["RootIDs"]), "(services: db)" in report["Unknown"]) == (True, True)
+
+        began, forced = new.world.clock.monotonic(), await new.revoke({}, force=True)
+
+        assert (forced["RootIDs"], forced["Unknown"]) == ([], report["Unknown"])
+        assert new.world.clock.monotonic() - began == 7 + 7
 
 
 async def test_force_leaves_running_holders_their_window(fleet):
@@ -348,7 +363,7 @@ async def test_a_request_that_waits_during_the_rotation_gets_no_leaf_under_the_n
     thief, honest, log = await fleet.token(), await fleet.token("db"), fleet.world.leader_log
     log.hold(IssueLeaves)
     proposed = asyncio.Event()
-    log.tripwire.arm_at("propose IssueLeaves", proposed.set)
+    log.tripwire.arm_at("propose IssueHeldLeaves", proposed.set)
     asked = asyncio.ensure_future(thief.renew(thief.key))
     await proposed.wait()
     read(await fleet.ask({flag: thief.id if flag == "accessor-id" else "web"}))

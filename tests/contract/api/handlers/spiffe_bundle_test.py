@@ -34,7 +34,7 @@ async def test_clients_get_all_roots_with_their_keys() -> None:
     assert answered.headers["Content-Type"] == "application/json"
     document = json.loads(answered.text)
     assert document["spiffe_sequence"] > first["spiffe_sequence"]
-    assert document["spiffe_refresh_hint"] == 300
+    assert document["spiffe_refresh_hint"] == 60
     assert {each["use"] for each in document["keys"]} == {"x509-svid"}
     assert not any("kid" in each for each in document["keys"])  # X509-SVID 6.1
     certificates = [base64.b64decode(certificate) for each in document["keys"] for certificate in each["x5c"]]

@@ -47,6 +47,8 @@ LINES: dict[tuple[str, str], Line] = {
     ("PUT", "/v1/connect/ca/sign"): Line(
         "service:write on web", body={"CSR": csr_for("web", trust_domain=TRUST_DOMAIN)}
     ),
+    ("PUT", "/v1/connect/ca/report"): Line("service:write", body={"Reporter": "0" * 16, "Services": []}),
+    ("GET", "/v1/connect/ca/holders"): Line("operator:read"),
     ("PUT", "/v1/connect/ca/release"): Line("service:write", "/v1/connect/ca/release?holder=a"),
     ("GET", "/v1/connect/ca/pods"): Line("service:write", "/v1/connect/ca/pods?cluster=a"),
     ("PUT", "/v1/connect/ca/pods/sign"): Line("service:write", body={"Cluster": "a"}),

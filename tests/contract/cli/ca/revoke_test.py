@@ -7,7 +7,8 @@ from contextlib import redirect_stdout
 import pytest
 
 from caserver.cli import main
-from caserver.cli.ca.revoke import OUTAGE_MAX, Run
+from caserver.cli.ca.holders import OUTAGE_MAX
+from caserver.cli.ca.revoke import Run
 from caserver.cli.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 from tests.testkit.doubles.scripted import scripted_server
@@ -147,7 +148,7 @@ def test_a_large_fleet_is_counted_less_often_and_the_end_of_its_window_is_not_mi
 
     Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
 
-    assert pauses == [15, 15, 9, 1, 3, 1]
+    assert pauses == [6, 4, 2, 1, 1, 1]
 
 
 def test_the_progress_counts_holders_and_seconds():

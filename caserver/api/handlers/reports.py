@@ -1,0 +1,61 @@
+"""``/v1/connect/ca/report``: a holder says what is in effect for its services."""
+
+from __future__ import annotations
+
+import msgspec
+
+from caserver.acl.permissions import SERVICE_WRITE
+from caserver.api.call import Call, NodeView, Reply
+from caserver.api.documents.ca import UNMARSHAL
+from caserver.api.handlers.connect_ca import check_ca, report_header
+from caserver.errors import Conflict, InvalidRequest
+from caserver.pki.effect_report import Obstacle, Report
+from caserver.pki.spiffe import check_service_name
+from caserver.state.grants import settings_of
+from caserver.state.reasons import Reason
+from caserver.state.reported import Reported
+
+_KNOWN = {each.value: each.value for each in Obstacle} | {"": ""}
+_DECODER = msgspec.json.Decoder(Report)
+
+
+async def put_report(node: NodeView, call: Call) -> Reply:
+    """Note which roots and leaves the services of the caller use. Services that it may not have are ignored."""
+    check_ca(node, call)
+    if not (header := report_header(node, node.log.state)):
+        raise Conflict("the servers take no reports yet; see: caserver operator upgrade status")
+    report = _read(call)
+    for each in report.services:
+        check_service_name(each.service)
+    wanted = [SERVICE_WRITE.of(each.service) for each in report.services]
+    allowed = await node.gate.covered(call.caller(node), wanted, operation="Report")
+    node.receipts.admit_report(holder := call.holder(node), len(report.services))
+    state, now = node.log.state, int(node.gate.now())
+    last_expiry = max([now + settings_of(state).leaf_ttl, *(root.leaf_not_after_max for root in state.roots)])
+    node.receipts.note_reports(
+        Reported(
+            service=each.service,
+            holder=holder,
+            reporter=report.reporter,
+            not_after=min(each.expires_at, last_expiry),
+            roots=each.roots,
+            path=each.path,
+            confirmed=each.confirmed,
+            obstacle=_KNOWN.get(each.obstacle, Reason.OTHER.value),
+            due_at=now + each.due_in,
+            serves_bundle=each.serves_bundle,
+            is_last=report.is_last,
+            seen_at=now,
+            at=0.0,
+        )
+        for each, is_allowed in zip(report.services, allowed, strict=True)
+        if is_allowed
+    )
+    return Reply(headers=header)
+
+
+def _read(call: Call) -> Report:
+    try:
+        return _DECODER.decode(call.text)
+    except (ValueError, RecursionError) as exc:
+        raise InvalidRequest(f"{UNMARSHAL}{exc}; /openapi.json has the form of a report") from exc

@@ -1,0 +1,52 @@
+"""``caserver connect ca rotate -wait``: follow a rotation until the holders have confirmed it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from http import HTTPStatus
+
+from caserver.cli.api import API
+from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently
+from caserver.cli.ca.status import pause
+from caserver.cli.flags import CommandFailed
+from caserver.cli.output import escaped
+from caserver.client import UnexpectedResponse
+
+_GOES_ON = "The rotation goes on; see: caserver connect ca status"
+
+
+def holders_of(api: API) -> Report:
+    """Ask a server for the holders; CommandFailed if it is too old for that."""
+    try:
+        report: Report = api.get("Error reading the holders", "/v1/connect/ca/holders")
+    except CommandFailed as exc:
+        if isinstance(exc.__cause__, UnexpectedResponse) and exc.__cause__.status == HTTPStatus.NOT_FOUND:
+            raise CommandFailed(
+                "-wait needs a server of release 0.4.0; upgrade it, or leave out -wait"
+            ) from exc.__cause__
+        raise
+    return report
+
+
+def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Callable[[float], None] = pause) -> Report:
+    """Return the holders when none is behind or unknown, or when they have stalled. Print the result."""
+    report = persistently(read, pause, _GOES_ON)
+    wait = Wait(report, pause, tell, set())
+    while not (is_done(report) or wait.has_stalled):
+        wait.pause(report, report["Holders"], "new leaves")
+        wait.note(report := persistently(read, pause, _GOES_ON), is_patient=True)
+    shown = escaped(report)
+    behind = listed(
+        [each for each in shown["Holders"] if each["IsBehind"]], shown["HoldersBehind"], "Holder that is behind"
+    )
+    unknown = [f"It is unknown who else needs the old root: {shown['Unknown']}."] if shown["Unknown"] else []
+    head = (
+        "No holder is behind." if is_done(report) else "Not finished: the new root is active, but holders are behind."
+    )
+    tell("\n\n".join([f"\n{head}", *counts(shown), *behind, *unknown]))
+    return report
+
+
+def is_done(report: Report) -> bool:
+    """Return whether all holders are known to have the active root."""
+    return not (report["HoldersBehind"] or report["Unknown"])

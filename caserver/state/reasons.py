@@ -1,0 +1,69 @@
+"""Why a holder is not up to date, and what the operator does about it. A holder sends only a code; these are the words."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+from caserver.pki.effect_report import Obstacle
+
+
+class Reason(StrEnum):
+    """The reasons that the servers find themselves."""
+
+    MOVING = "Moving"
+    SILENT = "Silent"
+    NO_NEW_LEAF = "NoNewLeaf"
+    ENDED = "Ended"
+    OTHER = "Other"  # in the place of an obstacle that this release does not know
+    POD = "Pod"
+    PARTNER = "Partner"
+    PARTNER_FILE = "PartnerFile"
+
+
+_LOG = "the log of its agent has the error"
+
+# The problem and the remedy.
+WORDS: Mapping[str, tuple[str, str]] = {
+    Obstacle.WRITE_FAILED: ("its agent cannot write the files", f"make room on the disk, or repair it; {_LOG}"),
+    Obstacle.COMMAND_FAILED: (
+        "its command exec or exec_roots fails",
+        "run that command on the host, and correct what it reports; the agent repeats it by itself",
+    ),
+    Obstacle.SOCKET_FAILED: ("its agent cannot open the socket", f"repair the directory of the socket; {_LOG}"),
+    Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", f"correct the configuration of Envoy; {_LOG}"),
+    Obstacle.NOT_LOADED: (
+        "the program has not loaded its new files",
+        "read the log of the program, and correct its configuration or the command exec; or restart it",
+    ),
+    Obstacle.CHECK_FAILED: (
+        "the program does not answer at the address in check",
+        f"start the program, or correct that address; {_LOG}",
+    ),
+    Obstacle.WRONG_CLOCK: ("its new leaf is invalid by its own clock", "set the clock of the host right"),
+    Obstacle.NO_LEAF: ("its order of a new leaf fails", f"check its permission and the signing limit; {_LOG}"),
+    Obstacle.RESTART_DUE: ("exec_roots waits for its time", "wait, or shorten exec_roots_spread"),
+    Obstacle.LOADING: ("the program is still loading", "wait; if it lasts, look for a command or a client that hangs"),
+    Reason.MOVING: ("it has not confirmed the change yet", "wait"),
+    Reason.SILENT: (
+        "it has not confirmed the change",
+        "start its agent, and check that it reaches the servers; delete a host that is gone",
+    ),
+    Reason.NO_NEW_LEAF: (
+        "it cannot report, and has not asked for a new leaf",
+        "let it fetch the roots and a new leaf; delete a host or token that is gone",
+    ),
+    Reason.ENDED: ("its process has ended, as with -once", "run it again"),
+    Reason.OTHER: ("it reports a problem that this release does not know", "read the log of its agent"),
+    Reason.POD: ("its kubelet has not asked for a new leaf", "wait, or restart the pod"),
+    Reason.PARTNER: (
+        "it has not confirmed our new bundle",
+        "repair the way from the partner to these servers; see: caserver connect ca partner list",
+    ),
+    Reason.PARTNER_FILE: (
+        "it has our bundle as a file",
+        "give it the present output of: caserver connect ca partner export",
+    ),
+}
+PATIENT = frozenset({Obstacle.RESTART_DUE, Obstacle.LOADING})  # obstacles that end by themselves
+FAILURES = frozenset({*Obstacle, Reason.OTHER}) - PATIENT

@@ -1,0 +1,118 @@
+"""A holder's report on one service, as servers keep it in memory, and its comparison with the roots. Pure functions.
+
+``apply`` must not use this module: certificates are parsed here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from enum import StrEnum
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.pki.certificates import load_certificate
+from caserver.pki.chain import same_authority
+from caserver.pki.effect_report import REPEAT_AFTER, tag_of_id
+from caserver.raft.ports import Leadership
+from caserver.state.links import offered
+from caserver.state.model import CAState
+from caserver.state.removals import withdrawn_ids
+from caserver.state.value import Value
+
+REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
+_SHARED_FROM = 2  # cluster level at which servers exchange receipts
+_CURRENT_FOR = 3 * REPEAT_AFTER  # seconds; a holder that has not repeated its obstacle by then is silent
+
+
+def takes_reports(state: CAState, leadership: Leadership) -> bool:
+    """Return whether the servers take reports. A server of an earlier release would lose those of its clients."""
+    known = (leadership.releases.get(name) for name in leadership.peers)
+    return state.level >= _SHARED_FROM and all(each is None or each.level >= REPORTS_LEVEL for each in known)
+
+
+class Reported(Value, frozen=True, array_like=True, gc=False):
+    """The latest report of one process. ``pki.effect_report`` explains the members."""
+
+    service: str
+    holder: str  # as in receipts
+    reporter: str
+    not_after: int
+    roots: tuple[str, ...]
+    path: tuple[str, ...]
+    confirmed: bool
+    obstacle: str
+    due_at: int
+    serves_bundle: bool
+    is_last: bool
+    seen_at: int  # epoch seconds
+    at: float  # orders reports, like ``Receipt.at``
+    is_void: bool = False  # the holder has ended, or now gets its leaves without reporting
+
+    def obstacle_at(self, now: float) -> str:
+        """Return the obstacle, unless the holder has been silent for too long."""
+        return self.obstacle if abs(now - self.seen_at) <= _CURRENT_FOR else ""
+
+
+class RevocationStep(StrEnum):
+    """The steps of a revocation, in their order. A rotation has only the first."""
+
+    ROTATE = "rotate"  # holders take the new root, and a leaf under it
+    SHORTEN = "shorten"  # they take the old roots out of their chains
+    WITHDRAW = "withdraw"  # and out of their trust bundles
+
+
+class Goal(Struct, frozen=True):
+    """The identity that every holder should have in effect now. Roots are named by their tags."""
+
+    step: RevocationStep  # the last one that the servers have taken
+    active: str
+    issuers: frozenset[str]  # roots whose leaves go on working
+    staying: frozenset[str]
+    barred: frozenset[str] = frozenset()  # roots that must have left, whatever the step
+
+    @classmethod
+    def of_today(cls, state: CAState) -> Goal:
+        """Return the goal of the latest rotation, without any withdrawn root."""
+        return replace(cls.of_rotation(state), barred=frozenset(map(tag_of_id, withdrawn_ids(state))))
+
+    @classmethod
+    def of_rotation(cls, state: CAState) -> Goal:
+        """Return the goal that lets all former roots go."""
+        goal = cls.without(state, [root.id for root in state.roots if not root.active])
+        return replace(goal, step=RevocationStep.ROTATE)
+
+    @classmethod
+    def without(cls, state: CAState, root_ids: Collection[str]) -> Goal:
+        """Return the goal while these roots leave the trust bundle, or after they have left."""
+        active = state.active_root
+        after = replace(state, roots=tuple(root for root in state.roots if root.active or root.id not in root_ids))
+        step = RevocationStep.WITHDRAW
+        if any(root.id in root_ids for root in state.roots):
+            is_short = all(offered(state, root) == offered(after, root) for root in after.roots)
+            step = RevocationStep.SHORTEN if is_short else RevocationStep.ROTATE
+        staying = frozenset(tag_of_id(root.id) for root in after.roots)
+        # A holder cannot tell which of two certificates for one key has signed its leaf.
+        own = active and load_certificate(active.pem)
+        twins = (root.id for root in state.roots if own and same_authority(load_certificate(root.pem), own))
+        return cls(step, tag_of_id(active.id) if active else "", staying.union(map(tag_of_id, twins)), staying)
+
+    def lacking(self, report: Reported) -> RevocationStep | None:
+        """Return the first step that a holder has not put into effect; None if it is up to date."""
+        if self.active not in report.roots or self.issuers.isdisjoint(report.path[:1]):
+            return RevocationStep.ROTATE
+        if self.step is not RevocationStep.ROTATE and not self.issuers.issuperset(report.path):
+            return RevocationStep.SHORTEN
+        if self.step is RevocationStep.WITHDRAW and not self.staying.issuperset(report.roots):
+            return RevocationStep.WITHDRAW
+        return None if self.barred.isdisjoint(report.roots) else RevocationStep.WITHDRAW
+
+    def running(self, reports: Sequence[Reported], now: float) -> list[Reported]:
+        """Return the reports of one holder that count; the latest is first in both lists.
+
+        Several processes may share the name of a holder, and most end without a word. So an earlier report counts only if it
+        shows that its process has run lately. Otherwise one healthy process would hide one that fails.
+        """
+        latest, *others = reports
+        alive = (each for each in others if each.obstacle_at(now) or self.active in each.roots)
+        return [latest, *(each for each in alive if not each.is_last)]
