@@ -88,6 +88,7 @@ audit   {{ file = "${{dir}}/audit.log" }}
 # Hourly backups. Copy them to another machine, and keep the cluster secret in a third place.
 snapshot {{ dir = "${{dir}}/backups" }}
 """
+_SIGNING_LIMIT = 500  # leaves per second; with the default of 50, a revocation of 10,000 hosts takes four minutes
 _CONNECT = """\
 # ca_config counts only at the first start. Later, use `caserver connect ca update`.
 connect {{
@@ -137,12 +138,12 @@ def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
     return servers
 
 
-def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, str]:
+def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, object]:
     """Return the settings of the new CA, and add the faults of their flags."""
     from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, template_of  # noqa: PLC0415 - as below
     from caserver.pki.spiffe import choice_problem  # noqa: PLC0415
 
-    settings = {}
+    settings: dict[str, object] = {"csr_max_per_second": _SIGNING_LIMIT}
     if given := parsed.text("domain"):
         domain = domain_of(template_of(given.removesuffix(".").lower()))
         if domain is None:
@@ -150,7 +151,7 @@ def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, str]:
         elif not common_name("a", domain):
             faults.append(f"-domain: a common name has at most {COMMON_NAME_MAX} characters; give a shorter domain")
         else:
-            settings = dict.fromkeys(("leaf_dns_names", "leaf_common_name"), template_of(domain))
+            settings |= dict.fromkeys(("leaf_dns_names", "leaf_common_name"), template_of(domain))
     if chosen := parsed.text("trust-domain"):
         if problem := choice_problem(chosen):
             faults.append(f'-trust-domain: "{chosen}" {problem}; give a name such as example.org')
