@@ -24,9 +24,10 @@ from caserver.providers.ports import Providers
 from caserver.providers.registry import all_providers
 from caserver.raft.ports import Seals
 from caserver.raft.thread import RaftSettings, RaftThread
-from caserver.state.commands import Command, Result
+from caserver.state.commands import Command
 from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
+from caserver.state.results import Result
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
 
 if TYPE_CHECKING:

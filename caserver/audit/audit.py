@@ -28,9 +28,10 @@ from caserver.operations.jwts import JWTSigned, SignJWT
 from caserver.operations.request import Answer, Request
 from caserver.pki.certificates import format_time, serial_text
 from caserver.raft.ports import Committed, Leadership, NotCommitted, Outcome, OutcomeUnknown
-from caserver.state.commands import Applied, Command, IssueLeaves, Result
+from caserver.state.commands import Command, IssueLeaves
 from caserver.state.log import Log
 from caserver.state.model import CAState
+from caserver.state.results import Applied, Result
 
 DELIVERIES_MAX = 100_000  # pairs of certificate and caller that are written only once
 TRANSFER_CHECK = 5.0  # seconds between two checks whether another server should lead

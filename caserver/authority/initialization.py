@@ -23,11 +23,12 @@ from caserver.pki.certificates import generated_names, load_certificate, uri_san
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from, signing_uri
 from caserver.providers.ports import Inspection
-from caserver.state.commands import Applied, Initialize, InitializeWithDomain, Reason, Refused
+from caserver.state.commands import Initialize, InitializeWithDomain
 from caserver.state.configuration import CAConfiguration, parse_update, seal
 from caserver.state.levels import common_level, require_level_for
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState
+from caserver.state.results import Applied, Reason, Refused
 from caserver.text.fields import fault_text
 
 HMAC_KEY_BYTES = 32

@@ -29,11 +29,12 @@ from caserver.operations.cluster import (
 )
 from caserver.raft.ports import Leadership
 from caserver.state.acl import ACLState
-from caserver.state.commands import Applied, Reason, Refused, RestoreAbort, RestoreChunk, RestoreCommit, Result
+from caserver.state.commands import RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.state.key_change import reports
 from caserver.state.lifecycle import is_idle
 from caserver.state.log import Log, submit
 from caserver.state.model import RESTORE_IDLE, CAState
+from caserver.state.results import Applied, Reason, Refused, Result
 
 _BUSY = (
     "another restore is in progress; wait until it ends and try again "

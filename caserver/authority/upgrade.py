@@ -7,9 +7,10 @@ import structlog
 from caserver.acl.permissions import Caller
 from caserver.environment import Clock, epoch_seconds
 from caserver.operations.cluster import FinishUpgrade, UpgradeFinished
-from caserver.state.commands import Applied, RaiseLevel
+from caserver.state.commands import RaiseLevel
 from caserver.state.levels import highest_level, require_known
 from caserver.state.log import Log, submit
+from caserver.state.results import Applied
 
 _log = structlog.get_logger("caserver.authority.upgrade")
 

@@ -16,6 +16,7 @@ from caserver.legacy.states import leaf, read_state, root
 from caserver.state import commands
 from caserver.state.apply import apply
 from caserver.state.model import CAState, Restoring
+from caserver.state.results import Refused
 
 _COMMANDS: dict[str, type[commands.Command]] = {
     "bootstrap": commands.Initialize,
@@ -65,7 +66,7 @@ def _issue_leaves(state: CAState, body: list[Any]) -> CAState:
     for _, service, serial, starts, ends in orders:
         command = commands.IssueLeaves(at, epoch, leaf(root_id, service, serial, at + starts, at + ends))
         after, result = apply(replace(after, index=state.index), command)  # all leaves share one index
-        if isinstance(result, commands.Refused):
+        if isinstance(result, Refused):
             return state
     return after
 

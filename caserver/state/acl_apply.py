@@ -28,16 +28,12 @@ from caserver.state.commands import (
     ACLBootstrap,
     ACLCommand,
     ACLInitialize,
-    Applied,
     DeleteAuthMethod,
     DeleteBindingRule,
     DeleteHost,
     DeletePolicy,
     DeleteToken,
     LoginCommand,
-    Reason,
-    Refused,
-    Result,
     SetACLMode,
     SetAuthMethod,
     SetBindingRule,
@@ -59,6 +55,7 @@ from caserver.state.removals import (
     with_initial,
 )
 from caserver.state.request_ids import refuse_duplicate, with_request
+from caserver.state.results import Applied, Reason, Refused, Result
 
 MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other results are IDs, which have no space
 _INDEXED = attrgetter("id", "description", "services", "expires_at", *HOST_OPTIONS)  # of a host

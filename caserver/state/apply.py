@@ -25,7 +25,6 @@ from caserver.state.commands import (
     ACLCommand,
     ActivateRoot,
     AddJWTKeys,
-    Applied,
     BeginChange,
     BeginReturn,
     BeginRevocation,
@@ -41,14 +40,11 @@ from caserver.state.commands import (
     PruneRoots,
     RaiseLevel,
     RaiseSequence,
-    Reason,
     RecordSerials,
     RefreshPartner,
-    Refused,
     RenewService,
     Reseal,
     RestoreCommand,
-    Result,
     SetConfiguration,
     SetIntermediate,
     SetJWTSettings,
@@ -79,6 +75,7 @@ from caserver.state.model import (
 from caserver.state.removals import bar_roots, readmit_roots, remember_chain
 from caserver.state.request_ids import recent, refuse_duplicate, with_request
 from caserver.state.restore_apply import apply_restore
+from caserver.state.results import Applied, Reason, Refused, Result
 from caserver.state.revocation import after_return, begin_revocation, end_revocation
 from caserver.state.sealing import sealed_values, with_sealed_values
 from caserver.state.trust_apply import apply_trust, distrusted, pending_after, without_other_keys

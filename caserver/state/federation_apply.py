@@ -10,19 +10,16 @@ from msgspec.structs import replace
 
 from caserver.state.commands import (
     AddPartner,
-    Applied,
     PartnerCommand,
     RaiseSequence,
-    Reason,
     RefreshPartner,
-    Refused,
     RemovePartner,
-    Result,
     SetPartnerServices,
 )
 from caserver.state.federation import FEDERATION_LEVEL, PARTNERS_MAX, BundleSequence, Federation, Partner
 from caserver.state.model import CAState, RequestRecord
 from caserver.state.request_ids import refuse_duplicate, with_request
+from caserver.state.results import Applied, Reason, Refused, Result
 
 REMOVED_MAX = 1000  # trust domains
 _PER_SECOND = 1_000_000  # no index rises faster, and JavaScript still reads the number exactly

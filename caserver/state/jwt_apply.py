@@ -5,10 +5,11 @@ from __future__ import annotations
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.state.commands import AddJWTKeys, Applied, Reason, Refused, Result, SetJWTSettings
+from caserver.state.commands import AddJWTKeys, SetJWTSettings
 from caserver.state.jwt_issuer import TTL_MAX, JWTIssuer, RetiredKey
 from caserver.state.model import CAState, RequestRecord
 from caserver.state.request_ids import refuse_duplicate, with_request
+from caserver.state.results import Applied, Reason, Refused, Result
 
 RETIRED_MAX = 16  # only forced rotations reach it
 _KEPT = TTL_MAX + 60  # seconds after which no verifier accepts a token of a retired key

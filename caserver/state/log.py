@@ -16,9 +16,10 @@ from caserver.raft.ports import (
     ServerChange,
 )
 from caserver.raft.status import RaftStatus
-from caserver.state.commands import Command, Refused, Result
+from caserver.state.commands import Command
 from caserver.state.levels import require_level
 from caserver.state.model import CAState
+from caserver.state.results import Refused, Result
 
 Selected = TypeVar("Selected")
 

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from caserver.state.apply import apply
 from caserver.state.codec import decode_command, decode_state, encode_command, encode_state
 from caserver.state.collector import hide
-from caserver.state.commands import Applied, Command, Result
+from caserver.state.commands import Command
 from caserver.state.model import CAState
+from caserver.state.results import Applied, Result
 
 _HIDE_EVERY = 256  # commands; most parts that one of them makes are replaced before that
 

@@ -8,8 +8,8 @@ from operator import attrgetter
 from immutables import Map
 
 from caserver.internode.releases import FIRST_LEVEL
-from caserver.state.commands import Reason, Refused
 from caserver.state.model import REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, RequestRecord
+from caserver.state.results import Reason, Refused
 
 _SCANNED = 8  # IDs that are searched for each command, on average, if there are very many
 

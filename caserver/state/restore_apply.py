@@ -16,16 +16,7 @@ from msgspec.structs import replace
 from caserver.errors import Corrupt
 from caserver.state.acl_apply import with_host_services, with_only_hosts
 from caserver.state.codec import with_lines
-from caserver.state.commands import (
-    Applied,
-    Reason,
-    Refused,
-    RestoreAbort,
-    RestoreChunk,
-    RestoreCommand,
-    RestoreCommit,
-    Result,
-)
+from caserver.state.commands import RestoreAbort, RestoreChunk, RestoreCommand, RestoreCommit
 from caserver.state.device_keys import predates_destruction, without_destroyed_keys
 from caserver.state.federation_apply import with_restored_federation
 from caserver.state.given_roots import spent_certificates
@@ -54,6 +45,7 @@ from caserver.state.removals import (
     with_removals,
 )
 from caserver.state.request_ids import refuse_duplicate, with_request
+from caserver.state.results import Applied, Reason, Refused, Result
 from caserver.state.revocation import revoked_roots, without_revoked_tokens
 from caserver.state.trust_apply import distrusted, pending_after
 

@@ -10,22 +10,12 @@ from typing import assert_never
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from caserver.state.commands import (
-    Applied,
-    DistrustRoot,
-    DropLinks,
-    Reason,
-    Refused,
-    Result,
-    SetCSR,
-    SetDenied,
-    SetPendingKey,
-    TrustCommand,
-)
+from caserver.state.commands import DistrustRoot, DropLinks, SetCSR, SetDenied, SetPendingKey, TrustCommand
 from caserver.state.jwt_apply import without_jwt_keys
 from caserver.state.model import CARoot, CAState, PendingKey, RequestRecord
 from caserver.state.removals import removals_of, with_removals
 from caserver.state.request_ids import refuse_duplicate, with_request
+from caserver.state.results import Applied, Reason, Refused, Result
 
 Step = tuple[CAState, Result]
 

@@ -17,9 +17,10 @@ from caserver.pki.certificates import SERIAL_BYTES, serial_from
 from caserver.raft.ports import Committed, Leadership
 from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE
 from caserver.raft.thread import RaftSettings, RaftThread
-from caserver.state.commands import Command, ExpireLeaves, IssueLeaves, Result
+from caserver.state.commands import Command, ExpireLeaves, IssueLeaves
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import HOUR, CAState, LeafBatch
+from caserver.state.results import Result
 from scripts.benchmarks.floor import KEYRING
 from tests.testkit.builders.states import initialized
 

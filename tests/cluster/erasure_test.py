@@ -11,18 +11,10 @@ from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
 from caserver.raft.ports import Committed, Leadership, Seals
 from caserver.raft.thread import RaftSettings, RaftThread
-from caserver.state.commands import (
-    AbortChange,
-    ActivateRoot,
-    Applied,
-    BeginChange,
-    Command,
-    Initialize,
-    PruneRoots,
-    Result,
-)
+from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Command, Initialize, PruneRoots
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState, Index, RootID, StoredConfiguration
+from caserver.state.results import Applied, Result
 from caserver.state.sealing import erases
 from tests.testkit.builders.states import CLUSTER_ID, DAY, HMAC_KEY, NOW, ROOT_IDS, new_root, stored
 

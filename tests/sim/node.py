@@ -43,10 +43,11 @@ from caserver.raft.storage.data_dir import DataDir
 from caserver.raft.storage.journal import Journal
 from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.raft.thread import bind_cluster, bind_level
-from caserver.state.commands import Command, IssueLeaves, Result
+from caserver.state.commands import Command, IssueLeaves
 from caserver.state.log import Log, is_removed
 from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
+from caserver.state.results import Result
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
 from tests.sim.defects import named, traced
 from tests.sim.disk import Crash, Death, Platter, SimDisk

@@ -19,10 +19,11 @@ from caserver.raft.storage.journal import Journal, Truncated
 from caserver.raft.storage.snapshot_file import Snapshot
 from caserver.state.apply import apply
 from caserver.state.codec import encode_state
-from caserver.state.commands import Command, IssueLeaves, Result
+from caserver.state.commands import Command, IssueLeaves
 from caserver.state.log import Log
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState, PendingCleanup
+from caserver.state.results import Result
 from tests.sim.node import Life, Parts, SimLog
 
 PLANTED_TEXT = "planted"  # of the exceptions

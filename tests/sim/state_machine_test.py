@@ -7,10 +7,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from caserver.state.codec import decode_command
-from caserver.state.commands import ActivateRoot, Applied, BeginChange, Command, PruneRoots, RaiseLevel, Refused
+from caserver.state.commands import ActivateRoot, BeginChange, Command, PruneRoots, RaiseLevel
 from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
+from caserver.state.results import Applied, Refused
 from tests.testkit.builders import states
 from tests.testkit.builders.states import (
     DAY,

@@ -47,7 +47,6 @@ from caserver.state.apply import apply
 from caserver.state.codec import decode_command, encode_state
 from caserver.state.commands import (
     ActivateRoot,
-    Applied,
     Command,
     DropLinks,
     IssueLeaves,
@@ -58,6 +57,7 @@ from caserver.state.commands import (
 )
 from caserver.state.grants import all_claims
 from caserver.state.model import CAState
+from caserver.state.results import Applied
 from tests.sim.bundles import Bundles
 from tests.sim.defects import DefectWatch
 from tests.sim.lists import Lists

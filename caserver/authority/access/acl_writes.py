@@ -20,10 +20,11 @@ from caserver.operations.ca import Removed
 from caserver.operations.login import AuthMethodWritten, BindingRuleWritten, HostWritten
 from caserver.operations.request import Answer, Request
 from caserver.state.acl import ACLState, Policy
-from caserver.state.commands import ACLCommand, Applied, Reason
+from caserver.state.commands import ACLCommand
 from caserver.state.log import Log, submit
 from caserver.state.login import AuthMethod, BindingRule, Host
 from caserver.state.model import CAState
+from caserver.state.results import Applied, Reason
 
 ROUNDS = 3  # decisions on one request while other writes change the same thing
 

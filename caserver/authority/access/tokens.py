@@ -62,10 +62,8 @@ from caserver.state.commands import (
     ACLBootstrap,
     ACLCommand,
     ACLInitialize,
-    Applied,
     DeletePolicy,
     DeleteToken,
-    Reason,
     SetACLMode,
     SetPolicy,
     SetToken,
@@ -73,6 +71,7 @@ from caserver.state.commands import (
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState
 from caserver.state.removals import REMOVALS_LEVEL, may_create_initial
+from caserver.state.results import Applied, Reason
 from caserver.text.fields import Secret, format_go_duration
 
 EXPIRES_MIN, EXPIRES_MAX = 60, 24 * 3600  # seconds (Consul's defaults)

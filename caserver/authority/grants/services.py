@@ -13,7 +13,7 @@ from caserver.errors import Conflict, InvalidRequest
 from caserver.operations.grants import ChangeGrant, GrantChanged, RenewLeaves
 from caserver.pki.certificates import format_time
 from caserver.pki.spiffe import check_service_name
-from caserver.state.commands import Applied, RenewService, SetServiceGrant
+from caserver.state.commands import RenewService, SetServiceGrant
 from caserver.state.denial import remaining
 from caserver.state.grants import NO_GRANT, check_ttl, grants_of, settings_of
 from caserver.state.hosts import host_title
@@ -21,6 +21,7 @@ from caserver.state.log import Log, submit
 from caserver.state.model import CAState, ServiceGrant
 from caserver.state.pods import PodLeaves, PodWait
 from caserver.state.reissue import renew_window
+from caserver.state.results import Applied
 from caserver.state.settings import short_duration
 from caserver.text.quoting import first_few, last_argument
 

@@ -14,10 +14,11 @@ from caserver.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, NotFound
 from caserver.operations.ca import ChangeDenial, DenialChanged
 from caserver.pki.spiffe import check_service_name
-from caserver.state.commands import Applied, Refused, SetDenied
+from caserver.state.commands import SetDenied
 from caserver.state.denial import remaining
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState
+from caserver.state.results import Applied, Refused
 
 _log = structlog.get_logger("caserver.authority.denials")
 

@@ -13,10 +13,11 @@ import structlog
 
 from caserver.environment import Clock, epoch_seconds
 from caserver.errors import CommitFailed, CommitUnknown
-from caserver.state.commands import Applied, RecordSerials
+from caserver.state.commands import RecordSerials
 from caserver.state.ledger import Place
 from caserver.state.log import Log, submit
 from caserver.state.model import Index
+from caserver.state.results import Applied
 
 GATHER = 0.1  # seconds for which serials are collected before they are proposed
 BATCH_MAX = 500  # serials in one command

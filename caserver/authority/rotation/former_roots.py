@@ -25,7 +25,7 @@ from caserver.pki.certificates import describe, format_time, load_certificate, p
 from caserver.pki.chain import named
 from caserver.raft.ports import Leadership
 from caserver.state import commands
-from caserver.state.commands import Applied, DropLinks, PruneRoots, Refused
+from caserver.state.commands import DropLinks, PruneRoots
 from caserver.state.config_reader import SHARED_KEYS
 from caserver.state.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.state.custody import Keeper
@@ -49,6 +49,7 @@ from caserver.state.reasons import WORDS, Reason
 from caserver.state.reissue import RENEW_WINDOW_MIN
 from caserver.state.removals import REMOVALS_LEVEL, withdrawn_ids
 from caserver.state.reported import Goal
+from caserver.state.results import Applied, Refused
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}

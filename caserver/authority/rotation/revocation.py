@@ -38,7 +38,7 @@ from caserver.operations.ca import (
     WithdrawRoot,
 )
 from caserver.raft.ports import Leadership
-from caserver.state.commands import BeginRevocation, EndRevocation, Refused
+from caserver.state.commands import BeginRevocation, EndRevocation
 from caserver.state.evidence import Timing
 from caserver.state.federation_apply import partners_of
 from caserver.state.log import Log, submit
@@ -46,6 +46,7 @@ from caserver.state.model import CARoot, CAState, Revocation, RootID, Stolen
 from caserver.state.pods import OLD_ROOTS, PodLeaves
 from caserver.state.reissue import urgent_window
 from caserver.state.reported import RevocationStep, takes_reports
+from caserver.state.results import Refused
 from caserver.state.revocation import begin_revocation, is_unfinished, revoked_roots
 from caserver.text.quoting import first_few
 

@@ -47,11 +47,8 @@ from caserver.providers.ports import Inspection
 from caserver.state.commands import (
     AbortChange,
     ActivateRoot,
-    Applied,
     BeginChange,
     BeginReturn,
-    Reason,
-    Refused,
     SetConfiguration,
     SetIntermediate,
 )
@@ -63,6 +60,7 @@ from caserver.state.lineage import lineage
 from caserver.state.log import Log, submit
 from caserver.state.model import CARoot, CAState, Change, Index, RequestRecord, StoredConfiguration
 from caserver.state.pods import PodLeaves, PodWait
+from caserver.state.results import Applied, Reason, Refused
 
 ABORTED_CLEANUP_AFTER = 60  # seconds after an aborted change; a late provider call may still create something
 _ABORTED = "aborted"

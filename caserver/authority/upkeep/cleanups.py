@@ -23,11 +23,12 @@ from caserver.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
 from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from caserver.providers.ports import Leftovers
-from caserver.state.commands import Applied, EndCleanup, Reason, Refused
+from caserver.state.commands import EndCleanup
 from caserver.state.configuration import CAConfiguration
 from caserver.state.device_keys import keys_in_use
 from caserver.state.log import Log, commit, submit
 from caserver.state.model import CAState, PendingCleanup
+from caserver.state.results import Applied, Reason, Refused
 
 RETRY_MIN, RETRY_MAX = 60.0, 600.0  # seconds between two attempts
 TIMEOUT = 10.0  # seconds for one attempt, during which rotations wait

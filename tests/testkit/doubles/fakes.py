@@ -36,10 +36,11 @@ from caserver.providers.ports import (
     SigningOrder,
 )
 from caserver.raft.ports import Committed, KeyReport, Leadership, NotCommitted, Outcome, OutcomeUnknown
-from caserver.state.commands import Applied, Command, Result
+from caserver.state.commands import Command
 from caserver.state.configuration import CAConfiguration
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CARoot, CAState
+from caserver.state.results import Applied, Result
 from caserver.text.fields import Secret
 from tests.testkit.keys import private_key
 

@@ -34,6 +34,7 @@ from caserver.state.given_roots import given_roots
 from caserver.state.lifecycle import unexpired
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState, KeyName, PendingKey, RootID, Stolen
+from caserver.state.results import Refused
 from tests.testkit.builders import acl_states, partner_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
@@ -130,7 +131,7 @@ def behaviour_faults(level: int) -> list[str]:
 def _step(machine: CAStateMachine, command: commands.Command) -> list[str]:
     data = machine.encode(command)
     result = machine.apply(data)
-    outcome = result.reason.name if isinstance(result, commands.Refused) else "applied"
+    outcome = result.reason.name if isinstance(result, Refused) else "applied"
     return [data.decode(), f"{outcome} {hashlib.sha256(b''.join(machine.dump())).hexdigest()[:8]}"]
 
 

@@ -31,9 +31,10 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.providers.ports import ProviderFactory
 from caserver.raft.ports import Leadership
 from caserver.raft.thread import RaftSettings, RaftThread
-from caserver.state.commands import Command, Result
+from caserver.state.commands import Command
 from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
+from caserver.state.results import Result
 from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import SkewedClock, timeout_by_sleep

@@ -26,17 +26,9 @@ from caserver.config.acl_settings import ACLSettings
 from caserver.errors import PermissionDenied, Unavailable
 from caserver.internode.keyring import Keyring
 from caserver.state.acl import ANONYMOUS_ID, ACLMode, ServiceIdentity
-from caserver.state.commands import (
-    ACLInitialize,
-    Applied,
-    DeleteToken,
-    Initialize,
-    Reseal,
-    SetACLMode,
-    SetPolicy,
-    SetToken,
-)
+from caserver.state.commands import ACLInitialize, DeleteToken, Initialize, Reseal, SetACLMode, SetPolicy, SetToken
 from caserver.state.model import CAState
+from caserver.state.results import Applied
 from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import MANAGEMENT as BUILTIN
 from tests.testkit.builders.acl_states import policy, token

@@ -26,7 +26,6 @@ from caserver.state.acl import Token
 from caserver.state.codec import decode_state
 from caserver.state.commands import (
     AddPartner,
-    Applied,
     BeginRevocation,
     DeleteHost,
     DeleteToken,
@@ -37,6 +36,7 @@ from caserver.state.commands import (
 from caserver.state.federation import Bundle, Endpoint, Partner
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import Stolen
+from caserver.state.results import Applied
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.rigs.assembled import agent_settings, assembled

@@ -14,7 +14,6 @@ from caserver.state.commands import (
     ACLBootstrap,
     ACLCommand,
     ACLInitialize,
-    Applied,
     DeleteAuthMethod,
     DeleteBindingRule,
     DeleteHost,
@@ -22,8 +21,6 @@ from caserver.state.commands import (
     DeleteToken,
     ExpireLeaves,
     RaiseLevel,
-    Reason,
-    Refused,
     SetACLMode,
     SetAuthMethod,
     SetBindingRule,
@@ -35,6 +32,7 @@ from caserver.state.lifecycle import EXPIRED_KEPT, Expire, due
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
+from caserver.state.results import Applied, Reason, Refused
 from tests.testkit.builders.acl_states import (
     MANAGEMENT,
     NOW,

@@ -13,16 +13,13 @@ from caserver.state.codec import encode_state
 from caserver.state.commands import (
     AbortChange,
     ActivateRoot,
-    Applied,
     BeginChange,
     Command,
     EndCleanup,
     ExpireLeaves,
     Initialize,
     PruneRoots,
-    Reason,
     RecordSerials,
-    Refused,
     Reseal,
     SetConfiguration,
     SetIntermediate,
@@ -38,6 +35,7 @@ from caserver.state.model import (
     RequestRecord,
     RootID,
 )
+from caserver.state.results import Applied, Reason, Refused
 from caserver.state.sealing import sealed_values
 from tests.testkit.builders.states import (
     CLUSTER_ID,

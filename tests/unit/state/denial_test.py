@@ -2,8 +2,9 @@ from __future__ import annotations
 
 from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import Applied, Reason, Refused, SetDenied
+from caserver.state.commands import SetDenied
 from caserver.state.denial import Remaining, denial, remaining
+from caserver.state.results import Applied, Reason, Refused
 from tests.testkit.builders.states import NOW, applied, initialized, issue, restores
 
 

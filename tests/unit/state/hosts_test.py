@@ -7,12 +7,13 @@ from caserver.errors import InvalidRequest, NotFound
 from caserver.state.acl import ACLMode, ACLState, ServiceIdentity, Token, with_hosts
 from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, Refused, SetHost, SetToken
+from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
 from caserver.state.holders import Census
 from caserver.state.hosts import find_host, host_title, member_of
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.receipt import Receipt
 from caserver.state.restore_apply import restored_state
+from caserver.state.results import Refused
 from tests.testkit.builders.states import DAY, NOW, applied, rotated
 from tests.unit.state.removals_test import A, B, at_level_3
 

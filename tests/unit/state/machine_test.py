@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from caserver.errors import Corrupt
 from caserver.state.apply import apply
 from caserver.state.codec import decode_command, encode_command
-from caserver.state.commands import Applied, Command, IssueLeaves, RaiseLevel
+from caserver.state.commands import Command, IssueLeaves, RaiseLevel
 from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState
+from caserver.state.results import Applied
 from tests.testkit.builders import states
 from tests.testkit.builders.states import (
     NOW,

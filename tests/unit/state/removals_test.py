@@ -14,7 +14,6 @@ from caserver.state.commands import (
     DropLinks,
     PruneRoots,
     RaiseLevel,
-    Refused,
     SetHost,
     SetToken,
 )
@@ -36,6 +35,7 @@ from caserver.state.removals import (
     withdrawn_ids,
 )
 from caserver.state.restore_apply import restored_state
+from caserver.state.results import Refused
 from tests.testkit.builders.acl_states import token
 from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, new_root, rotated
 from tests.unit.state.acl_apply_test import INITIALIZE

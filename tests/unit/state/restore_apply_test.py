@@ -9,17 +9,10 @@ from caserver.internode.keyring import Sealed
 from caserver.state.acl import ACLMode
 from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_command, encode_state
-from caserver.state.commands import (
-    Command,
-    DistrustRoot,
-    Reason,
-    Refused,
-    RestoreAbort,
-    RestoreChunk,
-    RestoreCommit,
-)
+from caserver.state.commands import Command, DistrustRoot, RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.state.lifecycle import GiveUpRestore, due, next_due
 from caserver.state.model import HOUR, RESTORE_IDLE, CAState, Index, RootID
+from caserver.state.results import Reason, Refused
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
 from tests.testkit.builders.states import (
     CLUSTER_ID,

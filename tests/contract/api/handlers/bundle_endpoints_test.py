@@ -15,11 +15,12 @@ from caserver.authority.federation.endpoints import FETCH_MAX, FETCH_MIN, over_n
 from caserver.authority.federation.refresh import FAILING_FOR, RESTLESS_EVERY
 from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.pki import tls
-from caserver.state.commands import RefreshPartner, Refused
+from caserver.state.commands import RefreshPartner
 from caserver.state.federation import PARTNERS_MAX
 from caserver.state.federation_apply import refresh_partner
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
+from caserver.state.results import Refused
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.partners import Side, internet
 from tests.contract.revoking import read

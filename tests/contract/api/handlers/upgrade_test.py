@@ -12,8 +12,9 @@ from caserver.node.to_leader import UNREADABLE_FOR
 from caserver.operations.acl import CreateToken, TokenFields
 from caserver.state.apply import apply
 from caserver.state.codec import decode_state
-from caserver.state.commands import ExpireLeaves, RaiseLevel, Refused
+from caserver.state.commands import ExpireLeaves, RaiseLevel
 from caserver.state.log import submit
+from caserver.state.results import Refused
 from caserver.text.fields import Secret
 from tests.contract.world import running
 from tests.testkit.builders.states import NOW, applied, initialized, restores

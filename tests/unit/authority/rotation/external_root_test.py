@@ -28,7 +28,8 @@ from caserver.operations.ca import (
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, load_certificate
 from caserver.pki.keys import pkcs8_pem
 from caserver.state.apply import apply
-from caserver.state.commands import BeginChange, Reason, SetCSR, SetPendingKey
+from caserver.state.commands import BeginChange, SetCSR, SetPendingKey
+from caserver.state.results import Reason
 from caserver.state.sealing import sealed_values
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.doubles.fakes import FakeLog, settle
