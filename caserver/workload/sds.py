@@ -1,7 +1,10 @@
 """Envoy's secret discovery service (SDS), version 3: certificates and trust bundles under the names that SPIRE gives them.
 
 Envoy opens one stream for each secret. It acknowledges (ACK) or refuses (NACK) each answer with the nonce of that answer.
-Neither is answered: the same secret after a NACK would cause the next NACK, or an ACK without any effect.
+A refused secret is sent again after a pause, because the cause may be in Envoy's configuration, or in the other secret.
+
+Envoy remembers the hash of the last secret, also of a refused one, and acknowledges an equal secret without trying it. So the
+PEM of each attempt ends with a line of its own. A new stream is a new attempt: an earlier agent may have been refused.
 """
 
 from __future__ import annotations
@@ -9,11 +12,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import ExitStack
+from secrets import token_hex
 from ssl import PEM_cert_to_DER_cert
 from typing import Any
 
 import structlog
 
+from caserver.backoff import Backoff
 from caserver.client.foreign_files import NO_ROOT
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.client.spiffe_messages import (
@@ -36,6 +41,7 @@ _PLAIN_ROOTS = "disable_spiffe_cert_validation"  # in the metadata of the node: 
 NAMES_MAX = 256  # secrets on one stream
 _NOBODY = PEM_cert_to_DER_cert(NO_ROOT)  # Envoy refuses a trust domain without roots
 _SCHEME = signing_uri("")
+RETRY = (1.0, 15.0)  # seconds until the first and the last repetition of a refused secret
 _SHOWN_MAX = 200  # characters of a text from the client
 
 _log = structlog.get_logger("caserver.workload")
@@ -44,14 +50,17 @@ _log = structlog.get_logger("caserver.workload")
 class Subscription:
     """State of one stream: the secrets that the client wants, and the last answer."""
 
-    def __init__(self, user: int, stream: Stream) -> None:
+    def __init__(self, user: int, stream: Stream, *, is_marked: bool = True) -> None:
         self._stream = stream
+        self._mark = _new_mark() if is_marked else ""
         self._user = user  # for the log
         self._names: frozenset[str] | None = None  # empty: all secrets of the caller
         self._wants_plain_roots = False
         self._answers = 0
         self._nonce = ""  # of the last answer
         self._is_refused = False  # the last answer
+        self.backoff = Backoff(*RETRY)
+        self._error = ""  # of the last refusal
         self._sent: list[Any] | None = None
 
     def receive(self, request: Any) -> bool:
@@ -63,10 +72,14 @@ class Subscription:
             fields = request.node.metadata.fields
             self._wants_plain_roots = any(each.key == _PLAIN_ROOTS and each.value.bool_value for each in fields)
         if request.HasField("error_detail") and not self._is_refused:
-            self._is_refused = True
-            _log.warning("Envoy refused a secret", user=self._user, error=request.error_detail.message[:_SHOWN_MAX])
+            self._is_refused, error = True, request.error_detail.message[:_SHOWN_MAX]
+            if not self._stream.is_rejected or error != self._error:
+                _log.warning("Envoy refused a secret", user=self._user, error=error)
+            self._error = error
         if self._stream.is_waiting:  # later requests repeat the nonce
             self._stream.reject() if self._is_refused else self._stream.take()
+        if not self._stream.is_rejected:
+            self.backoff.reset()
         names = frozenset(filter(None, request.resource_names))
         if len(names) > NAMES_MAX:
             raise InvalidRequest(f"the request names {len(names)} secrets; the limit is {NAMES_MAX}")
@@ -87,10 +100,15 @@ class Subscription:
             names = [name for name in names if _names_roots(name, granted)]
         if not names:
             raise Unavailable("the workload agent has no certificate for the caller yet")
-        secrets = [self._secret(name, granted) for name in names]
+        secrets = [self._secret(name, granted, "") for name in names]
         self._stream.serve(granted.services)
         if secrets == self._sent:
             return None
+        if (
+            self._stream.is_rejected or self._stream.is_waiting
+        ):  # Envoy may have the hash of a secret that it has not taken
+            self._mark = _new_mark()
+        marked = [self._secret(name, granted, self._mark) for name in names]
         leaves = (_leaf(name, granted) for name in names if not _names_roots(name, granted))
         has_roots = not {ROOTS, ALL_ROOTS, _roots_name(granted)}.isdisjoint(names)
         self._stream.send(Message(tuple(leaves), granted.bundle if has_roots else None))
@@ -100,31 +118,32 @@ class Subscription:
             version_info=str(granted.version),
             type_url=SECRET_TYPE,
             nonce=self._nonce,
-            resources=[{"type_url": SECRET_TYPE, "value": secret.SerializeToString()} for secret in secrets],
+            resources=[{"type_url": SECRET_TYPE, "value": secret.SerializeToString()} for secret in marked],
         )
 
-    def _secret(self, name: str, granted: Granted) -> Any:
+    def _secret(self, name: str, granted: Granted, mark: str) -> Any:
         if _names_roots(name, granted):
-            return _roots(name, granted, wants_plain=self._wants_plain_roots)
-        return _certificate(name, _leaf(name, granted))
+            return _roots(name, granted, mark, wants_plain=self._wants_plain_roots)
+        return _certificate(name, _leaf(name, granted), mark)
 
 
 async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
     """Answer the first request, each request for other names, and each change."""
     caller.granted(needs_leaf=False)  # do not read the requests of others
     ending = ExitStack()
-    stream = ending.enter_context(caller.streams.opened(caller))
+    stream = ending.enter_context(caller.streams.opened())
     subscription = Subscription(caller.user, stream)
     asked = asyncio.ensure_future(anext(requests, None))
     changed: asyncio.Future[None] | None = None
-    repaired = asyncio.ensure_future(stream.may_repeat.wait())
+    pause: asyncio.Future[None] | None = None
     try:
         while True:
-            events: list[asyncio.Future[Any]] = [each for each in (asked, changed, repaired) if each]
+            if pause is None and stream.is_rejected and not stream.is_waiting:
+                pause = asyncio.ensure_future(caller.streams.clock.sleep(subscription.backoff.next()))
+            events: list[asyncio.Future[Any]] = [each for each in (asked, changed, pause) if each]
             await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
-            if repaired.done():
-                stream.may_repeat.clear()
-                repaired = asyncio.ensure_future(stream.may_repeat.wait())
+            if pause is not None and pause.done():
+                pause = None
                 subscription.repeat()
             elif asked.done():
                 request = asked.result()
@@ -141,21 +160,25 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
                 yield answer
     finally:
         ending.close()
-        asked.cancel()
-        repaired.cancel()
-        if changed is not None:
-            changed.cancel()
+        for each in filter(None, (asked, changed, pause)):
+            each.cancel()
 
 
 async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
     """Answer one request."""
     granted = caller.granted(needs_leaf=False)
     request = read_discovery_request(await anext(requests, b""))
-    subscription = Subscription(caller.user, Stream(lambda: None))  # it ends at once, so it is no client to wait for
+    # It ends at once, so it is no client to wait for, and acknowledges nothing.
+    subscription = Subscription(caller.user, Stream(lambda: None), is_marked=False)
     subscription.receive(request)
     answer = subscription.answer(granted)
     answer.nonce = ""
     yield answer
+
+
+def _new_mark() -> str:
+    """Return a line that readers of PEM skip."""
+    return f"# attempt {token_hex(8)}\n"
 
 
 def _leaf(name: str, granted: Granted) -> Leaf:
@@ -169,11 +192,15 @@ def _roots_name(granted: Granted) -> str:
     return signing_uri(granted.bundle.trust_domain)
 
 
-def _certificate(name: str, leaf: Leaf) -> Any:
+def _source(pem: str, mark: str) -> dict[str, bytes]:
+    return {"inline_bytes": (pem + mark).encode()}
+
+
+def _certificate(name: str, leaf: Leaf, mark: str) -> Any:
     return Secret(
         name=name,
         tls_certificate={
-            "certificate_chain": {"inline_bytes": leaf.chain_pem.encode()},
+            "certificate_chain": _source(leaf.chain_pem, mark),
             "private_key": {"inline_bytes": leaf.key.reveal().encode()},
         },
     )
@@ -186,21 +213,21 @@ def _names_roots(name: str, granted: Granted) -> bool:
     return is_foreign or name in (ROOTS, ALL_ROOTS, _roots_name(granted))
 
 
-def _roots(name: str, granted: Granted, *, wants_plain: bool) -> Any:
+def _roots(name: str, granted: Granted, mark: str, *, wants_plain: bool) -> Any:
     """Return a validation context. Foreign roots need the SPIFFE validator, which ties each peer to its trust domain."""
     if name == ALL_ROOTS:
-        return _for_validator(name, [granted.bundle, *granted.foreign])
+        return _for_validator(name, [granted.bundle, *granted.foreign], mark)
     if name not in (ROOTS, _roots_name(granted)):
         domain = name.removeprefix(_SCHEME)
         found = [each for each in granted.foreign if each.trust_domain == domain]
-        return _for_validator(name, found or [TrustBundle(domain, (_NOBODY,))])
+        return _for_validator(name, found or [TrustBundle(domain, (_NOBODY,))], mark)
     if wants_plain:
-        return Secret(name=name, validation_context={"trusted_ca": {"inline_bytes": granted.bundle.pem.encode()}})
-    return _for_validator(name, [granted.bundle])
+        return Secret(name=name, validation_context={"trusted_ca": _source(granted.bundle.pem, mark)})
+    return _for_validator(name, [granted.bundle], mark)
 
 
-def _for_validator(name: str, bundles: Iterable[TrustBundle]) -> Any:
-    domains = [{"name": each.trust_domain, "trust_bundle": {"inline_bytes": each.pem.encode()}} for each in bundles]
+def _for_validator(name: str, bundles: Iterable[TrustBundle], mark: str) -> Any:
+    domains = [{"name": each.trust_domain, "trust_bundle": _source(each.pem, mark)} for each in bundles]
     typed = {"type_url": SPIFFE_VALIDATOR_TYPE, "value": SpiffeValidator(trust_domains=domains).SerializeToString()}
     extension = {"name": "envoy.tls.cert_validator.spiffe", "typed_config": typed}
     return Secret(name=name, validation_context={"custom_validator_config": extension})

@@ -40,7 +40,7 @@ class Sockets:
     ) -> None:
         self._source, self._tokens, self._on_change = source, tokens, on_change
         self._clock, self._workers = clock, workers
-        self.streams = Streams(on_change)
+        self.streams = Streams(on_change, clock)
         self.owners: dict[str, int] = {}  # of the services at the shared socket; changed in place
         self._wanted: dict[_Key, ServedSocket] = {}
         self._servers: dict[_Key, Server] = {}

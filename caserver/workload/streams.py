@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 
 from msgspec import Struct
 
 from caserver.client.effect import Chain, Roots
 from caserver.client.leaf import Leaf, TrustBundle
+from caserver.environment import Clock, SystemClock
 
 
 class Message(Struct, frozen=True):
@@ -22,11 +22,8 @@ class Message(Struct, frozen=True):
 class Stream:
     """One call of the Workload API or of SDS. Envoy has one for the leaf, and one for the roots."""
 
-    def __init__(self, on_change: Callable[[], object], siblings: Callable[[], Iterable[Stream]] = tuple) -> None:
-        """``siblings`` returns the streams of the same connection."""
-        self._on_change, self._siblings = on_change, siblings
-        self._is_repetition = False  # the last message
-        self.may_repeat = asyncio.Event()  # the rejected message deserves another attempt
+    def __init__(self, on_change: Callable[[], object]) -> None:
+        self._on_change = on_change
         self._services: Collection[str] = ()
         self._sent = self._taken = Message()
         self.is_waiting = False  # for the client to take the last message
@@ -61,20 +58,11 @@ class Stream:
 
     def send(self, message: Message) -> None:
         """Note an answer."""
-        self._is_repetition = message == self._sent
         self._sent, self.is_waiting = message, True
         self._on_change()
 
     def take(self) -> None:
-        """Note that the client has the last answer.
-
-        Envoy builds one TLS context from leaf and roots, so a fault in one makes it reject the other, too. That one is sent
-        again after the repair, and never before: Envoy acknowledges a repeated secret without trying it.
-        """
-        if self.is_rejected and not self._is_repetition:
-            for each in self._siblings():
-                if each.is_rejected and each.has_leaves != self.has_leaves:
-                    each.may_repeat.set()
+        """Note that the client has the last answer."""
         self._taken, self.is_waiting, self.is_rejected = self._sent, False, False
         self._on_change()
 
@@ -87,15 +75,16 @@ class Stream:
 class Streams:
     """The streams of all sockets, on one event loop."""
 
-    def __init__(self, on_change: Callable[[], object] = lambda: None) -> None:
+    def __init__(self, on_change: Callable[[], object] = lambda: None, clock: Clock | None = None) -> None:
         self._on_change = on_change
-        self._open: dict[Stream, object] = {}  # with its connection
+        self.clock = clock or SystemClock()
+        self._open: dict[Stream, None] = {}
 
     @contextmanager
-    def opened(self, connection: object = None) -> Iterator[Stream]:
+    def opened(self) -> Iterator[Stream]:
         """Count a stream until the block ends."""
-        stream = Stream(self._on_change, lambda: (each for each, its in self._open.items() if its is connection))
-        self._open[stream] = connection
+        stream = Stream(self._on_change)
+        self._open[stream] = None
         try:
             yield stream
         finally:

@@ -10,9 +10,12 @@ from caserver.client.leaf import Identities
 from caserver.client.spiffe_messages import DiscoveryRequest, Secret, SpiffeValidator
 from caserver.client.trust import Trust
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
+from caserver.pki.certificates import read_all
 from caserver.workload.attestation import Caller, of_users
 from caserver.workload.sds import fetch_secrets, stream_secrets
+from caserver.workload.streams import Streams
 from tests.testkit.builders.mesh import TRUST_DOMAIN
+from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.identities import Host
 
 USER = 1001
@@ -21,8 +24,8 @@ WEB, API, OTHER = (f"{ROOTS}/ns/default/dc/dc1/svc/{name}" for name in ("web", "
 PLAIN = {"metadata": {"fields": [{"key": "disable_spiffe_cert_validation", "value": {"bool_value": True}}]}}
 
 
-def caller(host: Host) -> Caller:
-    return Caller(USER, of_users({"web": USER, "api": USER, "other": USER + 1}), host)
+def caller(host: Host, streams: Streams | None = None) -> Caller:
+    return Caller(USER, of_users({"web": USER, "api": USER, "other": USER + 1}), host, streams or Streams())
 
 
 def request(*names: str, answer: Any = None, **fields: Any) -> bytes:
@@ -40,9 +43,9 @@ def secrets(answer: Any) -> dict[str, Any]:
 class Envoy:
     """One SDS stream."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, streams: Streams | None = None) -> None:
         self._requests: asyncio.Queue[bytes | None] = asyncio.Queue()
-        self._answers = stream_secrets(caller(host), self._sent())
+        self._answers = stream_secrets(caller(host, streams), self._sent())
         self._next: asyncio.Future[Any] | None = None
 
     async def _sent(self) -> AsyncIterator[bytes]:
@@ -153,6 +156,25 @@ async def test_acknowledgements_and_refusals_are_not_answered() -> None:
     assert secrets(second) != secrets(first)
 
 
+@pytest.mark.parametrize(("name", "node"), [("default", {}), ("ROOTCA", {}), ("ROOTCA", PLAIN), ("ALL", {})])
+async def test_a_refused_secret_is_repeated_with_other_bytes_and_growing_pauses_until_it_is_taken(name, node) -> None:
+    clock = ManualClock()
+    envoy = Envoy(Host("web", "api"), Streams(clock=clock))
+    answers = [await envoy.ask(request(name, node=node))]
+
+    for pause in (1, 2, 4, 8, 15, 15):
+        assert await envoy.ask(request(name, answer=answers[-1], error_detail={"message": "no"})) is None
+        await clock.advance(pause - 0.5)
+        assert await envoy.answer() is None
+        await clock.advance(0.5)
+        answers.append(await envoy.answer())
+    assert len({each.resources[0].value for each in answers}) == len(answers)
+
+    assert await envoy.ask(request(name, answer=answers[-1])) is None
+    await clock.advance(60)
+    assert await envoy.answer() is None
+
+
 async def test_only_changed_secrets_are_sent() -> None:
     host = Host("web", "api")
     envoy = Envoy(host)
@@ -196,7 +218,9 @@ async def test_a_new_stream_may_begin_with_the_nonce_of_a_former_one() -> None:
 
     again = await envoy.ask(request("default", answer=before))
 
-    assert secrets(again) == secrets(before)
+    first, second = (secrets(each)["default"].tls_certificate.certificate_chain for each in (before, again))
+    assert read_all(first.inline_bytes.decode()) == read_all(second.inline_bytes.decode())
+    assert first != second  # otherwise Envoy would acknowledge it without trying it
     assert await envoy.ask(request("default", answer=again)) is None
 
 
