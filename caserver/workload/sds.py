@@ -160,8 +160,9 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
                 yield answer
     finally:
         ending.close()
-        for each in filter(None, (asked, changed, pause)):
-            each.cancel()
+        asked.cancel()
+        for waiting in filter(None, (changed, pause)):
+            waiting.cancel()
 
 
 async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
