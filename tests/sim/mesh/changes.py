@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from caserver.internode.releases import HIGHEST_LEVEL
 from tests.sim.mesh.host import Host
 from tests.sim.mesh.operator import Backup
+from tests.sim.mesh.revocations import Result
 from tests.sim.mesh.verifiers import by_search
 
 if TYPE_CHECKING:
@@ -77,6 +78,13 @@ def upgrade(world: World) -> None:
     world.operator.call("PUT", "/v1/operator/upgrade/finish")
 
 
+def install_release(world: World) -> None:
+    """The servers get the present release, and the cluster keeps its level."""
+    world.cluster.known_level = HIGHEST_LEVEL
+    world.cluster.restart()
+    world.pass_time(4)
+
+
 def transfer_leadership(world: World) -> None:
     world.cluster.hand_over()
 
@@ -117,21 +125,49 @@ def delete_and_join_again(world: World) -> None:
     world.pass_time(5)
 
 
-def revoke_host(world: World) -> None:
+def revoke_host(world: World, *, force: bool = True) -> None:
     """A further host for ``web`` is stolen, and keeps running. In a calm mesh, no other host may notice its revocation."""
     thief = Host(world, f"stolen{len(world.copies)}", "joined", ["web"])
     world.copies.append(thief)
     world.operator.admit(thief)
     thief.start()
     world.pass_time(5)
-    world.operator.revoke(host=thief.id)
-    if (held := thief.in_files("web")) is not None:
+    result = _revoke(world, force=force, host=thief.id)
+    if (held := thief.in_files("web")) is not None and not result["RootIDs"]:
         is_accepted = not by_search(held.chain, world.witness.roots, world.loop.wall)
         world.check("revoked", is_accepted and f"the roots of the servers accept the leaf of {thief}")
 
 
-def revoke_service(world: World) -> None:
-    world.operator.revoke(service=world.chance.choice(world.hosts).services[0])
+def revoke_service(world: World, *, force: bool = True) -> None:
+    _revoke(world, force=force, service=world.chance.choice(world.hosts).services[0])
+
+
+def revoke_host_without_force(world: World) -> None:
+    revoke_host(world, force=False)
+
+
+def revoke_service_without_force(world: World) -> None:
+    revoke_service(world, force=False)
+
+
+def restart_servers_and_revoke(world: World) -> None:
+    world.cluster.restart()
+    world.pass_time(world.chance.choice((4, 4, 40)))
+    revoke_service_without_force(world)
+
+
+def restore_and_revoke(world: World) -> None:
+    world.chance.choice((restore, restore_into_new_cluster))(world)
+    world.pass_time(world.chance.choice((4, 40)))
+    revoke_service_without_force(world)
+
+
+def _revoke(world: World, *, force: bool, **stolen: str) -> Result:
+    try:
+        return world.operator.revoke(force=force, **stolen)
+    finally:
+        if world.revocations.pending is not None:
+            world.chores.append(world.operator.repeat_revocation)
 
 
 def grant_names(world: World) -> None:
@@ -166,6 +202,10 @@ def _copied(world: World, services: list[str]) -> tuple[Host, Host]:
     return original, copy
 
 
+REVOCATIONS: tuple[Change, ...] = (
+    *(revoke_host, revoke_service, revoke_host_without_force, revoke_service_without_force),
+    *(restart_servers_and_revoke, restore_and_revoke),
+)
 CHANGES: tuple[Change, ...] = (
     *(
         rotate,
@@ -178,7 +218,8 @@ CHANGES: tuple[Change, ...] = (
         withdraw,
         withdraw_at_once,
     ),
-    *(restore, restore, restore_into_new_cluster, restore_into_new_cluster, upgrade, transfer_leadership),
-    *(reload_agents, restart_agents, clone, delete_and_join_again, revoke_host, revoke_service),
+    *(restore, restore, restore_into_new_cluster, restore_into_new_cluster, upgrade, install_release),
+    transfer_leadership,
+    *(reload_agents, restart_agents, clone, delete_and_join_again, *REVOCATIONS),
     *(grant_names, grant_names, change_subject, renew_service),
 )

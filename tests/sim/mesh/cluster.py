@@ -81,6 +81,11 @@ class Cluster:
     def linked(self) -> list[Server]:
         return [each for each in self.servers.values() if each.runs and not (each.hangs or each.is_isolated)]
 
+    @property
+    def takes_reports(self) -> bool:
+        """Whether the servers are of a release with reports, and the cluster has a level at which they share them."""
+        return self.known_level >= 4 and self.machine.state.level > 1
+
     def refresh(self) -> None:
         """Follow a change of the processes, links or clocks."""
         if self.leader not in self.linked or len(self.linked) == 1:
@@ -106,11 +111,19 @@ class Cluster:
         return True
 
     def commit(self, command: Any) -> Any:
-        result = self.machine.apply(self.machine.encode(command))
+        result = self.machine.apply(self.machine.encode(self._world.parts.command(command)))
         self._world.witness.committed(command)
         for each in self.linked:
             each.log.follow()
         return result
+
+    def restart(self) -> None:
+        """Kill the running servers at once, and start them again. They keep only their log."""
+        running = [each for each in self.servers.values() if each.runs and not each.hangs]
+        for each in running:
+            each.kill()
+        for each in running:
+            each.start()
 
     def begin_anew(self, snapshot: bytes) -> None:
         """Replace all servers by new ones that start with ``-restore``."""

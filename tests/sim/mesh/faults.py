@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from caserver.internode.https_ca import HttpsCA
 from tests.sim.mesh.clocks import DAY, HOUR, YEAR
 from tests.sim.mesh.cluster import KEYRING, Server
 from tests.sim.mesh.host import Host
+from tests.sim.mesh.liars import caller_lies
+from tests.sim.mesh.services import Service
 
 if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 Fault = Callable[["World"], Iterator[None]]
+_REVOCATION = 45  # seconds that one takes, with a slow holder
 _JUMPS = (5, 25, 45, 90, 600, 2 * HOUR, 2 * DAY, 3 * DAY, 10 * DAY, 25 * DAY, YEAR, 12 * YEAR)
 
 
@@ -64,8 +69,60 @@ def host_down(world: World) -> Iterator[None]:
     host.kill()
     if host.kind != "token" and world.chance.random() < 0.5:  # a reboot empties /run
         shutil.rmtree(host.disk / "run", ignore_errors=True)
+        host.stop_programs()
     yield
     host.start()
+
+
+def agent_stops_meanwhile(world: World) -> Iterator[None]:
+    """The agent ends between two steps of a change, and its programs run on."""
+    host = world.chance.choice(world.hosts)
+    with _meanwhile(world, host.kill):
+        yield
+    host.start()
+
+
+def servers_restart_meanwhile(world: World) -> Iterator[None]:
+    with _meanwhile(world, world.cluster.restart):
+        yield
+
+
+def command_fails(world: World) -> Iterator[None]:
+    program = _with_command(world)
+    with _meanwhile(world, partial(setattr, program, "fails", True), at_once=0.6):
+        yield
+    program.fails = False
+
+
+def command_is_slow(world: World) -> Iterator[None]:
+    program = _with_command(world)
+    program.slowness = world.chance.choice((3, 9, 25))  # the agent ends a command after 30 s
+    yield
+    program.slowness = 0.0
+
+
+def disk_full(world: World) -> Iterator[None]:
+    host = world.chance.choice(world.hosts)
+    world.note(f"== the disk of {host} fills")
+    with _meanwhile(world, partial(setattr, host, "is_full", True), at_once=0.6):
+        yield
+    host.is_full = False
+
+
+def _with_command(world: World) -> Service:
+    program = world.chance.choice([each for host in world.hosts for each in host.programs.values() if each.way])
+    world.note(f"== the fault hits {program}")
+    return program
+
+
+@contextmanager
+def _meanwhile(world: World, begin: Callable[[], None], *, at_once: float = 0.0) -> Iterator[None]:
+    """Begin a fault at some moment of a revocation; with the chance ``at_once``, before it."""
+    seconds = 0.0 if world.chance.random() < at_once else world.chance.uniform(0, _REVOCATION)
+    world.note(f"== the fault begins in {seconds:.1f} s")
+    timer = world.loop.call_later(seconds, begin, context=world.context)
+    yield
+    timer.cancel()
 
 
 def host_cut_off(world: World) -> Iterator[None]:
@@ -147,6 +204,15 @@ def _restart(machines: Sequence[Host | Server]) -> None:
 
 
 CLOCKS: tuple[Fault, ...] = (host_clock, server_clock, all_server_clocks)
+# Half of the revocations meet one or two of these.
+OF_HOLDERS: tuple[Fault, ...] = (
+    command_fails,
+    command_is_slow,
+    disk_full,
+    agent_stops_meanwhile,
+    servers_restart_meanwhile,
+    caller_lies,
+)
 OTHERS: tuple[Fault, ...] = (
     servers_down,
     servers_hang,
@@ -156,4 +222,5 @@ OTHERS: tuple[Fault, ...] = (
     answers_lost,
     roots_edited,
     older_disk,
+    *OF_HOLDERS,
 )

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import os
+import resource
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from caserver.client.client import ClientError, ClientSettings
+from caserver.client.feed import Feed
 from caserver.client.runtime import Runtime
+from caserver.client.servers import Servers
 from caserver.telemetry.metrics import WORKLOAD_PROBLEM
 from caserver.workload.process import Agent, Machine, first_join
 from caserver.workload.settings import Settings, read_settings
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import URLS
 from tests.sim.mesh.network import Uplink
+from tests.sim.mesh.services import Service
 from tests.sim.mesh.threads import Condition, Lock, Workers, in_thread
 from tests.sim.mesh.verifiers import Certificates, certificate, from_pem
 
@@ -42,6 +47,9 @@ class Host:
         self._world, self.name, self.kind, self.services = world, name, kind, services
         self.given = set(services)  # by the operator
         self.id = ""  # of its latest join string
+        self.accessor = ""  # of its token
+        self.programs = {each: Service(world, self, each) for each in services}
+        self.is_full = False  # its disk
         self.disk = world.directory / name
         self.disk.mkdir()
         self.clock = MachineClock(world.loop)
@@ -50,6 +58,7 @@ class Host:
         self._numbers = count()  # of the copies
         self.process = None
         self.agent: Agent | None = None
+        self.servers: Servers | None = None  # as its agent calls them
 
     def __repr__(self) -> str:
         return self.name
@@ -80,6 +89,11 @@ class Host:
         shutil.rmtree(self.disk)
         shutil.copytree(source, self.disk, symlinks=True)
         self._world.witness.forget(self)
+        self.stop_programs()
+
+    def stop_programs(self) -> None:
+        for each in self.programs.values():
+            each.stop()
 
     def _settings(self) -> Settings:
         if self.kind == "joined":
@@ -87,7 +101,7 @@ class Host:
         else:
             flags = {"token_file": f"{self.disk}/token", "servers": list(URLS)}
             flags |= {"state_file": f"{self.disk}/state"} if "state_file" in self.kind else {}
-        workloads = {each: {"directory": f"{self.disk}/run/{each}"} for each in self.services}
+        workloads = {name: each.settings for name, each in self.programs.items()}
         return read_settings([], client=ClientSettings(), flags=flags, workloads=workloads)
 
     async def _run(self) -> None:
@@ -100,8 +114,7 @@ class Host:
             lock=Lock,
             client=self.uplink.client,
         )
-        feed = partial(world.parts.feed, subscribers=[lambda _: world.look_soon()])
-        machine = Machine(runtime, Workers(), configure_logs=lambda _: None, feed=feed)
+        machine = Machine(runtime, Workers(self._disk_space), self._execute, lambda _: None, self._feed)
         while self.agent is None:
             try:
                 settings = await first_join(self._settings(), machine)
@@ -111,6 +124,17 @@ class Host:
             else:
                 self.agent = Agent(self._settings, {}, machine)
         await self.agent.run(settings)
+
+    def _feed(self, servers: Servers, *args: Any, **options: Any) -> Feed:
+        self.servers = servers
+        return self._world.parts.feed(servers, *args, subscribers=[lambda _: self._world.look_soon()], **options)
+
+    def _disk_space(self) -> AbstractContextManager[None]:
+        return _no_space() if self.is_full else nullcontext()
+
+    async def _execute(self, command: Sequence[str]) -> str:
+        _, service, verb = command
+        return await self.programs[service].execute(verb)
 
     def healthy(self) -> list[str]:
         """Return the services for which the agent reports health: ready, and no problem."""
@@ -130,6 +154,17 @@ class Host:
             return Held(from_pem(read(f"{directory}/cert.pem")), from_pem(read(f"{directory}/roots.pem")))
         except FileNotFoundError:
             return None
+
+
+@contextmanager
+def _no_space() -> Iterator[None]:
+    """Let the kernel refuse each write to a file. Directories and links still work, as on many full disks."""
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (0, limits[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
 
 
 def read(path: str) -> str:

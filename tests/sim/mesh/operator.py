@@ -8,13 +8,16 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from caserver.cli.ca.revoke import SETTLE, Run
+from caserver.cli.flags import CommandFailed
 from caserver.client import ca_health
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
+from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.state.revocation import is_unfinished
 from caserver.text.fields import Secret
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import MANAGEMENT, NAMES
 from tests.sim.mesh.network import Uplink
+from tests.sim.mesh.revocations import Result
 
 if TYPE_CHECKING:
     from tests.sim.mesh.host import Host
@@ -55,12 +58,22 @@ class Operator:
             (host.disk / "join").write_text(answer["Join"])
         else:
             body = {"ServiceIdentities": [{"ServiceName": each} for each in host.services]}
-            (host.disk / "token").write_text(self.call("PUT", "/v1/acl/token", body).json()["SecretID"])
+            answer = self.call("PUT", "/v1/acl/token", body).json()
+            host.accessor = answer["AccessorID"]
+            (host.disk / "token").write_text(answer["SecretID"])
         host.given |= {*host.services}
 
     def delete(self, host_id: str) -> None:
         self.call("DELETE", f"/v1/acl/host/{host_id}")
         self._deleted.append(host_id)
+
+    def dismiss(self, host: Host) -> None:
+        """Delete a host or its token, unless a restore has lost it."""
+        acl = self._world.cluster.machine.state.acl
+        if acl.host(host.id):
+            self.delete(host.id)
+        elif host.accessor in acl.tokens:
+            self.call("DELETE", f"/v1/acl/token/{host.accessor}")
 
     def compare_hosts(self) -> None:
         """Delete hosts that a restore has brought back, and let those join that the servers do not list."""
@@ -89,16 +102,60 @@ class Operator:
         self.change("distrust", root)
         return root
 
-    def revoke(self, *, force: bool = True, **stolen: str) -> None:
-        """Run the command. If it is interrupted, ``ready`` must ask for the rest."""
+    def revoke(self, *, force: bool = True, **stolen: str) -> Result:
+        """Run the command. If it stops without ``force``, the operator repeats it; otherwise ``ready`` must ask for the rest."""
         world = self._world
+        is_clear = not (world.has_faults or world.chores)
+        result = self._revoke(stolen, force=force)
+        if not force and is_clear and not self._delete_gone(result):
+            world.revocations.check_finished(result)
+        return result
 
-        def send(query: Mapping[str, str]) -> Any:
-            report = self.call("PUT", "/v1/connect/ca/revoke", **query).json()
-            world.witness.is_abrupt |= world.has_faults
-            return report
+    def _revoke(self, stolen: Mapping[str, str], *, force: bool) -> Result:
+        return self._world.revocations.run(stolen, force=force)
 
-        Run(send, world.pass_time, world.note, force=force, settle=SETTLE).finish(stolen)
+    def repeat_revocation(self) -> None:
+        """Run the same command again, at once after the repair."""
+        if (stolen := self._world.revocations.pending) is not None:
+            with suppress(ClientError):
+                self._delete_gone(self._revoke(stolen, force=False))
+            self._world.counts["revoke finishes at once after the repair"] += self._world.revocations.pending is None
+
+    def finish_revocation(self) -> None:
+        """Run the same command in the recovered mesh. Use ``-force`` only for what ``excuse`` names."""
+        world, stolen = self._world, self._world.revocations.pending
+        try:
+            while self._delete_gone(result := self._revoke(stolen, force=False)):
+                pass
+        except ClientError as exc:
+            is_refused = isinstance(exc.__cause__, CommandFailed) and not is_unfinished(world.cluster.machine.state)
+            world.check("finishes", not is_refused and f"revoke fails without a fault: {exc}")
+            world.revocations.pending = None
+            return
+        world.revocations.check_finished(result)
+        if world.revocations.pending is not None:
+            world.witness.is_abrupt = True
+            self._revoke({}, force=True)
+
+    def _delete_gone(self, result: Result) -> bool:
+        """Delete the listed hosts that no machine is any more, as the remedy says; return whether there were any."""
+        world = self._world
+        running = {each.id for each in (*world.hosts, *(copy for copy in world.copies if copy.process))}
+        behind = str(result["Behind"]) if result["RootIDs"] else ""
+        gone = [each.id for each in world.cluster.machine.state.acl.hosts.values() if each.id in behind]
+        gone = sorted({*gone} - running)
+        for each in gone:
+            world.event("revoke lists a host that is gone")
+            self.delete(each)
+        return bool(gone)
+
+    def excuse(self, result: Result) -> str:
+        """Return why a revocation may need ``-force`` without a fault; empty if it must not."""
+        if result["Unknown"] and self._world.cluster.machine.state.level < HIGHEST_LEVEL:
+            return "holders are unknown below level 4"
+        if result["Unknown"].endswith("(services: cached)") and not result["Behind"]:
+            return "a failed server has taken along who got a leaf from its cache"
+        return ""
 
     def back_up(self) -> None:
         self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, frozenset(self._world.witness.withdrawn)))
@@ -109,7 +166,7 @@ class Operator:
         problems = [each for name in NAMES for each in self._problems("/v1/status/ready", name)]
         if any(each["Code"] == "ClockSkew" for each in problems):  # that one says to wait
             return False
-        if any(each["Code"] == "RevocationUnfinished" for each in problems):
+        if any(each["Code"] == "RevocationUnfinished" for each in problems) and world.revocations.pending is None:
             world.event("ready names revoke")
             world.witness.is_abrupt = True
             self.revoke()

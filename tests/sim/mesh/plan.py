@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from caserver.internode.releases import HIGHEST_LEVEL
-from tests.sim.mesh.changes import CHANGES, Change
+from tests.sim.mesh.changes import CHANGES, REVOCATIONS, Change
 from tests.sim.mesh.clocks import DAY, HOUR
-from tests.sim.mesh.faults import CLOCKS, OTHERS, Fault, device_lost
+from tests.sim.mesh.faults import CLOCKS, OF_HOLDERS, OTHERS, Fault, device_lost
 
 EPISODES = 8
 
@@ -34,6 +34,7 @@ class Plan:
     rotation_days: int = 0  # of AutoRotate
     checks_https_dates: bool = False  # otherwise the certificates of HTTPS are valid at any time
     hsm: bool = False  # the CA key is in a token
+    uses_caches: bool = True  # a program gets its leaves from the caches of the servers
 
     @property
     def shortest_hours(self) -> int:
@@ -63,16 +64,20 @@ def drawn(seed: int, episodes: int = EPISODES, *, hsm: bool = False) -> Plan:
         rotation_days,
         checks_https_dates,
         hsm,
+        uses_caches=seed % 3 != 0,
     )
 
 
 def _episode(chance: random.Random, leaf_hours: int, *, hsm: bool) -> Episode:
     faults = chance.sample(CLOCKS, chance.random() < 0.45) + chance.sample(OTHERS, chance.choice((0, 0, 1, 1, 2)))
     faults += [device_lost] if hsm and chance.random() < 0.5 else []
+    change = chance.choice(CHANGES) if not faults or chance.random() < 0.7 else None
+    is_aimed = change in REVOCATIONS and chance.random() < 0.5
+    faults = [*dict.fromkeys((*faults, *chance.sample(OF_HOLDERS, chance.choice((1, 2)))))] if is_aimed else faults
     return Episode(
         faults,
-        chance.choice(CHANGES) if not faults or chance.random() < 0.7 else None,
+        change,
         chance.choice((3, 35, 35, 80, 80, 2 * DAY, 5 * DAY)) if faults else 0,
         chance.choice((0, 0.3, 1.5, 2.2, 4, 4, 5)) * leaf_hours * HOUR,
-        chance.choice((-10, -1, 0, 5, 70)) if faults else 0,
+        chance.choice((0, 5) if is_aimed else (-10, -1, 0, 5, 70)) if faults else 0,
     )

@@ -1,20 +1,23 @@
-"""Bugs that the simulator of the mesh must find. Release 0.2.0 had the first five."""
+"""Bugs that the simulator of the mesh must find. Release 0.2.0 had the first five, and 0.3.0 the first three of ``OF_REVOKE``."""
 
 from __future__ import annotations
 
 from functools import partial
+from operator import itemgetter
 from types import SimpleNamespace
 
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from caserver.cli.ca.revoke import Run
 from caserver.client.feed import Feed
 from caserver.client.model.answer import Shown
 from caserver.client.model.clocks import SKEW
 from caserver.client.model.roots import Listed
 from caserver.client.model.step import Granted, step
+from caserver.client.reports import OwnReporter
 from caserver.environment import epoch_seconds
-from caserver.state.commands import PruneRoots
+from caserver.state.commands import IssueHeldLeaves, IssueLeaves, PruneRoots
 from caserver.state.lifecycle import may_prune
 from tests.sim.mesh.world import Parts
 
@@ -67,6 +70,41 @@ async def _prune_after_two_leaf_lifetimes(log, clock):
             await log.propose(PruneRoots(at=now, expect_epoch=log.state.ca_epoch, root_ids=roots))
 
 
+def _reports_what_it_received(servers, *args, reporter, **options):
+    return Feed(servers, *args, reporter=OwnReporter(servers), **options)
+
+
+def _without_holders(command):
+    if not isinstance(command, IssueHeldLeaves):
+        return command
+    return IssueLeaves(**{name: value for name, value in asdict(command).items() if name != "holders"})
+
+
+def _reading(change):
+    """Return a ``revoke`` that changes each answer before it uses it."""
+    return Parts(revoke=lambda send, *args, **options: Run(lambda query: change(send(query)), *args, **options))
+
+
+def _done_at_the_withdrawal(answer):
+    return answer | {"RootIDs": [], "Behind": []} if answer.get("Step") == "withdraw" else answer
+
+
+def _waits_for_restarts(answer):
+    due = answer.get("DueSeconds")
+    return answer | {"MayWithdraw": False, "ReissueSeconds": due} if due else answer
+
+
+def _first_by_name(answer):
+    return answer | {"Behind": sorted(answer["Behind"], key=itemgetter("Holder"), reverse=True)[:50]}
+
+
+OF_REVOKE = {
+    "agents report what they have received": Parts(feed=_reports_what_it_received),
+    "servers forget holders at a restart": Parts(command=_without_holders),
+    "revoke succeeds before the last confirmation": _reading(_done_at_the_withdrawal),
+    "-force waits for a planned restart": _reading(_waits_for_restarts),
+    "one caller fills the list of holders": _reading(_first_by_name),
+}
 PLANTED = {
     "a plan by a wrong clock stays": Parts(feed=partial(Feed, step=_keeps_its_plan)),
     "a leaf from the future is used": Parts(feed=partial(Feed, step=_takes_any_leaf)),
@@ -75,4 +113,5 @@ PLANTED = {
     "agents keep whole chains": Parts(feed=partial(Feed, step=_keeps_whole_chains)),
     "agents forget withdrawals": Parts(feed=partial(Feed, step=_forgets_withdrawals)),
     "agents ignore grants": Parts(feed=partial(Feed, step=_ignores_grants)),
+    **OF_REVOKE,
 }

@@ -19,6 +19,7 @@ from tests.sim.mesh.verifiers import Certificates, by_both, by_search, from_pem
 if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
+_ASKING = 3  # seconds between two requests for a leaf under a new root
 _BACKDATED = 600  # seconds, of a cross-signed certificate
 
 
@@ -28,22 +29,39 @@ class Programs:
         self._key = world.entropy().private_key("ec", 256)
         self._chains: dict[Certificates, None] = {}
         self._bundles: dict[Certificates, tuple[float, int]] = {}  # time of the last reading, rotations by then
+        self._latest: dict[str, Certificates] = {}  # by service
+        self._asked_at = 0.0
         self._breaks = self._shortenings = 0
 
     def fetch(self) -> None:
         """Get the roots, and a leaf from a cache or for a CSR. The mesh must be calm."""
         world = self._world
-        if world.noise.random() < 0.7:
-            answer = world.operator.call("GET", "/v1/agent/connect/ca/leaf/cached")
-        else:
-            csr = make_csr(self._key, ServiceID(world.cluster.machine.state.trust_domain, "dc1", "own-key").uri)
-            answer = world.operator.call("PUT", "/v1/connect/ca/sign", {"CSR": csr})
-        chain = from_pem(answer.json()["CertPEM"])
+        chain = self._get("cached" if world.plan.uses_caches and world.noise.random() < 0.7 else "own-key")
         fault = by_both(chain, world.witness.roots, world.loop.wall)
         world.check("delivered", fault and f"a server delivers a broken leaf: {fault}")
         self._forget()
         self._chains[chain] = None
         self._bundles[world.witness.roots] = world.loop.wall, world.witness.rotations
+
+    def follow(self) -> None:
+        """Get new leaves after a rotation, as clients of Consul's API do. A revocation waits for that."""
+        world = self._world
+        if world.loop.lived < self._asked_at + _ASKING:
+            return
+        self._asked_at, active = world.loop.lived, from_pem(world.cluster.machine.state.active_root.pem)
+        for service, chain in tuple(self._latest.items()):
+            if by_search(chain, active, world.loop.wall):
+                self._get(service)
+
+    def _get(self, service: str) -> Certificates:
+        world = self._world
+        if service == "cached":
+            answer = world.operator.call("GET", "/v1/agent/connect/ca/leaf/cached")
+        else:
+            csr = make_csr(self._key, ServiceID(world.cluster.machine.state.trust_domain, "dc1", service).uri)
+            answer = world.operator.call("PUT", "/v1/connect/ca/sign", {"CSR": csr})
+        self._latest[service] = from_pem(answer.json()["CertPEM"])
+        return self._latest[service]
 
     def look(self) -> None:
         world, now = self._world, self._world.loop.wall

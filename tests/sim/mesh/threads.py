@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context
 from typing import Any
 
 from greenlet import getcurrent, greenlet
 
+Around = Callable[[], AbstractContextManager[Any]]
 
-async def in_thread(function: Callable[..., Any], *args: object) -> Any:
-    """Run a function that may call ``block``."""
+
+async def in_thread(function: Callable[..., Any], *args: object, around: Around = nullcontext) -> Any:
+    """Run a function that may call ``block``. ``around`` is in force while this thread runs, and for no other."""
     thread = greenlet(function)
     thread.gr_context = copy_context()
-    result = thread.switch(*args)
+    with around():
+        result = thread.switch(*args)
     while not thread.dead:
         try:
             value = await result
         except (Exception, asyncio.CancelledError) as exc:  # noqa: BLE001 - the thread gets it
-            result = thread.throw(exc)
+            resume, value = thread.throw, exc
         else:
-            result = thread.switch(value)
+            resume = thread.switch
+        with around():
+            result = resume(value)
     return result
 
 
@@ -33,9 +39,12 @@ def block(awaitable: Awaitable[Any]) -> Any:
 
 
 class Workers:
+    def __init__(self, around: Around = nullcontext) -> None:
+        self._around = around
+
     async def run(self, function: Callable[..., Any], *args: object) -> Any:
         await asyncio.sleep(0)
-        return await in_thread(function, *args)
+        return await in_thread(function, *args, around=self._around)
 
 
 class Condition:

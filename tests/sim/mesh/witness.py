@@ -63,6 +63,7 @@ class Witness:
         self.abrupt: list[float] = []  # times of such changes of the roots
         self.breaks = 0  # changes after which programs without an agent must fetch roots and leaves again
         self.rotations = self.shortenings = 0  # the first step of a withdrawal shortens the chains
+        self.unheard: set[Host] = set()  # without a report since the last restore
         self.is_calm = False  # no fault for two minutes
         self.healthy: dict[Held, str] = {}  # at the last look, with a holder
         self._bundles: dict[Certificates, dict[Host, None]] = {}  # of these, with all their hosts
@@ -90,6 +91,7 @@ class Witness:
         else:
             self._check_returned(self.withdrawn & ({*self.roots} - {*before}))
         is_restore = command is None or isinstance(command, RestoreCommit)
+        self.unheard.update(self._world.hosts if is_restore else ())
         leader = self._world.cluster.leader
         if is_abrupt := self.is_abrupt or is_restore or abs(leader.clock.error) > 30:
             self.abrupt.append(self._loop.lived)
@@ -109,6 +111,8 @@ class Witness:
             roots = {from_pem(each["RootCert"])[0] for each in json.loads(body)["Roots"] or ()}
             if roots == {*self.roots} and seen.news != len(self.abrupt):
                 seen.news, seen.news_at = len(self.abrupt), now
+        elif path.endswith("/report"):
+            self.unheard.discard(host)
         elif path.endswith("/join"):
             self._check_given(host, {each["ServiceName"] for each in json.loads(body)["ServiceIdentities"]})
         elif path.endswith("/sign"):

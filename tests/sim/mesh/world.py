@@ -11,14 +11,16 @@ import tempfile
 import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, redirect_stderr
 from contextvars import copy_context
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import structlog
 
+from caserver.cli.ca.revoke import Run
 from caserver.client.client import ClientError
 from caserver.client.feed import Feed
 from tests.sim.loop import OWNER, Process
@@ -28,6 +30,7 @@ from tests.sim.mesh.host import Host
 from tests.sim.mesh.operator import Operator
 from tests.sim.mesh.plan import Episode, Plan
 from tests.sim.mesh.programs import Programs
+from tests.sim.mesh.revocations import Revocations
 from tests.sim.mesh.threads import block, in_thread
 from tests.sim.mesh.witness import NOTICE, Witness
 from tests.testkit.doubles.fakes import SeededEntropy
@@ -50,6 +53,8 @@ class Parts:
     entropy: Callable[[Host, Any], Any] = lambda _host, entropy: entropy
     server_tasks: tuple[Callable[..., Coroutine[Any, Any, None]], ...] = ()  # each gets log and clock
     link: Callable[[Any], Any] = lambda link: link  # of a signer to Kubernetes
+    command: Callable[[Any], Any] = lambda command: command  # on its way into the log
+    revoke: Callable[..., Run] = Run
 
 
 @dataclass(frozen=True)
@@ -81,6 +86,7 @@ class World:
         self.hosts = [Host(self, *each) for each in _HOSTS]
         self.copies: list[Host] = []  # they run until the end of their episode
         self.operator, self.programs = Operator(self), Programs(self)
+        self.revocations = Revocations(self)
         self.chores: list[Callable[[], None]] = []
         self.has_faults = False
         self.busy_until = 0.0  # a message is on its way, and a skip would make it hours old
@@ -153,6 +159,9 @@ class World:
     def _look(self) -> None:
         self.witness.look()
         self.programs.look()
+        for host in self.hosts:
+            for each in host.programs.values():
+                each.look()
         self.look_soon(1.0)
 
     # -- the story, in a thread
@@ -217,6 +226,17 @@ class World:
                 self.counts[f"change: {episode.change.__name__}"] += 1
 
     def _recover(self) -> None:
+        self._repair()
+        if self.revocations.pending is not None:
+            self.has_faults = False
+            self.operator.finish_revocation()
+            self._repair()
+        self.revocations.end_episode()
+        self.witness.check_grants()
+        self.witness.is_calm, self.witness.is_abrupt, self.has_faults = True, False, False
+        self.programs.fetch()
+
+    def _repair(self) -> None:
         """Do the chores and the commands that ``ready`` names. The two minutes begin anew after each."""
         end, commands, failure = self.loop.lived + RECOVERY, 0, ""
         while (left := end - self.loop.lived) > 0:
@@ -235,9 +255,6 @@ class World:
                 self.note(failure := f"== the operator cannot repair the mesh: {exc}")
         self.check("recovered", failure or self.witness.damage())
         self._repair_pods()
-        self.witness.check_grants()
-        self.witness.is_calm, self.witness.is_abrupt, self.has_faults = True, False, False
-        self.programs.fetch()
 
     def pass_time(self, seconds: float) -> None:
         """Live through a time. Most of a long one is skipped, in steps that let no renewal come too late."""
@@ -290,7 +307,8 @@ def _logging_into(world: World) -> Iterator[None]:
     structlog.configure(processors=[of_structlog], wrapper_class=wrapper, cache_logger_on_first_use=False)
     logger.addFilter(of_logging)
     try:
-        yield
+        with redirect_stderr(SimpleNamespace(write=lambda text: world.note(text.strip()), flush=lambda: None)):
+            yield
     finally:
         logger.removeFilter(of_logging)
         structlog.configure(**former)

@@ -8,7 +8,9 @@ from caserver.client.client import ClientError
 from caserver.internode.keyring import Keyring
 from caserver.state.federation import FEDERATION_LEVEL
 from caserver.state.sealing import keys_in_state
+from tests.sim.mesh.changes import revoke_service_without_force
 from tests.sim.mesh.operator import Operator
+from tests.sim.mesh.revocations import Result
 
 if TYPE_CHECKING:
     from tests.sim.mesh.partners.world import Side
@@ -65,6 +67,13 @@ class PartnerOperator(Operator):
         if verb == "distrust":
             self._world.probes.end(keys)
 
+    def excuse(self, result: Result) -> str:
+        world = self._world
+        is_apart = world.other.has_faults or world.other.witness.partner is None
+        if is_apart and {each["Reason"] for each in result["Behind"]} == {"Partner"}:
+            return "revoke waits for a partner that has a fault, or has removed us"
+        return super().excuse(result)
+
     def partner_problems(self, path: str, at: str = "") -> list[dict[str, str]]:
         return [each for each in self._problems(path, at) if each["Code"].startswith("Partner")]
 
@@ -89,14 +98,6 @@ def remove_and_add(world: Side) -> None:
 def replace_partner(world: Side) -> None:
     if world.operator.wanted is not None:
         world.operator.add(replace=True)
-
-
-def revoke_without_force(world: Side) -> None:
-    world.witness.is_patient = True
-    try:
-        world.operator.revoke(force=False, service="web")
-    finally:
-        world.witness.is_patient = False
 
 
 def revoke_all(world: Side) -> None:
@@ -154,6 +155,13 @@ def change_secret_with_force(world: Side) -> None:
 
 CHANGES = (
     *(name_services, name_services, name_services, remove_partner, remove_and_add, remove_and_add, replace_partner),
-    *(revoke_without_force, revoke_without_force, revoke_all, rotate_jwt_key, rotate_jwt_key, turn_jwts_off),
+    *(
+        revoke_service_without_force,
+        revoke_service_without_force,
+        revoke_all,
+        rotate_jwt_key,
+        rotate_jwt_key,
+        turn_jwts_off,
+    ),
     *(change_secret, change_secret_with_force),
 )

@@ -51,7 +51,7 @@ def test_a_seed_keeps_the_invariants_and_always_gives_the_same_trace():
 
 def test_partners_stay_together_through_a_cut_link_and_changes_on_both_sides():
     cut = Episode([link.both_links_cut], changes.rotate, seconds=5 * DAY, quiet=3 * DAY)
-    report = simulate(story((cut, changes.rotate), (operator.revoke_without_force, operator.change_secret)))
+    report = simulate(story((cut, changes.rotate), (changes.revoke_service_without_force, operator.change_secret)))
 
     assert (report.violation, report.counts["change refused or unanswered"]) == ("", 0)
     for invariant in ("partner accepted", "partner withdrawn", "named", "token", "sequence", "confirmed", "reported"):

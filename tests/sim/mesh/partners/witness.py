@@ -53,7 +53,6 @@ class PartnerWitness(Witness):
         self.known: dict[Host, Known] = defaultdict(Known)
         self.partner: Partner | None = None  # as the servers have it
         self.changed_at = 0.0  # of the partner's entry, by an operator or a restore
-        self.is_patient = False  # `revoke` runs without -force
         self._ever_named: set[str] = set()
         self._additions: set[int] = set()  # each ``added_at``
         self._ended: set[int] = set()  # those before the last removal
@@ -92,7 +91,8 @@ class PartnerWitness(Witness):
 
     def _check_confirmed(self) -> None:
         theirs = self._world.other.witness.partner
-        if self.is_patient and theirs and not theirs.is_from_backup and self.partner and self.partner.remote.confirmed:
+        is_patient = self._world.revocations.is_patient
+        if is_patient and theirs and not theirs.is_from_backup and self.partner and self.partner.remote.confirmed:
             (active,) = from_pem(self._world.cluster.machine.state.active_root.pem)
             self._world.check("confirmed", active not in theirs.bundle.roots and f"the partner lacks {active}")
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from caserver.cli.ca.revoke import SETTLE, Run
 from caserver.state.pods import PROJECTION
 from tests.sim.mesh.operator import Operator
+from tests.sim.mesh.revocations import Result
 from tests.testkit.doubles.kubelets import Pod
 
 if TYPE_CHECKING:
@@ -91,34 +91,41 @@ class PodOperator(Operator):
             )
         return way != "goes on"
 
-    def revoke(self, **stolen: str) -> None:
-        """Without faults, mostly wait for the pods. Then ``-force`` concerns only the programs without an agent."""
+    def _revoke(self, stolen: Mapping[str, str], *, force: bool) -> Result:
+        """Without faults, mostly wait for the pods before using ``-force``."""
         world = self._world
-        waits = not world.has_faults and (self.follows or world.chance.choice(("waits", "waits", "goes on"))) == "waits"
-        reports: list[Any] = []
+        may_wait = not world.has_faults
+        waits = not force or (
+            may_wait and (self.follows or world.chance.choice(("waits", "waits", "goes on"))) == "waits"
+        )
+        answers: list[Result] = []
 
-        def send(query: Mapping[str, str]) -> Any:
-            reports.append(report := self.call("PUT", "/v1/connect/ca/revoke", **query).json())
-            world.witness.is_abrupt |= world.has_faults
-            advice = self._read(report.get("PodAdvice") or (), has_doubt=bool(report["Unknown"]))
+        def heard(answer: Result) -> None:
+            answers.append(answer)
+            advice = self._read(answer.get("PodAdvice") or (), has_doubt=bool(answer["Unknown"]))
             world.witness.warn(advice._replace(leaves=[]) if waits else advice)
-            return report
 
         def pause(seconds: float) -> None:
             """While only pods can move, look again after the next one has."""
-            if reports[-1].get("PodSeconds") and not reports[-1]["ReissueSeconds"]:
+            if answers and answers[-1].get("PodSeconds") and not answers[-1]["ReissueSeconds"]:
                 due = world.kubernetes.kubelets.next_due - world.loop.wall
-                seconds = max(seconds, min(due + 2, reports[-1]["PodSeconds"]))
+                seconds = max(seconds, min(due + 2, answers[-1]["PodSeconds"]))
             world.follow_kubelets(seconds)
 
         if waits:
-            report = Run(send, pause, world.note, force=False, settle=SETTLE).finish(stolen)
-            left = report["RootIDs"] and report.get("PodAdvice")
-            world.check("timely", left and f"revoke has stopped waiting, and says {left}")
-            world.event("revoke waits for pods")
-            if not report["RootIDs"]:
-                return
-        Run(send, world.pass_time, world.note, force=True, settle=SETTLE).finish({} if waits else stolen)
+            result = world.revocations.run(stolen, force=False, pause=pause if may_wait else None, heard=heard)
+            if may_wait:
+                left = result["RootIDs"] and result.get("PodAdvice")
+                world.check("timely", left and f"revoke has stopped waiting, and says {left}")
+                world.event("revoke waits for pods")
+            if not (force and result["RootIDs"]):
+                return result
+        return world.revocations.run({} if waits else stolen, force=True, heard=heard)
+
+    def excuse(self, result: Result) -> str:
+        if result["Unknown"] and self._world.cluster.machine.state.restored_index:
+            return "pods do not report the leaves that a restore has lost"
+        return super().excuse(result)
 
     def repair_pods(self) -> None:
         """Replace the pods that were denied, or that lack a working leaf according to a plan or to the servers."""

@@ -1,0 +1,219 @@
+"""Runs the real ``revoke``, and compares what it says with what the programs have loaded.
+
+* in effect: when it reports success, no program with a command accepts a stolen leaf or refuses an honest one. With
+  ``-force``, this holds for each program that the result does not list.
+* unharmed: without ``-force``, no handshake between honest programs fails because of a revocation.
+* finishes: once the faults have ended, it finishes without ``-force``, also after a restart of all servers or a restore.
+* listed: when it stops, it lists each program with a command that lacks the new root.
+* bounded: with ``-force`` it ends in time, whatever the holders do.
+* advice: it shows no text from a report, and gives no honest holder the obstacle that a liar has sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from itertools import product
+from typing import TYPE_CHECKING, Any
+
+from caserver.cli.ca.revoke import SETTLE
+from caserver.cli.flags import CommandFailed
+from caserver.client.client import ClientError
+from caserver.state.lifecycle import unexpired
+from caserver.state.revocation import is_unfinished
+from tests.sim.mesh.liars import SLANDER, WORDS
+from tests.sim.mesh.services import SPREAD, Service
+from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.world import World
+
+Result = Mapping[str, Any]
+PATIENCE = 150.0  # seconds after which the operator interrupts a command without -force during a fault
+FORCED_WITHIN = 240.0  # seconds: a window of 30, and for each of three steps 45 for slow holders and 7 to settle
+_ENDLESS = 3600.0  # seconds that were not skipped
+_ATTEMPTS = 6  # failed requests after which the operator interrupts the command
+
+
+class Revocations:
+    """The revocations of one operator."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.pending: Mapping[str, str] | None = None  # flags of a command without -force that has not finished
+        self.is_patient = False  # such a command runs
+        self._stolen: set[Certificates] = set()
+        self._roots: set[Certificate] = set()  # that the revocation removes
+        self._links: set[Certificate] = set()  # that it may take out of chains
+        self._pairs: list[tuple[Service, Service, int]] = []  # that worked at its beginning, with their ``starts``
+        self._abrupt = 0  # number of abrupt changes by then
+
+    @property
+    def _programs(self) -> list[Service]:
+        return [each for host in self._world.hosts for each in host.programs.values() if each.loaded]
+
+    @property
+    def _is_safe(self) -> bool:
+        """Whether waiting protects the programs. Servers without reports know only what they have sent."""
+        return self._world.cluster.takes_reports or not self._world.has_faults
+
+    def run(
+        self,
+        flags: Mapping[str, str],
+        *,
+        force: bool,
+        pause: Callable[[float], None] | None = None,
+        heard: Callable[[Result], None] = lambda _: None,
+    ) -> Result:
+        """Run the command; ClientError if it fails, or the operator interrupts it. ``heard`` gets each answer."""
+        world, began, failures = self._world, self._world.loop.lived, 0
+        settle = None if world.cluster.takes_reports else SPREAD + SETTLE  # as the manual says
+        self._begin(flags, force=force)
+
+        def send(query: Mapping[str, str]) -> Result:
+            nonlocal failures
+            world.witness.is_abrupt |= world.has_faults and (force or not self._is_safe)
+            try:
+                answer = world.operator.call("PUT", "/v1/connect/ca/revoke", **query).json()
+            except ClientError as exc:
+                if (failures := failures + 1) == _ATTEMPTS:
+                    raise
+                raise CommandFailed(str(exc)) from exc
+            self._check_advice(answer)
+            heard(answer)
+            return answer
+
+        def wait(seconds: float) -> None:
+            spent = world.loop.lived - began
+            if force:
+                world.check("bounded", spent > FORCED_WITHIN and not failures and f"-force has waited {spent:.0f} s")
+            elif spent > (PATIENCE if world.has_faults else _ENDLESS):
+                world.event("the operator interrupts revoke")
+                raise ClientError("Ctrl-C")
+            (pause or world.pass_time)(seconds)
+            with suppress(ClientError):
+                world.programs.follow()
+
+        try:
+            self.is_patient = not force
+            result = world.parts.revoke(send, wait, self._told, force=force, settle=settle).finish(flags)
+        except CommandFailed as exc:
+            raise ClientError(str(exc)) from exc
+        finally:
+            self.is_patient = False
+        self._judge(result, force=force)
+        return result
+
+    def _begin(self, flags: Mapping[str, str], *, force: bool) -> None:
+        world, now = self._world, self._world.loop.wall
+        if flags and self.pending is None and not is_unfinished(world.cluster.machine.state):
+            # A revocation ends all leaves of the present roots, so each of them can stand for the stolen one.
+            copies = (host.in_files(service) for host in world.copies for service in host.services)
+            self._stolen = {each.chain for each in (*(each.loaded for each in self._programs), *copies) if each}
+            self._roots, self._abrupt = {*world.witness.roots}, len(world.witness.abrupt)
+            self._pairs = [
+                (client, server, client.starts + server.starts)
+                for client, server in product(self._holders(), repeat=2)
+                if not by_both(client.loaded.chain, server.loaded.roots, now)
+            ]
+        self.pending = None if force else flags
+        if force or not self._is_safe:
+            self._pairs = []
+
+    def _told(self, line: str) -> None:
+        self._world.note(f"== revoke: {line}")
+
+    def _judge(self, result: Result, *, force: bool) -> None:
+        world, is_unfinished = self._world, bool(result["RootIDs"])
+        listed = [each for each in self._programs if _entries(result, each)]
+        world.event(f"revoke {'with' if force else 'without'} -force {'stops' if is_unfinished else 'succeeds'}")
+        world.note(f"== revoke lists {_behind(result)}")
+        world.counts.update(f"revoke names {entry['Reason']}" for each in listed for entry in _entries(result, each))
+        if not is_unfinished:
+            self.pending = None
+        if not world.cluster.takes_reports:
+            world.counts["exempt: the servers of a revocation take no reports"] += 1
+        elif world.has_wrong_servers():
+            world.counts["exempt: a wrong clock of a server decides who holds a valid leaf"] += 1
+        elif is_unfinished:
+            self._check_listed(listed)
+        else:
+            self._check_effect([each for each in self._holders() if not (force and each in listed)])
+
+    def _check_advice(self, answer: Result) -> None:
+        check = self._world.check
+        check("advice", WORDS in str(answer) and f"an answer has the words of a liar: {answer}")
+        for each in self._programs if answer["Behind"] else ():
+            is_accused = any(entry["Reason"] == SLANDER for entry in _entries(answer, each))
+            check("advice", is_accused and f"{each} is listed with the obstacle that a liar has sent")
+
+    def _holders(self) -> list[Service]:
+        """Return the programs that the servers can know."""
+        found = [each for each in self._programs if not self._is_lost(each)]
+        self._world.counts["exempt: the servers have lost a holder"] += len(self._programs) - len(found)
+        return found
+
+    def _is_lost(self, program: Service) -> bool:
+        """Whether its host is deleted; or a restore has lost its leaf, and its agent has not reported since."""
+        world, host, state = self._world, program.host, self._world.cluster.machine.state
+        if host.id and not state.acl.host(host.id):
+            return True
+        ends = {
+            each.not_after for each in unexpired(state.ledger, int(world.loop.wall)) if program.name in each.services
+        }
+        return host in world.witness.unheard and program.loaded.chain[0].ends not in ends
+
+    def _check_effect(self, programs: list[Service]) -> None:
+        world, now = self._world, self._world.loop.wall
+        for server in (each for each in programs if each.way):
+            for chain in self._stolen:
+                is_accepted = not by_search((*chain, *self._links), server.loaded.roots, now)
+                world.check("in effect", is_accepted and f"revoke has succeeded, but {server} accepts a stolen leaf")
+            for client in programs:
+                fault = by_both(client.loaded.chain, server.loaded.roots, now)
+                world.check("in effect", fault and f"revoke has succeeded, but {server} refuses {client}: {fault}")
+
+    def _check_listed(self, listed: list[Service]) -> None:
+        (active,) = from_pem(self._world.cluster.machine.state.active_root.pem)
+        for each in self._holders():
+            is_hidden = each.way and active not in each.loaded.roots and each not in listed
+            self._world.check("listed", is_hidden and f"{each} lacks the new root, and revoke does not list it")
+
+    def look(self) -> None:
+        """Let the programs call each other."""
+        world, now = self._world, self._world.loop.wall
+        if self._abrupt != len(world.witness.abrupt):
+            self._pairs = []
+        if self._pairs or self.pending is not None:
+            self._links.update(link for each in self._programs for link in each.loaded.chain[1:])
+        for client, server, starts in self._pairs:
+            if client.starts + server.starts == starts:
+                chain, roots = client.loaded.chain, server.loaded.roots
+                fault = by_both(chain, roots, now)
+                # Otherwise it would also fail with all that the revocation has removed, as after an expiry.
+                is_harm = fault and not by_search((*chain, *self._links), (*roots, *self._roots), now)
+                world.check("unharmed", is_harm and f"{server} refuses {client}: {fault}")
+
+    def check_finished(self, result: Result) -> None:
+        """Judge a command without ``-force`` that has met no fault."""
+        if result["RootIDs"] and (excuse := self._world.operator.excuse(result)):
+            self._world.event(f"exempt: {excuse}")
+        else:
+            self._world.check("finishes", result["RootIDs"] and f"revoke stops without a fault: {_behind(result)}")
+
+    def end_episode(self) -> None:
+        self._pairs, self._links = [], set()
+
+
+def _behind(result: Result) -> str:
+    found = [f"{each['Service']} on {each['Holder']} ({each['Reason']})" for each in result["Behind"]]
+    return f"{found}; unknown: {result['Unknown'] or 'none'}"
+
+
+def _entries(result: Result, program: Service) -> list[Mapping[str, str]]:
+    host = program.host
+    return [
+        each
+        for each in result["Behind"]
+        if each["Service"] == program.name and (host.id or host.accessor) in each["Holder"]
+    ]
