@@ -52,6 +52,7 @@ from caserver.node.leaf_requests import LeafRequests
 from caserver.node.overload import Overload
 from caserver.node.receipts import Receipts
 from caserver.node.snapshots import PIECE, Backups
+from caserver.node.survey import Surveyor
 from caserver.node.to_leader import Hop, LeaderClient
 from caserver.operations.ca import Expiry, LeavesSigned
 from caserver.operations.jwts import JWTSigned
@@ -227,7 +228,7 @@ def assemble(
     )
     node_gate = NodeGate(gate, log, leader, clock=clock, down_deny=config.acl.down_deny)
     overload = Overload(clock, accessor=gate.account, has_leader=lambda: log.leadership.leader is not None)
-    inventory = Inventory(log, clock)
+    inventory, surveyor = Inventory(log, clock), Surveyor(log, receipts, clock)
     leaf_requests = LeafRequests(
         log,
         leader,
@@ -295,6 +296,7 @@ def assemble(
         expiring=health.expiring,
         audited=lambda: audit.seq,
         backup_age=schedule.age,
+        surveyor=surveyor,
         tls_end=lambda: None if (validity := certificate()) is None else validity[1],
     )
     node: NodeView = NodeView(
@@ -305,7 +307,8 @@ def assemble(
         overload=overload,
         inventory=inventory,
         receipts=receipts,
-        status_index=LocalIndex(lambda *now: (status_facts(*now), receipts.facts(*now))),
+        surveyor=surveyor,
+        status_index=LocalIndex(lambda *now: (status_facts(*now), surveyor.edition)),
         gate=node_gate,
         clock=clock,
         entropy=entropy,

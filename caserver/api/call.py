@@ -34,6 +34,7 @@ from caserver.node.leaf_requests import LeafRequests
 from caserver.node.overload import Overload
 from caserver.node.receipts import Receipts
 from caserver.node.snapshots import Backups
+from caserver.node.survey import Surveyor
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import Expiry
 from caserver.raft.ports import Leadership
@@ -167,6 +168,7 @@ class NodeView(Struct, frozen=True):
     overload: Overload
     inventory: Inventory
     receipts: Receipts
+    surveyor: Surveyor
     status_index: LocalIndex
     gate: NodeGate
     clock: Clock

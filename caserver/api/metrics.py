@@ -5,8 +5,10 @@ Counters and samples are totals since the server started.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from heapq import nsmallest
 
 from msgspec import Struct
 
@@ -18,13 +20,18 @@ from caserver.authority.dispatch import Dispatcher
 from caserver.environment import Clock
 from caserver.errors import Unavailable
 from caserver.node.leaf_cache import LeafCache
+from caserver.node.survey import Survey, Surveyor
 from caserver.operations.ca import Expiry
 from caserver.raft.status import RaftStatus
+from caserver.state.evidence import Finding
 from caserver.state.lineage import lineage
 from caserver.state.log import Log, Raft
 from caserver.state.model import CAState
+from caserver.state.reasons import FAILURES
 from caserver.telemetry import metrics
 from caserver.telemetry.metrics import Kind, Reading, Totals, prometheus, readings_of
+
+NAMED = 20  # holders in each series that names them
 
 
 class Gauge(Document, frozen=True):
@@ -116,15 +123,17 @@ class Telemetry(Struct, frozen=True):
     expiring: Callable[[], Sequence[Expiry]]  # what a person must replace soon
     audited: Callable[[], int]  # sequence number of the last line in the audit trail
     backup_age: Callable[[], float | None]  # seconds
+    surveyor: Surveyor
 
     async def prometheus(self) -> bytes:
         """Return all metrics in Prometheus' text format."""
-        return prometheus(self._readings(await self._raft_status())).encode()
+        return prometheus(await self._readings(await self._raft_status())).encode()
 
     async def document(self) -> Metrics:
         """Return all metrics in Consul's shape."""
         status = await self._raft_status()
-        return Metrics.of(self._readings(status), now=self.clock.now(), seconds=status.running_for if status else 0.0)
+        readings = await self._readings(status)
+        return Metrics.of(readings, now=self.clock.now(), seconds=status.running_for if status else 0.0)
 
     async def _raft_status(self) -> RaftStatus | None:
         try:
@@ -132,9 +141,11 @@ class Telemetry(Struct, frozen=True):
         except Unavailable:  # the disk hangs, and the other metrics must report that
             return None
 
-    def _readings(self, status: RaftStatus | None) -> list[Reading]:
+    async def _readings(self, status: RaftStatus | None) -> list[Reading]:
+        survey = await self.surveyor.promptly()
         now = self.clock.now().timestamp()
         found = _of_state(self.log.state, now) + (_of_raft(status) if status else [])
+        found += _of_holders(survey, now) if survey else []
         if status and status.leadership.is_leader:
             cluster = servers(status, now=now)
             found.append(Reading(metrics.AUTOPILOT_HEALTHY, int(are_healthy(cluster))))
@@ -146,6 +157,7 @@ class Telemetry(Struct, frozen=True):
             *readings_of(metrics.DEGRADED, {each.code: 1 for each in self.ready().degraded}),
             Reading(metrics.LEAVES_SIGNED, self.dispatcher.signed),
             *readings_of(metrics.CSR_REFUSED, self.dispatcher.refused),
+            Reading(metrics.SURVEYS, self.surveyor.taken),
             Reading(metrics.AUDIT_LINES, self.audited()),
             Reading(metrics.CACHE_ENTRIES, self.leaf_cache.size),
             Reading(metrics.HTTP_BLOCKED, self.blocked()),
@@ -175,6 +187,29 @@ def _of_state(state: CAState, now: float) -> list[Reading]:
             Reading(metrics.SIGNING_EXPIRY, float(int(signer_ends - now))),
         ]
     return found
+
+
+def _of_holders(survey: Survey, now: float) -> list[Reading]:
+    reasons = Counter(each.reason for each in survey.failing)
+    # Two hosts may have one name, and Prometheus refuses a series that stands twice.
+    failing = dict.fromkeys(map(_labels, survey.failing[:NAMED]), 1)
+    soonest = nsmallest(1, survey.at_risk, key=survey.risks.__getitem__)  # it decides how urgent the alert is
+    named = [*dict.fromkeys([*soonest, *survey.at_risk[:NAMED]])][:NAMED]
+    ends = sorted(((survey.risks[each].at, _labels(each)) for each in named), reverse=True)
+    breaking = {labels: max(0, int(at - now)) for at, labels in ends}
+    return [
+        *readings_of(metrics.HOLDERS_FAILING, {str(each): reasons[each] for each in FAILURES}),
+        Reading(metrics.HOLDERS_AT_RISK, len(survey.at_risk)),
+        *(
+            Reading(metric, value, dict(zip(metric.labels, labels, strict=True)))
+            for metric, values in ((metrics.HOLDER_FAILS, failing), (metrics.HOLDER_BREAKS, breaking))
+            for labels, value in values.items()
+        ),
+    ]
+
+
+def _labels(finding: Finding) -> tuple[str, ...]:
+    return finding.service, finding.holder, str(finding.reason)
 
 
 def _of_raft(status: RaftStatus) -> list[Reading]:

@@ -34,6 +34,11 @@ def _host_rows(host: Document) -> list[tuple[str, object]]:
         rows += [(name, each[name]) for name in ("Address", "Label", "Release") if each[name]]
     for each in machines[1:]:
         rows.append(("Same Key On", f"{each['Address']} at {go_time(each['LastProofTime'])} {each['Label']}".rstrip()))
+    rows += [("Last Contact", go_time(host["LastContact"]))] if "LastContact" in host else []
+    for each in host.get("Problems", ()):
+        risk = f"; {each['Risk']} (breaks by {go_time(each['BreaksAt'])})" if each["Risk"] else ""
+        text = f"{each['Service']}: {each['Reason']}: {each['Problem']}{risk}"
+        rows += [("Fails" if each["IsFailing"] else "Behind", text), ("Remedy", each["Remedy"])]
     return rows
 
 
@@ -244,8 +249,8 @@ COMMANDS = (
     ),
     acl_command(
         "host list",
-        "List the hosts, and the join tokens that were not used yet. Label and Release are what a host says of itself. "
-        "Consul has no such command.",
+        "List the hosts with their services that fail or are behind, and the join tokens that were not used yet. "
+        "Label and Release are what a host says of itself. Consul has no such command.",
         "host list",
         _list_hosts,
         FORMAT[0],

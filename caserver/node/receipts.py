@@ -94,7 +94,6 @@ class Receipts:
         self._bundle_read_at = 0
         self._started_at = clock.monotonic()
         self._peers = defaultdict[str, _Peer](_Peer)
-        self._grown = asyncio.Event()
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
 
     def note(self, leaf: IssuedLeaf, holder: str = "", *, cached: bool = False) -> None:
@@ -241,15 +240,15 @@ class Receipts:
                 await self._clock.sleep(0)
         return found
 
-    def facts(self, state: CAState, leadership: Leadership) -> object:
-        """Select what a census depends on, apart from roots and leaves."""
-        return len(state.roots) > 1 and (self._number, _occasions(state, leadership))
+    @property
+    def number(self) -> int:
+        """The number of the latest receipt or report."""
+        return self._number
 
-    async def changed(self, seen: object) -> None:
-        """Wait for a receipt after which the ``facts`` differ from ``seen``."""
-        while self.facts(self._log.state, self._log.leadership) == seen:
-            self._grown.clear()
-            await self._grown.wait()
+    def after(self, number: int) -> list[Receipt | Reported]:
+        """Return the receipts and reports with a higher number. Some may have been replaced."""
+        receipts = self._order[bisect_right(self._order, number, key=itemgetter(0)) :]
+        return [each for part in (receipts, self._reports.after(number, self._number)) for _, each in part]
 
     async def run(self) -> None:
         """Pass new receipts to the other servers, until cancelled."""
@@ -288,7 +287,6 @@ class Receipts:
     def _tally(self, tally: Tally) -> None:
         if self._tallies.add(tally, self._number + 1):
             self._number += 1
-            self._grown.set()
 
     def _next_time(self) -> float:
         return max(self._clock.now().timestamp(), self._latest + _TICK)
@@ -301,7 +299,6 @@ class Receipts:
         self._known[key] = numbered = self._number, receipt
         self._order.append(numbered)
         self._latest = max(self._latest, receipt.at)
-        self._grown.set()
         if len(self._known) > self._sweep_above:
             self._sweep()
         elif len(self._order) > 2 * self._sweep_above:
@@ -311,7 +308,6 @@ class Receipts:
         self._number += 1
         self._reports.add(_with_shared_names(report), self._number)
         self._latest = max(self._latest, report.at)
-        self._grown.set()
 
     @property
     def _takes_reports(self) -> bool:

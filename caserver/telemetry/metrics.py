@@ -67,6 +67,15 @@ AUDIT_LINES = _gauge("caserver.audit.sequence", "sequence number of the last lin
 BACKUP_AGE = _gauge("caserver.backup.age_seconds", "seconds since the last good automatic backup of this server")
 CACHE_ENTRIES = _gauge("consul.cache.entries_count", "leaves in the cache of this server")
 
+_HOLDER = "service", "holder", "reason"
+HOLDERS_FAILING = _gauge("caserver.holders.failing", "holders that report this failure", "reason")
+HOLDERS_AT_RISK = _gauge("caserver.holders.at_risk", "holders that break unless they take the present roots")
+HOLDER_FAILS = _gauge("caserver.holder.fails", "1 for each of the first holders that report a failure", *_HOLDER)
+HOLDER_BREAKS = _gauge(
+    "caserver.holder.breaks_in_seconds", "seconds until each of the first holders at risk breaks", *_HOLDER
+)
+SURVEYS = _counter("caserver.holders.surveys", "times that this server has judged all holders for its signals")
+
 HTTP_REQUESTS = _counter("caserver.http.requests", "answered requests", "path", "method", "status")
 HTTP_BLOCKED = _gauge("caserver.http.blocked_queries", "blocking queries that wait on this server")
 

@@ -103,6 +103,32 @@ groups:
           summary: "Replace today: {{ $labels.subject }}."
           runbook_url: caserver/docs/reference/roots.md#what-expires
 
+      # The servers share the reports of the holders, so these three need no scrape of the hosts.
+      # Each server names 20 holders at most; caserver_holders_failing and caserver_holders_at_risk count all.
+      - alert: CaserverHolderFails
+        expr: max by (service, holder, reason) (caserver_holder_fails{job="caserver"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.service }} on {{ $labels.holder }} reports {{ $labels.reason }}."
+          runbook_url: caserver/docs/runbooks/host-problem.md
+
+      - alert: CaserverHolderAtRisk
+        expr: min by (service, holder) (caserver_holder_breaks_in_seconds{job="caserver"}) >= 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.service }} on {{ $labels.holder }} lacks the present roots, and breaks in {{ $value | humanizeDuration }}."
+          runbook_url: caserver/docs/runbooks/host-problem.md
+
+      - alert: CaserverHolderBreaks
+        expr: min by (service, holder) (caserver_holder_breaks_in_seconds{job="caserver"}) < 86400
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.service }} on {{ $labels.holder }} lacks the present roots. It breaks within a day, or is broken."
+          runbook_url: caserver/docs/runbooks/host-problem.md
+
   - name: caserver-workload
     interval: 15s
     rules:

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Annotated
 
 from msgspec import Meta
 
 from caserver.api.documents.ca import Count, Document, instant
+from caserver.node.survey import Survey
 from caserver.state.evidence import Finding
 from caserver.state.reasons import FAILURES, WORDS, Reason
+from caserver.state.risks import Risk
 
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
 Written = Annotated[Count, Meta(description="Holders that have only written files.")]
 Unable = Annotated[Count, Meta(description="Holders that cannot report, and have received what they need.")]
 Moving = Annotated[Count, Meta(description="Holders that are behind without a failure, and still in time.")]
+Failing = Annotated[Count, Meta(description="Holders that report a failure, whether they are behind or not.")]
+AtRisk = Annotated[Count, Meta(description="Holders whose reports show that they break unless they move.")]
 DueSeconds = Annotated[
     int, Meta(description="Until the last planned move: of exec_roots, a pod, or a partner that polls.")
 ]
@@ -33,9 +38,12 @@ class Straggler(Document, frozen=True):
     last_contact: datetime | None = None
     due_at: Annotated[datetime | None, Meta(description="When it will move by itself, if that is planned.")] = None
     host_id: Annotated[str, Meta(description="If it is a host that has joined.")] = ""
+    risk: Annotated[str, Meta(description="What breaks first unless it moves; empty while it is moving.")] = ""
+    breaks_at: Annotated[datetime | None, Meta(description="When that happens at the latest.")] = None
+    is_at_risk: Annotated[bool, Meta(description="Whether its own reports show that risk.")] = False
 
     @classmethod
-    def of(cls, found: Finding) -> Straggler:
+    def of(cls, found: Finding, risk: Risk | None = None) -> Straggler:
         """Build the document."""
         return cls(
             found.service,
@@ -47,4 +55,12 @@ class Straggler(Document, frozen=True):
             last_contact=instant(found.last_contact) if found.last_contact else None,
             due_at=instant(found.due_at) if found.due_at else None,
             host_id=found.host_id,
+            risk=risk.text if risk else "",
+            breaks_at=instant(risk.at) if risk else None,
+            is_at_risk=bool(risk and risk.is_reported),
         )
+
+    @classmethod
+    def all_of(cls, survey: Survey, findings: Iterable[Finding]) -> tuple[Straggler, ...]:
+        """Build the documents of these findings, with their risks."""
+        return tuple(cls.of(each, survey.risks.get(each)) for each in findings)

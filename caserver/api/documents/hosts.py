@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from caserver.api.documents.ca import UUID, Count, Document, Duration, instant
 from caserver.api.documents.grants import WithNames
+from caserver.api.documents.holders import Straggler
 from caserver.pki.granted_names import is_address
 from caserver.state.contacts import machines
 from caserver.state.login import Host
@@ -71,6 +72,8 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     create_index: Count
     modify_index: Count
     warnings: Annotated[tuple[str, ...], Meta(description="After a write with Shared: the other owners.")] = ()
+    last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
+    problems: Annotated[tuple[Straggler, ...], Meta(description="In lists: its services that fail or are behind.")] = ()
 
     @classmethod
     def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:
@@ -99,7 +102,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class HostsStatus(Document, frozen=True):
-    """Numbers of hosts, and the first of them: those with a shared key, silent ones, then by name."""
+    """Numbers of hosts, and the first of them: failing ones, those at risk, with a shared key, silent, then by name."""
 
     time: Annotated[datetime, Meta(description="By the clock of this server.")]
     joined: Count
@@ -108,5 +111,6 @@ class HostsStatus(Document, frozen=True):
     silent: Annotated[Count, Meta(description="Hosts without a login for an hour.")]
     missing_since_restore: Annotated[Count, Meta(description="Hosts without a login since the latest restore.")]
     doubt: Annotated[str, Meta(description="Why silent hosts may be running; empty if they could have logged in.")]
+    failing: Annotated[Count, Meta(description="Hosts that report a failure.")]
     matched: Count
     hosts: tuple[HostAnswer, ...]

@@ -13,14 +13,17 @@ from heapq import nsmallest
 from math import inf
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document, instant
+from caserver.api.documents.holders import AtRisk, Failing, Straggler
 from caserver.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.api.handlers.connect_ca import check_ca
 from caserver.environment import epoch_seconds, first, release, within
 from caserver.errors import InvalidQuery
+from caserver.node.survey import Survey
 from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.raft.ports import Leadership
@@ -31,6 +34,7 @@ from caserver.state.links import NewChains
 from caserver.state.live_services import ServiceLeaves
 from caserver.state.model import CARoot, CAState, LeafBatch
 from caserver.state.progress import Progress, progress
+from caserver.state.reasons import WORDS
 from caserver.text.fields import go_duration
 
 PAUSE = 1.0  # seconds between two answers to a blocking query while only leaves change
@@ -87,14 +91,25 @@ class Holder(Document, frozen=True):
     holder: str
     root_id: str
     expires_at: datetime
+    reason: Annotated[str, Meta(description="A code; empty if its leaf works under the active root, too.")] = ""
+    problem: str = ""
+    remedy: str = ""
+    last_contact: datetime | None = None
 
     @classmethod
-    def some(cls, census: Census, services: Iterable[str], most: int) -> tuple[Holder, ...]:
+    def of(cls, survey: Survey, service: str, name: str, leaf: LeafBatch) -> Holder:
+        """Build the document."""
+        holder, found = cls(service, name, leaf.root_id, instant(leaf.not_after)), survey.by_name.get((service, name))
+        if found is None:
+            return holder
+        (problem, remedy), contact = WORDS[found.reason], instant(found.last_contact) if found.last_contact else None
+        return replace(holder, reason=found.reason, problem=problem, remedy=remedy, last_contact=contact)
+
+    @classmethod
+    def some(cls, survey: Survey, services: Iterable[str], most: int) -> tuple[Holder, ...]:
         """Build the documents of the first holders of these services."""
-        found = ((name, *each) for name in services for each in census.behind.get(name, {}).items())
-        return tuple(
-            cls(name, who, leaf.root_id, instant(leaf.not_after)) for name, who, leaf in nsmallest(most, found)
-        )
+        found = ((name, *each) for name in services for each in survey.census.behind.get(name, {}).items())
+        return tuple(cls.of(survey, *each) for each in nsmallest(most, found))
 
 
 Doubt = Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]
@@ -121,10 +136,10 @@ class RotationStatus(Document, frozen=True):
     unknown: Doubt
 
     @classmethod
-    def of(cls, state: CAState, found: Progress, census: Census, leadership: Leadership, now: int) -> RotationStatus:
+    def of(cls, state: CAState, found: Progress, survey: Survey, leadership: Leadership, now: int) -> RotationStatus:
         """Build the document."""
         former, active, kept = found.former, found.active, listed_until(state, now).get(found.former.id)
-        is_stalled = leadership.leader is None and found.moved < found.services
+        census, is_stalled = survey.census, leadership.leader is None and found.moved < found.services
         return cls(
             from_root_id=former.id,
             to_root_id=active.id,
@@ -138,7 +153,7 @@ class RotationStatus(Document, frozen=True):
             progress=tuple(ProgressPoint(instant(at), moved) for at, moved in found.points),
             stalled="No leader is known, so no leaf can be signed" if is_stalled else "",
             holders_behind=sum(map(len, census.behind.values())),
-            behind=Holder.some(census, census.behind, NAMED),
+            behind=Holder.some(survey, census.behind, NAMED),
             unknown=census.doubt(),
         )
 
@@ -181,6 +196,9 @@ class CAStatus(Document, frozen=True):
     rotation: RotationStatus | None
     indexes: Indexes
     backups: BackupStatus
+    failing: Failing
+    at_risk: AtRisk
+    problems: Annotated[tuple[Straggler, ...], Meta(description=f"The first {NAMED} holders of each of these kinds.")]
 
 
 class ServiceStatus(Document, frozen=True):
@@ -195,10 +213,12 @@ class ServiceStatus(Document, frozen=True):
     holders_behind: Count
     behind: Annotated[tuple[Holder, ...], Meta(description=f"The first {PAGE} of them.")]
     holders_unknown: Annotated[bool, Meta(description="Whether it is unknown who has some of its old leaves.")]
+    failing: Failing
 
     @classmethod
-    def of(cls, service: str, count: int, leaf: LeafBatch, census: Census) -> ServiceStatus:
+    def of(cls, service: str, count: int, leaf: LeafBatch, survey: Survey, failing: int) -> ServiceStatus:
         """Build the document of one service."""
+        census = survey.census
         return cls(
             service=service,
             leaves=count,
@@ -207,8 +227,9 @@ class ServiceStatus(Document, frozen=True):
             renews_at=instant(int(renew_at(leaf.not_before, leaf.not_after, 1.0, now=leaf.issued_at))),
             expires_at=instant(leaf.not_after),
             holders_behind=len(census.behind.get(service, ())),
-            behind=Holder.some(census, [service], PAGE),
+            behind=Holder.some(survey, [service], PAGE),
             holders_unknown=service in census.unknown,
+            failing=failing,
         )
 
 
@@ -220,24 +241,37 @@ class LiveLeaves(Document, frozen=True):
     truncated: Annotated[bool, Meta(description="Whether old leaves are missing.")]
     leaves: tuple[ServiceStatus, ...]
     unknown: Doubt
+    failing: Annotated[Count, Meta(description="Holders that report a failure, of all services that the search finds.")]
+    problems: Annotated[
+        tuple[Straggler, ...], Meta(description=f"The first {PAGE} of them, and the first {PAGE} that are at risk.")
+    ]
 
 
-async def _survey(
-    node: NodeView, *, always: bool = False
-) -> tuple[CAState, dict[str, ServiceLeaves], Census, Counter[str]]:
-    """Return the present state, its services, its census, and the number of unsigned leaves under each root.
+class _View(Struct, frozen=True):
+    """The present state with its services and holders. It is valid until the caller awaits something."""
 
-    They are valid until the caller awaits something.
-    """
+    state: CAState
+    services: dict[str, ServiceLeaves]
+    survey: Survey
+    unsigned: Counter[str]  # recorded leaves that the provider has not signed, by root
+    index: int  # of the status
+
+
+async def _look(node: NodeView, *, withdrawn: bool = False) -> _View:
+    """Return the present view. With one root, no service counts as behind, unless the caller asks for ``withdrawn`` ones."""
     while True:
         before = node.log.state
-        census = await node.receipts.census(before, always=always)
+        survey = await node.surveyor.current()
+        index = node.status_index(node.log.state, node.log.leadership)
         state, services = await node.inventory.read()
         if (state.roots_index, state.restored_index) == (before.roots_index, before.restored_index):
             break
+    if len(state.roots) == 1 and not withdrawn:
+        survey = replace(survey, census=Census())
+    census = survey.census
     unlisted = (census.behind.keys() | census.unknown.keys()) - services.by_name.keys()  # as after a restore
     others = {name: ServiceLeaves(len(old := census.old_leaves(name)), old[0]) for name in unlisted}
-    return state, services.by_name | others, census, services.unsigned
+    return _View(state, services.by_name | others, survey, services.unsigned, index)
 
 
 def _is_truncated(state: CAState) -> bool:
@@ -251,27 +285,26 @@ async def get_status(node: NodeView, call: Call) -> Reply:
     await fresh_state(node, call)
     if call.options.index:
         await _news(node, call)
-    index = node.status_index(node.log.state, node.log.leadership)
-    return json_reply(node, call, _status(node, *await _survey(node)), metadata(node, index, stale=call.options.stale))
+    view = await _look(node)
+    return json_reply(node, call, _status(node, view), metadata(node, view.index, stale=call.options.stale))
 
 
 async def _news(node: NodeView, call: Call) -> None:
     """Wait like every blocking query, but ``PAUSE`` seconds at least if only leaves or their holders change."""
     log, options, began = node.log, call.options, node.clock.monotonic()
     seen = urgent_facts(log.state, log.leadership)
-    receipts = node.receipts.changed(node.receipts.facts(log.state, log.leadership))
-    await first(block(node, call, node.status_index), receipts)
+    await first(block(node, call, node.status_index), node.surveyor.changed(node.surveyor.edition))
     left = began + min(PAUSE, wait_time(options, began)) - node.clock.monotonic()
     with node.blocked.slot(), suppress(TimeoutError):
         await within(node.clock, max(0.0, left), log.changed(urgent_facts, seen))
     await refresh(node, options)
 
 
-def _status(
-    node: NodeView, state: CAState, services: dict[str, ServiceLeaves], census: Census, unsigned: Counter[str]
-) -> CAStatus:
+def _status(node: NodeView, view: _View) -> CAStatus:
+    state, services, survey, unsigned = view.state, view.services, view.survey, view.unsigned
     leadership, now = node.log.leadership, epoch_seconds(node.clock)
-    found, listed = progress(state, services, census, now, node.receipts.window(state)), listed_until(state, now)
+    found = progress(state, services, survey.census, now, node.receipts.window(state))
+    listed = listed_until(state, now)
     roots = sorted(state.roots, key=lambda each: not each.active)
     return CAStatus(
         datacenter=node.settings().datacenter,
@@ -285,9 +318,12 @@ def _status(
         csr_waits=bool(state.pending_key),
         denied_services=tuple(sorted(state.denied)),
         roots=tuple(RootStatus.of(state, root, listed.get(root.id), now, unsigned[root.id]) for root in roots),
-        rotation=None if found is None else RotationStatus.of(state, found, census, leadership, now),
+        rotation=None if found is None else RotationStatus.of(state, found, survey, leadership, now),
         indexes=Indexes(roots=state.roots_index, leaves=state.leaves_index),
         backups=BackupStatus.of(node),
+        failing=len(survey.failing),
+        at_risk=len(survey.at_risk),
+        problems=Straggler.all_of(survey, survey.problems(NAMED)),
     )
 
 
@@ -299,15 +335,29 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     offset, limit = call.options.number("offset", 0), min(call.options.number("limit", 0) or PAGE, PAGE_MAX)
     last = _last_expiry(node, flags.get("expires-within", ""))
     await fresh_state(node, call)
-    state, services, census, _ = await _survey(node, always=root_id == _FORMER)
+    view = await _look(node, withdrawn=root_id == _FORMER)
+    state, services, survey, census = view.state, view.services, view.survey, view.survey.census
     if root_id not in {"", _FORMER} and not any(root.id.startswith(root_id) for root in state.roots):
         raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
     shown = {
         name: _shown(each.newest, census.old_leaves(name), root_id) for name, each in services.items() if search in name
     }
     matched = sorted((name, leaf) for name, leaf in shown.items() if leaf is not None and leaf.not_after <= last)
-    page = tuple(ServiceStatus.of(name, services[name].count, leaf, census) for name, leaf in matched[offset:][:limit])
-    return json_reply(node, call, LiveLeaves(len(services), len(matched), _is_truncated(state), page, census.doubt()))
+    failing = Counter(each.service for each in survey.failing if search in each.service)
+    page = (
+        ServiceStatus.of(name, services[name].count, leaf, survey, failing[name])
+        for name, leaf in matched[offset:][:limit]
+    )
+    document = LiveLeaves(
+        total=len(services),
+        matched=len(matched),
+        truncated=_is_truncated(state),
+        leaves=tuple(page),
+        unknown=census.doubt(),
+        failing=failing.total(),
+        problems=Straggler.all_of(survey, survey.problems(PAGE, search)),
+    )
+    return json_reply(node, call, document)
 
 
 def _shown(newest: LeafBatch, old: list[LeafBatch], root_id: str) -> LeafBatch | None:

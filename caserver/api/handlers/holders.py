@@ -12,14 +12,38 @@ from msgspec import Meta
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document
-from caserver.api.documents.holders import Confirmed, DueSeconds, Moving, Straggler, Unable, Written
+from caserver.api.documents.holders import AtRisk, Confirmed, DueSeconds, Failing, Moving, Straggler, Unable, Written
 from caserver.api.freshness import fresh_state
 from caserver.api.handlers.ca_status import Doubt
 from caserver.api.handlers.connect_ca import check_ca
-from caserver.node.survey import survey
-from caserver.state.reasons import FAILURES
+from caserver.authority.rotation.revocation_time import RevocationTime, revocation_time
 
-NAMED = 100  # holders in an answer
+NAMED = 100  # holders of each kind in an answer
+
+
+class RevocationWaits(Document, frozen=True):
+    """What the revocation of a host would wait for now, apart from the time in which programs load their files."""
+
+    leaves: Annotated[Count, Meta(description="That it replaces.")]
+    reissue_seconds: Annotated[int, Meta(description="In which it replaces them.")]
+    first_step_seconds: Annotated[int, Meta(description="Until it may shorten the chains.")]
+    waits_for: Annotated[str, Meta(description="Why the first step is longer than the reissue.")]
+    partner_seconds: Annotated[int, Meta(description="Until partners have confirmed the withdrawal.")]
+    file_partners: Annotated[tuple[str, ...], Meta(description="Trust domains that need a new file.")]
+    better_limit: Annotated[int, Meta(description="A CSRMaxPerSecond that shortens a slow reissue; otherwise 0.")]
+
+    @classmethod
+    def of(cls, found: RevocationTime) -> RevocationWaits:
+        """Build the document."""
+        return cls(
+            leaves=found.leaves,
+            reissue_seconds=found.window,
+            first_step_seconds=found.first_step,
+            waits_for=found.waits_for,
+            partner_seconds=found.partners,
+            file_partners=found.file_partners,
+            better_limit=found.better_limit,
+        )
 
 
 class Holders(Document, frozen=True):
@@ -30,29 +54,36 @@ class Holders(Document, frozen=True):
     unable: Unable
     holders_behind: Count
     moving: Moving
-    failing: Annotated[Count, Meta(description="Holders that report a failure, whether they are behind or not.")]
-    holders: Annotated[tuple[Straggler, ...], Meta(description=f"The first {NAMED} that are behind or fail.")]
+    failing: Failing
+    at_risk: AtRisk
+    holders: Annotated[
+        tuple[Straggler, ...], Meta(description=f"The first {NAMED} that fail, that are at risk, and that are behind.")
+    ]
     unknown: Doubt
     reissue_seconds: Annotated[int, Meta(description="Until all running holders have asked for new leaves.")]
     due_seconds: DueSeconds
+    revocation: Annotated[RevocationWaits | None, Meta(description="Null if a revocation would keep the active root.")]
 
 
 async def get_holders(node: NodeView, call: Call) -> Reply:
     """Return how many holders have confirmed the present roots, and those that have not, each with the reason."""
     check_ca(node, call)
-    state = await fresh_state(node, call)
-    found = await survey(node.receipts, state, node.clock)
-    evidence, timing = found.evidence, found.timing
+    await fresh_state(node, call)
+    found = await node.surveyor.current(exact=True)
+    state, evidence, timing = node.log.state, found.evidence, found.timing
+    waits = revocation_time(state, found.census, evidence, node.receipts.reissued(state), timing.now)
     document = Holders(
         confirmed=evidence.confirmed,
         written=evidence.written,
         unable=evidence.unable,
         holders_behind=len(evidence.behind),
         moving=evidence.moving,
-        failing=sum(each.reason in FAILURES for each in evidence.findings),
-        holders=tuple(map(Straggler.of, evidence.findings[:NAMED])),
+        failing=len(found.failing),
+        at_risk=len(found.at_risk),
+        holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED), *evidence.findings[:NAMED]])),
         unknown=found.census.doubt(),
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
         due_seconds=evidence.due_seconds(timing.now),
+        revocation=RevocationWaits.of(waits) if waits else None,
     )
     return json_reply(node, call, document)

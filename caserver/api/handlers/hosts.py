@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import decode, instant
 from caserver.api.documents.grants import WithNames
+from caserver.api.documents.holders import Straggler
 from caserver.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
 from caserver.api.documents.login import seconds
 from caserver.api.freshness import reached
@@ -18,6 +19,7 @@ from caserver.api.handlers.connect_ca import https_servers
 from caserver.authority.grants.claims import sharing_warnings
 from caserver.client.join_string import JoinString
 from caserver.environment import epoch_seconds
+from caserver.node.survey import Survey
 from caserver.operations.login import CreateJoinToken, RemoveHost, UpdateHost
 from caserver.state.acl import new_id
 from caserver.state.contacts import is_shared, is_silent, silence_doubt
@@ -74,13 +76,22 @@ def _server_names(node: NodeView) -> tuple[str, ...]:
 async def list_hosts(node: NodeView, call: Call) -> Reply:
     """Return the hosts, and the join tokens that were not used yet."""
     acl = await read_acls(node, call)
-    hosts = sorted(acl.hosts.values(), key=lambda each: each.id)
-    return await list_reply(node, call, map(HostAnswer.of, hosts), acl)
+    hosts, survey = sorted(acl.hosts.values(), key=lambda each: each.id), await node.surveyor.current()
+    return await list_reply(node, call, (_listed(node, survey, each) for each in hosts), acl)
+
+
+def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
+    """Add what a host has reported. ``acl:read`` shows this of hosts; other holders need ``operator:read``."""
+    contact = max(host.proved_at, node.surveyor.last_contact(host.id))
+    problems = Straggler.all_of(survey, survey.by_host.get(host.id, ()))
+    return replace(HostAnswer.of(host), last_contact=instant(contact) if contact else None, problems=problems)
 
 
 async def get_hosts_status(node: NodeView, call: Call) -> Reply:
-    """Return how many hosts are silent or share their key, and the first hosts."""
+    """Return how many hosts fail, are silent or share their key, and the first hosts."""
     acl = await read_acls(node, call)
+    survey = await node.surveyor.current()
+    failing, at_risk = ({each.host_id for each in kind} - {""} for kind in (survey.failing, survey.at_risk))
     now, restored = epoch_seconds(node.clock), node.log.state.restored_index
     search, found = call.options.flags.get("search", "").lower(), []
     joined = shared = silent = missing = 0
@@ -89,7 +100,8 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
         joined, shared, silent = joined + 1, shared + has_clones, silent + is_late
         missing += host.modify_index <= restored
         if not search or search in _words(host) or (len(search) >= _ID_PART and search in host.id):
-            found.append((not has_clones, not is_late, not host.name, host.name or "", host.id, host.credential))
+            rank = host.id not in failing, host.id not in at_risk, not has_clones, not is_late, not host.name
+            found.append((rank, host.name or "", host.id, host.credential))
         if joined % _AT_ONCE == 0:
             await node.clock.sleep(0)
     document = HostsStatus(
@@ -100,8 +112,9 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
         silent=silent,
         missing_since_restore=missing,
         doubt=silence_doubt(acl, now) if silent else "",
+        failing=len(failing),
         matched=len(found),
-        hosts=tuple(HostAnswer.of(acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
+        hosts=tuple(_listed(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
     )
     return acl_reply(node, call, document, acl)
 

@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import Iterator, Mapping
 from datetime import datetime
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
@@ -43,7 +44,7 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     checks = [diagnosis.check_clock(here, now)]
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
     if not bundle.roots or not any(map(parsed.text, _SUBJECTS)):
-        checks += [diagnosis.check_bundle(bundle, now), *_check_cluster(api)]
+        checks += [diagnosis.check_bundle(bundle, now), *_check_cluster(api, now, has_root=bool(bundle.roots))]
     elif parsed.text("tls"):
         checks += _check_service(parsed, key, _with_distrusted(api, bundle), now)
     elif parsed.text("cert"):
@@ -84,7 +85,7 @@ def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
     return replace(bundle, distrusted=tuple(root.id for root in bundle.roots if root.id in reasons))
 
 
-def _check_cluster(api: API) -> list[Check]:
+def _check_cluster(api: API, now: datetime, *, has_root: bool) -> list[Check]:
     from caserver.client import ca_health  # noqa: PLC0415 - as above
     from caserver.client.servers import is_unknown_token  # noqa: PLC0415
     from caserver.pki.diagnosis import Check, check_service_names  # noqa: PLC0415
@@ -116,7 +117,24 @@ def _check_cluster(api: API) -> list[Check]:
         *check_service_names(_services(api)),
         *ca_health.check_production(health, _settings(api)),
         *_check_hosts(api),
+        *(_check_holders(api, now, query) if has_root else ()),
     ]
+
+
+def _check_holders(api: API, now: datetime, query: Mapping[str, str]) -> list[Check]:
+    """Check the holders, and the time of a revocation; nothing on a server that is too old to know them."""
+    from caserver.cli.ca.revoke import SETTLE  # noqa: PLC0415 - as above
+    from caserver.client.holder_health import check_holders, check_revocation  # noqa: PLC0415
+    from caserver.pki.diagnosis import Check  # noqa: PLC0415
+    from caserver.workload.commands import PAUSE  # noqa: PLC0415
+
+    try:
+        found = api.get("Error reading the holders", "/v1/connect/ca/holders", **query)
+    except CommandFailed as exc:
+        if isinstance(exc.__cause__, UnexpectedResponse) and exc.__cause__.status == HTTPStatus.NOT_FOUND:
+            return []
+        return [Check("holders", f"not checked: {exc}", "try again", is_warning=True)]
+    return [*check_holders(found, now), check_revocation(found, settle=SETTLE, pause=PAUSE)]
 
 
 def _check_hosts(api: API) -> list[Check]:
@@ -262,7 +280,8 @@ COMMANDS = (
     Command(
         words="connect ca doctor",
         description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, it checks the whole "
-        "CA: servers, provider, chains, clocks and expiry. The exit code is 1 if something is wrong. Missing ACLs, HTTPS, "
+        "CA: servers, provider, chains, clocks, expiry, and what the holders of leaves report. It also says how long a "
+        "revocation would take. The exit code is 1 if something is wrong. Missing ACLs, HTTPS, "
         "backups or servers are warnings, which do not change it.",
         example="caserver connect ca doctor -tls=payments.internal:8443",
         flags=api_flags(

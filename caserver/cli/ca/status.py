@@ -11,6 +11,7 @@ from http import HTTPStatus
 from typing import Any
 
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.holders import listed
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import UnexpectedResponse
@@ -55,7 +56,7 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
             say(json.dumps(document))
         elif sys.stdout.isatty():
             shown = _redraw(shown, status_text(escaped(document), now))
-        elif (line := status_line(document)) != shown:
+        elif (line := status_line(escaped(document))) != shown:
             shown = line
             say(f"{now:%Y-%m-%dT%H:%M:%SZ} {line}" if now else line)
         sys.stdout.flush()
@@ -96,6 +97,11 @@ def status_line(document: Any) -> str:
         )
         if rotation.get("Unknown", _NOT_COUNTED):
             parts.append("some holders are unknown")
+    for member, kind, title in (("Failing", "IsFailing", "failing"), ("AtRisk", "IsAtRisk", "at risk")):
+        if total := document.get(member):
+            first = next(each for each in document["Problems"] if each[kind])
+            more = f" and {total - 1} more" if total > 1 else ""
+            parts.append(f"{title}: {first['Service']} on {first['Holder']} ({first['Reason']}){more}")
     return "; ".join(parts)
 
 
@@ -118,11 +124,36 @@ def status_text(document: Any, now: datetime | None) -> str:
     for root in document["Roots"]:
         active, ends = "true" if root["Active"] else "false", left(root["NotAfter"], now)
         rows.append([root["ID"][:ROOT_ID_SHOWN], active, root["Issuer"], ends, str(root["LiveLeaves"])])
-    text = "\n".join(lines) + "\n\n" + table(rows)
+    text = "\n".join(lines) + "\n\n" + table(rows) + _problems_text(document, now)
     if document["Rotation"]:
         text += "\n" + _rotation_text(document["Rotation"], now)
     former = [_former_root_text(root, now) for root in document["Roots"] if root["RemovedAt"]]
     return text + "".join(["\n", *former] if former else [])
+
+
+def _problems_text(document: Any, now: datetime | None) -> str:
+    """Name the holders that fail or would break. A server of a former release names none."""
+    problems = document.get("Problems", ())
+    parts = listed([each for each in problems if each["IsFailing"]], document.get("Failing", 0), "Holder that fails")
+    at_risk = [each for each in problems if each["IsAtRisk"]]
+    lines = [
+        f"At risk: {each['Service']} on {each['Holder']} ({_details(each)}): {each['Risk']} ({_breaks(each, now)})"
+        for each in at_risk
+    ]
+    if (more := document.get("AtRisk", 0) - len(at_risk)) > 0:
+        lines.append(f"{more} more are at risk.")
+    if lines:
+        parts.append("\n".join([*lines, "For the remedies, run: caserver connect ca doctor"]))
+    return "".join(f"\n{each}\n" for each in parts)
+
+
+def _details(holder: Any) -> str:
+    return f"{holder['Reason']}, last contact {holder['LastContact'] or 'unknown'}"
+
+
+def _breaks(holder: Any, now: datetime | None) -> str:
+    is_broken = now is not None and datetime.fromisoformat(holder["BreaksAt"]) <= now
+    return "broken now" if is_broken else f"breaks in {left(holder['BreaksAt'], now)}"
 
 
 def _former_root_text(root: Any, now: datetime | None) -> str:
@@ -147,7 +178,9 @@ def _rotation_text(rotation: Any, now: datetime | None) -> str:
         lines.append(
             f"{moved} of {services} services have moved, the last is expected in {left(rotation['MovedAt'], now)}."
         )
-    lines += [f"Behind: {each['Service']} on {each['Holder']}" for each in rotation.get("Behind", ())]
+    for each in rotation.get("Behind", ()):
+        details = f" ({_details(each)})" if each.get("Reason") else ""
+        lines.append(f"Behind: {each['Service']} on {each['Holder']}{details}")
     if unknown:
         lines.append(f"It is unknown who else is behind: {unknown}.")
     if moved < services:
@@ -174,22 +207,27 @@ def _leaves_text(document: Any, first: int, now: datetime | None) -> str:
         rows.append([each["Service"], count, root, each["IssuedAt"], ends, left(ends, now)])
     unknown = f"It is unknown who else is behind: {document['Unknown']}.\n" if document.get("Unknown") else ""
     if not document["Leaves"]:
-        return f"No service matches; {document['Total']} have live leaves.\n{unknown}"
+        return f"No service matches; {document['Total']} have live leaves.\n{unknown}{_problems_text(document, now)}"
     last, matched = first + len(document["Leaves"]), document["Matched"]
     text = f"{table(rows)}\n{last - first} of {matched} services"
     if last < matched:
         text += f"; see the next ones with -offset={last}"
     if document["Truncated"]:
         text += "\nThe list is incomplete: the ledger is full, and the leaves that expire first were removed from it."
-    behind = [[each["Service"], holder] for each in document["Leaves"] for holder in _holders(each)]
-    return f"{text}\n" + ("\n" + table([["Service", "Holder that is behind"], *behind]) if behind else "") + unknown
+    behind = [row for each in document["Leaves"] for row in _holders(each)]
+    title = ["Service", "Holder that is behind", "Reason", "Last contact"]
+    columns = len(title) if any(row[2] for row in behind) else 2
+    text += "\n" + ("\n" + table([row[:columns] for row in (title, *behind)]) if behind else "")
+    return text + unknown + _problems_text(document, now)
 
 
-def _holders(service: Any) -> list[str]:
-    """Name the holders of a service that are behind. A server of a former release names none."""
-    names = [each["Holder"] for each in service.get("Behind", ())]
-    more = service.get("HoldersBehind", 0) - len(names)
-    return names + ([f"{more} more"] if more else []) + (["unknown"] if service.get("HoldersUnknown") else [])
+def _holders(service: Any) -> list[list[str]]:
+    """Return a row for each holder of a service that is behind. A server of a former release names none, or no reason."""
+    name, behind = service["Service"], service.get("Behind", ())
+    rows = [[name, each["Holder"], each.get("Reason", ""), each.get("LastContact") or ""] for each in behind]
+    more = service.get("HoldersBehind", 0) - len(rows)
+    others = ([f"{more} more"] if more else []) + (["unknown"] if service.get("HoldersUnknown") else [])
+    return rows + [[name, each, "", ""] for each in others]
 
 
 _FORMAT = format_flag("table", "json")
@@ -197,7 +235,7 @@ _FORMAT = format_flag("table", "json")
 COMMANDS = (
     Command(
         words="connect ca status",
-        description="Show the roots, the leaves that depend on them, and the progress of a rotation.",
+        description="Show the roots, the leaves that depend on them, holders that fail, and the progress of a rotation.",
         example="caserver connect ca status -watch",
         flags=api_flags(
             Flag("watch", "Show changes as they happen, until interrupted.", takes=Takes.NOTHING),
@@ -207,8 +245,8 @@ COMMANDS = (
     ),
     Command(
         words="connect ca leaves",
-        description="List the services with live leaves, and the holders that are behind after a rotation. Root and times "
-        "are those of the newest leaf of a service, or of an old one that may be in use.",
+        description="List the services with live leaves, and the holders that fail or are behind, each with its reason. "
+        "Root and times are those of the newest leaf of a service, or of an old one that may be in use.",
         example="caserver connect ca leaves -expires-within=2h",
         flags=api_flags(
             Flag("search", "Only services whose name contains this text.", placeholder="text"),

@@ -39,6 +39,9 @@ EXPIRY, PROBLEM = host("caserver_workload_expiry_seconds"), host("caserver_workl
 LIFETIME, SHORT = host("caserver_workload_lifetime_seconds"), "540-60x4 540-60x4 540"
 SIGNER, OTHER_SIGNER = (f'up{{job="caserver-signer", instance="pod{number}"}}' for number in (1, 2))
 WAITED = 'caserver_signer_waited_seconds{job="caserver-signer"}'
+HOLDER = {"service": "web", "holder": "host web-1", "reason": "CommandFailed"}
+FAILS, FAILS_TOO = (server("caserver_holder_fails", number, **HOLDER) for number in (1, 2))
+BREAKS = server("caserver_holder_breaks_in_seconds", **HOLDER)
 HEALTHY = {UP1: 1, UP2: 1, UP3: 1, LEADS: 1, AUTOPILOT: 1, AGENT: 1, COMMANDS: 0, EXPIRY: 2 * DAY, PROBLEM: 0}
 LEADERLESS = {LEADS: 0, AUTOPILOT: GONE, code("NoLeader"): 1}
 # What differs from HEALTHY, as a constant or a value for each minute; and all alerts that fire within ten minutes.
@@ -69,6 +72,12 @@ SITUATIONS = {
     "two months left": ({EXPIRING: 60 * DAY}, ""),
     "a week left": ({EXPIRING: 7 * DAY}, "ReplaceSoon"),
     "too late": ({EXPIRING: -60}, "ReplaceNow"),
+    "a holder fails": ({FAILS: 1, FAILS_TOO: 1}, "HolderFails"),
+    "a holder fails once": ({FAILS: "_ 1 stale"}, ""),
+    "a holder lacks the root": ({BREAKS: 6 * DAY}, "HolderAtRisk"),
+    "its last day": ({BREAKS: DAY // 2, FAILS: 1}, "HolderBreaks HolderFails"),
+    "it trusts a withdrawn root": ({BREAKS: 0}, "HolderBreaks"),
+    "it drops that root in a moment": ({BREAKS: "_ 0 stale"}, ""),
     "agent gone": ({AGENT: 0, EXPIRY: GONE, PROBLEM: GONE, COMMANDS: GONE}, "WorkloadAgentDown"),
     "problem": ({PROBLEM: 1}, "WorkloadProblem"),
     "long problem": ({PROBLEM: 1, EXPIRY: DAY // 2}, "WorkloadProblem WorkloadLeafExpires"),

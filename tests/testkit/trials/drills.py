@@ -141,6 +141,10 @@ def full_disk(site: Site) -> None:
     ballast = fill(web.directory / "run")
     site.servers.on(leader).type(ROTATE)
     link = site.alerted("CaserverWorkloadProblem", service="web")
+    assert site.alerted("CaserverHolderFails", service="web", reason="WriteFailed") == link
+    assert site.alerted("CaserverHolderAtRisk", service="web") == link
+    named = site.servers.on(leader).type(*_steps(link)[0], fails=True)
+    assert re.search(r"FAIL +holders +web on host .*: its agent cannot write the files.*breaks in", named), named
     look, retry = blocks(_follow(link, "runbooks/host-problem.md#a-full-disk"))
 
     def systemctl(command: str) -> None:

@@ -87,6 +87,7 @@ def view(log: SetLog, *, index: int = 5) -> NodeView:
         leaf_requests=None,  # type: ignore[arg-type]
         overload=None,  # type: ignore[arg-type]
         receipts=None,  # type: ignore[arg-type]
+        surveyor=None,  # type: ignore[arg-type]
         status_index=None,  # type: ignore[arg-type]
         inventory=None,  # type: ignore[arg-type]
         gate=None,  # type: ignore[arg-type]

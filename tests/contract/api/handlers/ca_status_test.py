@@ -53,7 +53,15 @@ async def test_a_new_ca_has_no_leaves_and_no_rotation() -> None:
     assert [(root["Active"], root["LiveLeaves"], root["RemovedAt"]) for root in found["Roots"]] == [(True, 0, None)]
     assert found["Roots"][0]["Issuer"].startswith("CN=")
     assert list(found["Indexes"]) == ["Roots", "Leaves"]
-    assert leaves == {"Total": 0, "Matched": 0, "Truncated": False, "Leaves": [], "Unknown": ""}
+    assert leaves == {
+        "Total": 0,
+        "Matched": 0,
+        "Truncated": False,
+        "Leaves": [],
+        "Unknown": "",
+        "Failing": 0,
+        "Problems": [],
+    }
 
 
 async def test_a_follower_shows_the_progress_of_a_rotation() -> None:
@@ -140,6 +148,7 @@ async def test_leaves_are_listed_by_service_in_pages() -> None:
             "HoldersBehind": 0,
             "Behind": [],
             "HoldersUnknown": False,
+            "Failing": 0,
         }
     ]
 

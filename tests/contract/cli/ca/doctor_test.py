@@ -8,6 +8,7 @@ import pytest
 
 from caserver.cli import main
 from caserver.client.ca_health import check_production
+from tests.testkit.builders import mesh
 from tests.testkit.doubles.scripted import scripted_server
 
 NO_ROOTS = json.dumps({"ActiveRootID": "", "TrustDomain": "", "Roots": []})
@@ -102,3 +103,18 @@ def test_a_production_cluster_gets_no_warning():
     (check,) = check_production({"Servers": [{}] * 3}, {**FIT, "Backups": "on"})
 
     assert (check.result, check.remedy) == ("ACLs deny by default; ca2 has HTTPS and automatic backups", "")
+
+
+@pytest.mark.parametrize(("status", "lines"), [(404, []), (503, ["WARN  holders      not checked"])])
+def test_a_server_that_names_no_holders_does_not_make_them_healthy(capsys, status, lines):
+    root = {"ID": "aa", "RootCert": mesh.root("ec-256"), "IntermediateCerts": None, "SigningKeyID": "", "Active": True}
+    answers = [{"TrustDomain": "x.consul", "Roots": [root]}, {"Degraded": []}, {"FailureTolerance": 0, "Servers": []}]
+    answers += [{"Events": [], "UncheckedServers": []}, {"Servers": [], "Level": 3, "Hint": ""}]
+    with scripted_server() as server:
+        server.answers_in_turn(*map(json.dumps, answers))
+        server.answers("no", status)
+        main(["connect", "ca", "doctor", f"-http-addr={server.address}"], {})
+
+    shown = capsys.readouterr().out.splitlines()
+    assert server.asked[-1].target == "/v1/connect/ca/holders"
+    assert [each.partition(":")[0] for each in shown if each[6:].startswith(("holders", "revocation"))] == lines
