@@ -12,16 +12,18 @@ const percent = (x) => `${x}%`;
  * How services move from one root to the other: a band as high as all services.
  *
  * `steps` are [name, time, x in percent]: time runs at another pace between each two, because the first step takes
- * minutes and the last one days. `moved` are [time, share of the services]. Without `now` all of it is expected.
+ * minutes and the last one days. `counted` and `forecast` are [time, share of the services]. Left of `now` stands only what
+ * was counted, however old the forecast is. Without `now` all of it is expected.
  */
-export function rotationBand(steps, moved, now = 0) {
+export function rotationBand(steps, forecast, counted = [], now = 0) {
   const [[, began, first]] = steps, [, removed, last] = steps.at(-1);
   const place = placeOn([...steps.map(([, at, x]) => [at, x]), [removed + 2 * DAY, 100]]);
   const here = now ? place(now) : first;
-  const curve = moved.map(([at, share]) => [place(at), 100 - 100 * share]);
-  const level = levelAt(curve, here);
-  const past = [[first, 100], ...curve.filter(([x]) => x < here), [here, level]];
-  const expected = [[here, level], ...curve.filter(([x]) => x > here), [100, curve.at(-1)?.[1] ?? 0]];
+  const point = ([at, share]) => [place(at), 100 - 100 * share];
+  const levels = [[first, 100], ...counted.map(point).map(([x, y]) => [Math.min(x, here), y])], [, level] = levels.at(-1);
+  const past = levels.flatMap(([x, y], i) => [[x, y], [levels[i + 1]?.[0] ?? here, y]]); // stairs: a slope would rise too early
+  const coming = forecast.map(point).filter(([x]) => x > here);
+  const expected = [[here, level], ...coming, [100, coming.at(-1)?.[1] ?? level]];
   const isLeft = here < (first + last) / 2;
   return h('div', { class: 'rotation-band' },
     h('svg', { class: 'band', viewBox: '0 0 100 100', preserveAspectRatio: 'none', ...HIDDEN },
@@ -49,14 +51,6 @@ function placeOn(stops) {
     const [[before, x], [after, end]] = [stops[i - 1], stops[i]];
     return x + ((end - x) * (time - before)) / (after - before);
   };
-}
-
-/** The height of a curve at x, between its points. */
-function levelAt(curve, x) {
-  const after = curve.findIndex(([at]) => at > x);
-  if (after < 1) return after ? curve.at(-1)?.[1] ?? 0 : 100;
-  const [[x0, y0], [x1, y1]] = [curve[after - 1], curve[after]];
-  return y0 + ((y1 - y0) * (x - x0)) / (x1 - x0);
 }
 
 /** The path of the area below a line. */

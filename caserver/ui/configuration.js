@@ -94,15 +94,15 @@ function describe({ Faults = [], Warnings = [], Effects = [], Changes = [], Rota
 
 function describeRotation(rotation) {
   const now = serverTime(), moved = now + Math.max(rotation.ReissueSeconds * SECOND, MINUTE);
-  const steps = [['New root active', now, 3], ['Services moved', moved, 45]];
-  if (rotation.OldRootRemovedAt) steps.push(['Old root removed', Math.max(moved, Date.parse(rotation.OldRootRemovedAt)), 82]);
+  const steps = [['New root active', now, 3], ['Expected to move', moved, 45]];
+  if (rotation.OldRootRemovedAt) steps.push(['Old root is removed', Math.max(moved, Date.parse(rotation.OldRootRemovedAt)), 82]);
   const effect = rotation.CrossSigned
     ? `${plural(rotation.Leaves, 'leaf', 'leaves')} will be replaced, and no connection breaks.`
     : 'It is not cross-signed: services reject new leaves until they have fetched it.';
   return [
     h('p', { class: !rotation.CrossSigned && 'warn' }, `A new root replaces the active one. ${effect}`),
     h('p', { class: 'soft' }, `A handshake carries ${plural(rotation.ChainCertificates, 'certificate')}, ${count(rotation.ChainBytes)} bytes.`),
-    rotationBand(steps, [[now, 0], [moved, 1]]),
+    rotationBand(steps, [[moved, 1]]),
   ];
 }
 

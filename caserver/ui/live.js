@@ -102,7 +102,9 @@ async function followStatus(signal) {
       const { Leader, Indexes } = answer.data;
       if (Leader !== known.Leader) load('ready', 'health', 'upgrade', 'hosts');
       if (Indexes.Roots !== known.Indexes.Roots) load('ready', 'health', 'roots', 'forecast', 'configuration', 'audit');
-      if (Indexes.Leaves !== known.Indexes.Leaves || known.Rotation || answer.data.Rotation) load('leaves'); // holders have no index
+      const hasHolders = [known, answer.data].some(({ Rotation, Problems }) => Rotation || Problems?.length); // they have no index
+      if (Indexes.Leaves !== known.Indexes.Leaves || hasHolders) load('leaves');
+      if (answer.data.Failing !== known.Failing && Leader === known.Leader) load('hosts');
       known = answer.data;
     }
     index = answer?.ok ? answer.index : 0;

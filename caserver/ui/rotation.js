@@ -4,27 +4,27 @@ import { serverTime } from './api.js';
 import { rotationBand } from './charts.js';
 import { $, answer, fill } from './dom.js';
 import { seen } from './live.js';
-import { count, date, duration, plural } from './words.js';
+import { MINUTE, count, date, duration, plural } from './words.js';
 
 export function drawRotation() {
   const rotation = seen.status?.data?.Rotation;
   $('rotation').hidden = !rotation;
   if (!rotation) return;
-  const { Services: services, Moved: moved } = rotation;
-  const movedAt = Date.parse(rotation.MovedAt), expires = Date.parse(rotation.LastLeafExpiresAt), now = serverTime();
+  const { Services: services, Moved: moved } = rotation, isDone = moved >= services, now = serverTime();
+  const due = Date.parse(rotation.MovedAt), expires = Date.parse(rotation.LastLeafExpiresAt);
   const removed = rotation.OldRootRemovedAt ? Date.parse(rotation.OldRootRemovedAt) : expires;
-  const left = movedAt > now ? `about ${duration(movedAt - now)} left` : `the rest by ${date(expires)}`;
+  // The answer may be half a minute old. Services that have missed their forecast are left until their leaves expire.
+  const isLate = !isDone && due <= now, movedAt = isLate ? Math.max(expires, now + MINUTE) : due;
+  const left = isLate ? `the rest by ${date(expires)}` : `about ${duration(due - now)} left`;
   const share = (number) => (services ? number / services : 1);
+  const points = (isWanted) => rotation.Progress.filter(isWanted).map(({ At, Moved }) => [Date.parse(At), share(Moved)]);
   fill('rotation',
     answer(`${Math.floor(100 * share(moved))} %`, `${count(moved)} of ${plural(services, 'service')} moved`,
-      rotation.Unknown ? 'some holders are unknown' : moved < services && left),
+      rotation.Unknown ? 'some holders are unknown' : !isDone && left),
     rotationBand([
       ['New root active', Date.parse(rotation.StartedAt), 3],
-      ['Services moved', movedAt, 45],
-      ['Old leaves expired', Math.max(movedAt, expires), 63],
-      ['Old root removed', Math.max(movedAt, expires, removed), 82],
-    ], curve(rotation.Progress).map(({ At, Moved }) => [Date.parse(At), share(Moved)]), now));
+      [isDone ? 'Services moved' : 'Expected to move', movedAt, 45],
+      ['Old leaves expire', Math.max(movedAt, expires), 63],
+      ['Old root is removed', Math.max(movedAt, expires, removed), 82],
+    ], isLate ? [[movedAt, 1]] : points(({ Moved }) => Moved > moved), points(({ Moved }) => Moved <= moved), now));
 }
-
-/** Points of the same second would make steps, so only the last one is drawn. */
-const curve = (points) => points.filter(({ At }, i) => points[i + 1]?.At !== At);

@@ -1,14 +1,16 @@
 // One sentence for the whole page: how the CA is, and whether somebody has to act.
 
 import { serverTime } from './api.js';
+import { riskOf, toneOf } from './holders.js';
 import { contact, needsLogin, seen } from './live.js';
 import { urgency } from './upcoming.js';
-import { behind, date, relative, sentence } from './words.js';
+import { behind, date, plural, relative, sentence } from './words.js';
 
 /** Return [tone, title, explanation, commands]. The first thing that applies wins; nothing is called healthy without evidence. */
 export function verdict() {
   const outage = unreachable() ?? unready();
-  return revoking(outage) ?? compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? degraded() ?? unknown() ?? rotating() ?? healthy();
+  return revoking(outage) ?? compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? holders() ?? degraded()
+    ?? unknown() ?? rotating() ?? healthy();
 }
 
 /** Here and in `compromised`, an outage keeps the title, because it prevents the withdrawal. */
@@ -61,6 +63,15 @@ function expiring() {
   if (!event) return null;
   const end = Date.parse(event.ExpiresAt), verb = end > serverTime() ? 'expires' : 'expired';
   return [urgency(event), `${event.Subject} ${verb} ${relative(end)}`, sentence(event.Problem || event.Action)];
+}
+
+function holders() {
+  const { Failing: failing, AtRisk: atRisk, Problems: [first, ...others] = [] } = seen.status?.data ?? {};
+  if (!first) return null;
+  const total = failing || atRisk, name = `${first.Service} on ${first.Holder}`;
+  const title = failing ? plural(total, 'holder fails', 'holders fail') : `${plural(total, 'holder is', 'holders are')} at risk`;
+  const lead = [`${name}: ${first.Problem}.`, riskOf(first), sentence(first.Remedy)].filter(Boolean).join(' ');
+  return [[first, ...others].some((each) => toneOf(each) === 'bad') ? 'bad' : 'warn', title, lead];
 }
 
 function degraded() {

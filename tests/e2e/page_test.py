@@ -7,7 +7,8 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from email.utils import format_datetime
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from caserver.pki.host_proof import make_proof
 from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, running_browser
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
@@ -235,6 +237,74 @@ def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: B
         expect(hosts.get_by_role("cell")).to_have_text([re.compile("^127"), "web", "9.9", re.compile("ago$")])
         hosts.get_by_role("searchbox").fill("db")
         expect(hosts).to_contain_text("No host matches")
+
+
+def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
+    cluster: Cluster, browser: Browser, tmp_path: Path
+) -> None:
+    node, other = cluster.followers()
+    made = node.put("/v1/acl/join-token", {"Services": ["service-39"], "HostName": "shop-1"}, token=MANAGEMENT).json()
+    (tmp_path / "token").write_text(made["JoinToken"])
+    (tmp_path / "w.hcl").write_text(
+        f'servers = ["{other.url}"]\njoin {{ token_file = "{tmp_path}/token" key_file = "{tmp_path}/key" }}\n'
+        f'workload "service-39" {{ directory = "{tmp_path}/out" exec = "test -e {tmp_path}/repaired" }}'
+    )
+    with opened(browser, node) as page:
+        title = page.get_by_role("heading", level=1)
+        expect(title).to_have_text("The CA is healthy")
+        with WorkloadAgent(tmp_path, f"-config-file={tmp_path}/w.hcl"):
+            expect(title).to_have_text("1 holder fails")
+            expect(page.locator("#lead")).to_contain_text("service-39 on host shop-1: its command exec")
+            for name in ("Services", "Hosts"):  # the service is not on the first page
+                expect(page.get_by_role("region", name=name)).to_contain_text(re.compile("fails.*Run that command"))
+            check_accessibility(page)
+
+            (tmp_path / "repaired").touch()
+            expect(title).to_have_text("The CA is healthy", timeout=60_000)
+            expect(page.locator("main")).not_to_contain_text("Run that command")
+    assert (
+        run_cli("acl", "host", "delete", "-name=shop-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode
+        == 0
+    )
+
+
+@pytest.mark.parametrize("seconds", [20, 40], ids=["before the forecast", "after it"])
+def test_left_of_now_the_chart_has_only_what_was_counted(tmp_path: Path, browser: Browser, seconds: int) -> None:
+    def aged(route: Route) -> None:
+        """Answer so many seconds after the rotation, with the status from its beginning."""
+        later = datetime.fromisoformat(status["Rotation"]["StartedAt"]) + timedelta(seconds=seconds)
+        headers = {
+            "Content-Type": "application/json",
+            "Date": format_datetime(later, usegmt=True),
+            "X-Consul-Index": "1",
+        }
+        if "/ca/status" not in route.request.url:
+            route.fulfill(response=route.fetch(), headers=headers)
+        elif "index=0" in route.request.url:
+            route.fulfill(json=status, headers=headers)
+        else:
+            blocked.append(route)
+
+    blocked = list[Route]()
+    with Cluster(tmp_path, ["n1"], dev=True).start_ready() as cluster:
+        node = cluster.nodes[0]
+        for name in ("web", "db"):
+            node.get(f"/v1/agent/connect/ca/leaf/{name}").json()
+        node.put(ROTATE).json()
+        node.get("/v1/agent/connect/ca/leaf/web", headers=NEWEST).json()
+        status = node.get("/v1/connect/ca/status").json()
+        with opened(browser, node, log_in=False) as page:
+            page.route("**/v1/**", aged)
+            page.reload()
+            rotation = page.get_by_role("region", name="Rotation")
+            expect(rotation).to_contain_text("1 of 2 services moved")
+            expect(rotation).to_contain_text("the rest by" if seconds > 30 else re.compile(r"about 1?\d seconds left"))
+
+            assert rotation.locator("path.is:not(.pale)").evaluate("area => area.getBBox().height") == 50
+            expect(rotation).not_to_contain_text("Services moved")
+            for each in blocked:
+                each.abort()
+            page.unroute_all(behavior="wait")
 
 
 def test_the_rotation_period_is_shown_only_while_it_has_an_effect(tmp_path: Path, browser: Browser) -> None:
