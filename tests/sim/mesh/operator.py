@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 _SHORTENING = 7  # seconds between the two steps of ``withdraw``
+_UNKNOWN = re.compile(r"\(services: (.*)\)$")
 _COMMAND = re.compile(
     r"caserver connect ca (rotate|undo|withdraw)( -force-without-cross-signing)?(?: ([0-9a-f:]{8,}))?"
 )
@@ -125,6 +126,7 @@ class Operator:
         """Run the same command in the recovered mesh. Use ``-force`` only for what ``excuse`` names."""
         world, stolen = self._world, self._world.revocations.pending
         try:
+            world.programs.renew()
             while self._delete_gone(result := self._revoke(stolen, force=False)):
                 pass
         except ClientError as exc:
@@ -153,8 +155,15 @@ class Operator:
         """Return why a revocation may need ``-force`` without a fault; empty if it must not."""
         if result["Unknown"] and self._world.cluster.machine.state.level < HIGHEST_LEVEL:
             return "holders are unknown below level 4"
-        if result["Unknown"].endswith("(services: cached)") and not result["Behind"]:
+        found = _UNKNOWN.search(result["Unknown"])
+        if found is None or result["Behind"]:
+            return ""
+        services = {*found[1].split(", ")} - {"cached"}
+        if not services:
             return "a failed server has taken along who got a leaf from its cache"
+        copied = (each for each in self._world.hosts if each.id and f"the key of host {each.id}" in result["Unknown"])
+        if services <= {service for each in copied for service in each.services}:
+            return "a host with a copied or older disk counts as several machines at one address"
         return ""
 
     def back_up(self) -> None:

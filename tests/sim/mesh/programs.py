@@ -53,6 +53,11 @@ class Programs:
             if by_search(chain, active, world.loop.wall):
                 self._get(service)
 
+    def renew(self) -> None:
+        """Ask again. A failed server may have been the only one to know that a program has got its new leaf."""
+        for service in tuple(self._latest):
+            self._get(service)
+
     def _get(self, service: str) -> Certificates:
         world = self._world
         if service == "cached":
