@@ -21,6 +21,7 @@ from caserver.state.holders import Census, Holding, account_of
 from caserver.state.lifecycle import links
 from caserver.state.log import Log
 from caserver.state.model import CAState
+from caserver.state.pods import PROJECTION
 from caserver.state.reasons import FAILURES
 from caserver.state.receipt import Receipt
 from caserver.state.reported import Goal, Reported, takes_reports
@@ -187,6 +188,8 @@ def _lasts(survey: Survey) -> float:
     timing, census = survey.timing, survey.census
     if survey.evidence.moving or timing.waited < timing.window + GRACE:  # after a rotation, or the start of this server
         return 0.0
+    if survey.evidence.findings and any(each.delivered_at + PROJECTION > timing.now for each in census.pods):
+        return 0.0  # a kubelet is writing a new leaf, and no receipt tells when it has
     if census.unknown or census.unlisted:
         return LASTS_IN_DOUBT
     return LASTS_WITH_FINDINGS if survey.evidence.findings or census.behind else LASTS
