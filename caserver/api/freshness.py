@@ -8,6 +8,7 @@ during the wait and after it. Queries share these confirmations, and each confir
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import cache, partial, wraps
@@ -124,8 +125,8 @@ def _waiter(node: NodeView, call: Call, is_same: Callable[[], bool] | None) -> W
         return None
     if not PAUSE_MIN <= options.wait < (longest := min(options.seconds("longest"), WAIT_MAX)):
         return None
-    now = node.clock.monotonic()
-    ends_at = round(now + wait_time(replace(options, wait=longest), now), 6)
+    # At a whole second, the end shares the confirmation of the signs, and the logins that follow it share a commit.
+    ends_at = math.ceil(node.clock.monotonic() + longest)
     return Waiter(call.send_sign, is_same, options.wait, ends_at, asyncio.get_running_loop().create_future())
 
 
