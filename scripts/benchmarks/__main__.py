@@ -19,6 +19,7 @@ from scripts.benchmarks import (
     overload,
     peers,
     pods,
+    revoke,
     start,
     vault,
     waiters,
@@ -42,7 +43,8 @@ def parse() -> argparse.Namespace:
         return command
 
     compare.add_options(add("compare", compare, seconds=3))
-    fleet.add_options(add("fleet", fleet, seconds=26))
+    fleet.add_options(add("fleet", fleet, seconds=52))
+    revoke.add_options(add("revoke", revoke))
     waiters_options = add("waiters", waiters)
     waiters_options.add_argument("--clients", type=int, default=10_000, help="default 10000")
     add("start", start)

@@ -1,9 +1,13 @@
 """A fleet of hosts over HTTPS: they join and get their first leaf, wait, and go through a rotation and a revocation.
 
-Three durable servers with ACLs and audit trails, and the settings that sizing.md gives for 10,000 services. All sizes get
-the same settings and the same number of processes for their hosts, so that they can be compared. Each simulated host has
-its own address, join token, token and service. The run fails if a host gets no leaf; a sample of the leaves is verified.
-The key exchange of TLS uses P-256, whatever this machine prefers.
+Three durable servers with ACLs, audit trails and the limits that `caserver init` writes. All sizes get the same settings
+and the same number of processes for their hosts, so that they can be compared. Each simulated host has its own address,
+join token, token and service. It logs in, reconnects and reports like an agent with `exec`. The run fails if a host gets no
+leaf; a sample of the leaves is verified. The key exchange of TLS uses P-256, whatever this machine prefers.
+
+With --former, release 0.3.0 runs in alternation, with its own hosts and command, and with the best settings of its manual.
+The last table then has each ratio beside its target. The cost of a host is what it adds to servers without hosts. At rest,
+that is so little that it needs thousands of hosts and a quiet machine.
 
 A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once) or renew together
 (--window 0), the simulated hosts may be too slow for their own timeouts; the output says so. --one-core makes the servers
@@ -12,7 +16,7 @@ the slower side.
 A revocation lasts until the command has ended and each host has the trust bundle without the old roots.
 
 "cpu" is the processor time of all servers, "hosts cpu" that of the simulated hosts on the same machine, and "MB" the peak
-memory of the largest server. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds
+memory of the largest server. "KB" is the traffic of the hosts, with the headers of IP and TCP. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds
 shows the growth of the cost only if the processor limits both sizes.
 """
 
@@ -21,49 +25,40 @@ from __future__ import annotations
 import argparse
 import asyncio
 import gc
-import json
 import math
 import multiprocessing
 import os
 import re
-import subprocess
-import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, product
 from multiprocessing.connection import Connection
 from operator import attrgetter
 from pathlib import Path
 from statistics import fmean
 
-from cryptography.hazmat.primitives.asymmetric import ec
-
 from caserver.net.descriptors import raise_limit
-from caserver.pki.csr import make_csr
-from caserver.pki.host_proof import make_proof
-from caserver.pki.spiffe import ServiceID
+from caserver.workload.commands import PAUSE
 from scripts.benchmarks.commit import processor_seconds, with_children
+from scripts.benchmarks.fleet_cluster import FORMER_NAME, Release, join_tokens, releases, revoke, servers, stolen_host
 from scripts.benchmarks.fleet_connection import Address
-from scripts.benchmarks.fleet_host import Host, Shared
-from scripts.benchmarks.flood import SIGN
+from scripts.benchmarks.fleet_host import Host
+from scripts.benchmarks.fleet_servers import Shared
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
-from tests.testkit.processes.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
+from tests.testkit.processes.cluster import LOOPBACK, MANAGEMENT, Cluster, free_ports
 
-SETTINGS = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
-SETTINGS |= {"http_unauthenticated_per_second": 500}
 PER_PROCESS = 5000  # hosts of the largest size; each has one connection, and up to six after a failure
 SAMPLE = 50  # leaves of each process and phase
 PHASE_MAX = 900.0  # seconds
 CORES = sorted(os.sched_getaffinity(0))
 _TICK = 0.01  # seconds; the least processor time that can be measured
-Common = tuple[list[Address], str, float, int]  # servers, trust domain, --window and --at-once
+Common = tuple[list[Address], str, float, bool, int]  # servers, trust domain, --window, is 0.3.0, --at-once
+_SETTLING = 2.0  # seconds from the last leaf of the cold start to the rest
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +71,9 @@ class Phase:
     megabytes: float
     counts: Counter[str]
     failures: Counter[str]
+
+
+Run = dict[str, Phase]  # of one release with one size
 
 
 async def collect(received: asyncio.Queue[tuple[str, bytes]], count: int, shared: Shared) -> list[tuple[str, bytes]]:
@@ -92,9 +90,9 @@ async def collect(received: asyncio.Queue[tuple[str, bytes]], count: int, shared
 
 
 def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], share: float) -> None:
-    """Run some hosts in this process. The parent says whether to wait for leaves, and gets them with the counts."""
+    """Run some hosts in this process. The parent begins a phase, says whether to wait for leaves, and gets them with the counts."""
     raise_limit()
-    shared = Shared(*common[:3], asyncio.Semaphore(math.ceil(common[3] * share)))
+    shared = Shared(*common[:4], asyncio.Semaphore(math.ceil(common[4] * share)))
     hosts = [Host(shared, *each) for each in join_tokens.items()]
 
     async def serve() -> None:
@@ -103,17 +101,20 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
             asyncio.get_running_loop().add_reader(parent.sentinel, os._exit, 1)  # the benchmark was killed
         async with asyncio.TaskGroup() as group:
             group.create_task(shared.sockets.run(shared.failures))
-            for host in hosts:
-                group.create_task(host.run(received))
             while True:
-                count = len(hosts) if await asyncio.to_thread(pipe.recv) else 0
-                pipe.send((await collect(received, count, shared), shared.counts, shared.failures))
+                if await asyncio.to_thread(pipe.recv):  # the start
+                    for host in hosts:
+                        group.create_task(host.run(received))
                 shared.counts.clear()
+                before = shared.sockets.traffic()
+                count = len(hosts) if await asyncio.to_thread(pipe.recv) else 0
+                leaves = await collect(received, count, shared)
+                shared.counts["bytes"] = shared.sockets.traffic() - before
+                pipe.send((leaves, shared.counts, shared.failures))
                 shared.failures.clear()
 
     gc.disable()  # real hosts do not share a heap, whose collections take longer with each of them
     pipe.send(None)
-    pipe.recv()  # the start
     try:
         asyncio.new_event_loop().run_until_complete(serve())
     except* Failed as failed:
@@ -146,14 +147,11 @@ class Fleet:
         for pipe in self._pipes:
             pipe.recv()
 
-    def start(self) -> None:
-        """Start all hosts."""
-        for pipe in self._pipes:
-            pipe.send(None)
-
-    def measure(self, begin: Callable[[], object], *, new_leaves: bool) -> Phase:
+    def measure(self, begin: Callable[[], object], *, new_leaves: bool, starts_hosts: bool = False) -> Phase:
         """Call ``begin``, and wait until each host has a new leaf of the active root, if it needs one."""
         began, cpu, hosts_cpu = time.monotonic(), processor_seconds(self._servers), processor_seconds(self._pids)
+        for pipe in self._pipes:
+            pipe.send(starts_hosts)
         begin()
         for pipe in self._pipes:
             pipe.send(new_leaves)
@@ -181,64 +179,23 @@ def peak(pid: int) -> float:
     return kibibytes * 1024 / 1e6
 
 
-@contextmanager
-def servers(changed: dict[str, int], ports: Sequence[int]) -> Iterator[Cluster]:
-    """Start three servers like those of ``caserver init``, with HTTPS at the ports."""
-    limits = {name: value for name, value in changed.items() if not name.startswith("csr_")}
-    ca_config = {name: value for name, value in changed.items() if name not in limits}
-    settings = {"acl": ACL_SETTINGS, "tls": {"auto": True}, "limits": limits, "performance": {}}
-    with (
-        tempfile.TemporaryDirectory(prefix="caserver-bench-") as directory,
-        Cluster(Path(directory), settings=settings, connect={"ca_config": ca_config}) as cluster,
-    ):
-        for node, port in zip(cluster, ports, strict=True):
-            node.extra = ["-hcl", f'ports {{ https = {port} }} audit {{ file = "{directory}/{node.name}-audit.log" }}']
-        yield cluster.start_ready()
-
-
-def join_tokens(leader: Node, hosts: int) -> list[str]:
-    """Create a join token for each host."""
-
-    def create(number: int) -> str:
-        body = json.dumps({"Services": [f"service-{number}"]})
-        return str(leader.put("/v1/acl/join-token", body, token=MANAGEMENT).json()["JoinToken"])
-
-    with ThreadPoolExecutor(16) as pool:
-        return list(pool.map(create, range(hosts)))
-
-
-def stolen_host(leader: Node) -> str:
-    """Let a further host join and get a leaf; return its ID."""
-    host = leader.put("/v1/acl/join-token", {"Services": ["stolen"]}, token=MANAGEMENT).json()
-    key, domain = ec.generate_private_key(ec.SECP256R1()), leader.get(ROOTS).json()["TrustDomain"]
-    proof = {"Proof": make_proof(key, int(time.time())), "JoinToken": host["JoinToken"]}
-    token = leader.request("POST", "/v1/acl/join", proof).json()["SecretID"]
-    leader.put(SIGN, {"CSR": make_csr(key, ServiceID(domain, "dc1", "stolen").uri)}, token=token).json()
-    return str(host["ID"])
-
-
-def revoke(leader: Node, host_id: str) -> None:
-    """Run the command that an operator would."""
-    command = [sys.executable, "-m", "caserver", "connect", "ca", "revoke", f"-host={host_id}"]
-    environ = {**os.environ, "CONSUL_HTTP_ADDR": leader.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
-    done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=PHASE_MAX, check=False)
-    if done.returncode:
-        raise Failed(f"the revocation did not finish: {done.stdout}{done.stderr}")
-
-
-def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
+def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
     """Measure a fleet of one size, and print each phase."""
-    settings, ports, phases = SETTINGS | dict(options.set), free_ports(3), dict[str, Phase]()
-    print(f"\n{hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in settings.items())}")
+    settings, ports, phases = release.settings, free_ports(3), Run()
+    print(f"\n{release.name.capitalize()}, {hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in settings.items())}")
+    counted = ("requests", "handshakes", "logins", "reports")
     print(
-        f"{'':<12}{'seconds':>9}{'cpu s':>8}{'cores':>7}{'hosts cpu s':>13}{'MB':>6}{'requests':>10}{'handshakes':>12}"
+        f"{'':<12}{'seconds':>9}{'cpu s':>8}{'cores':>7}{'hosts cpu s':>13}{'MB':>6}{'KB':>9}"
+        + "".join(f"{each:>12}" for each in counted)
     )
 
     def show(name: str, phase: Phase, window: float = 0.0) -> None:
         phases[name] = phase
         print(
-            f"{name:<12}{phase.seconds:>9.1f}{phase.cpu:>8.1f}{phase.cpu / phase.seconds:>7.2f}{phase.hosts_cpu:>13.1f}"
-            f"{phase.megabytes:>6.0f}{phase.counts['requests']:>10,}{phase.counts['handshakes']:>12,}"
+            f"{name:<12}{phase.seconds:>9.1f}{phase.cpu:>8.2f}{phase.cpu / phase.seconds:>7.2f}{phase.hosts_cpu:>13.1f}"
+            f"{phase.megabytes:>6.0f}{phase.counts['bytes'] // 1000:>9,}"
+            + "".join(f"{phase.counts[each]:>12,}" for each in counted),
+            flush=True,
         )
         rates = settings["csr_max_per_second"], len(ports) * settings["http_unauthenticated_per_second"]
         bounds = {
@@ -247,7 +204,7 @@ def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
             "unauthenticated requests": rates[1] and phase.counts["unauthenticated"] / rates[1],
             "reissue window": window,
         }
-        if name != "at rest":
+        if name not in {"no hosts", "at rest"}:
             largest = sorted(bounds.items(), key=lambda each: -each[1])
             print(f"    at least: {', '.join(f'{limit} {seconds:.0f} s' for limit, seconds in largest if seconds)}")
         for failure, count in phase.failures.most_common():
@@ -255,21 +212,27 @@ def measure(hosts: int, options: argparse.Namespace) -> dict[str, Phase]:
 
     if options.one_core:
         os.sched_setaffinity(0, CORES[:1])  # processes inherit it
-    with servers(settings, ports) as cluster, ExitStack() as stack:
+    with servers(release, ports) as cluster, ExitStack() as stack:
         if options.one_core:
             os.sched_setaffinity(0, CORES[1:] or CORES)
         leader = cluster.leader()
         addresses, trust_domain = [(LOOPBACK, port) for port in ports], leader.get(ROOTS).json()["TrustDomain"]
-        common = addresses, trust_domain, options.window, options.at_once
+        common = addresses, trust_domain, options.window, release.is_former, options.at_once
         fleet = Fleet(cluster, common, join_tokens(leader, hosts), math.ceil(max(options.hosts) / PER_PROCESS), stack)
-        show("cold start", fleet.measure(fleet.start, new_leaves=True))
+        rest = partial(time.sleep, options.seconds)
+        if not options.cold_only:
+            time.sleep(_SETTLING)
+            show("no hosts", fleet.measure(rest, new_leaves=False))
+        show("cold start", fleet.measure(lambda: None, new_leaves=True, starts_hosts=True))
         if options.cold_only:
             return phases
-        show("at rest", fleet.measure(lambda: time.sleep(options.seconds), new_leaves=False))
+        time.sleep(_SETTLING)
+        show("at rest", fleet.measure(rest, new_leaves=False))
         window = min(float(leader.get(ROOTS).headers["x-caserver-reissue-window"]), options.window)
         rotated = fleet.measure(lambda: leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json(), new_leaves=True)
         show("rotation", rotated, window)
-        show("revocation", fleet.measure(partial(revoke, leader, stolen_host(leader)), new_leaves=True), window)
+        time.sleep(min(PAUSE, options.seconds))  # the last run of a command must not delay the next one
+        show("revocation", fleet.measure(partial(revoke, release, leader, stolen_host(leader)), new_leaves=True))
         print(f"    {phases['revocation'].seconds / rotated.seconds:.2f} times the rotation")
     return phases
 
@@ -284,6 +247,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--hosts", type=int, nargs="+", default=[1000, 10_000], metavar="N", help="default 1000 10000")
     parser.add_argument("--at-once", type=int, default=100, metavar="N", help="hosts that start together (default 100)")
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="measure the sizes in turn N times")
+    parser.add_argument("--former", action="store_true", help="compare with release 0.3.0, in alternation")
     parser.add_argument("--cold-only", action="store_true", help="measure only the cold start")
     parser.add_argument("--one-core", action="store_true", help="give the three servers one core, the hosts the others")
     usage = "renew within this many seconds after the rotation; by default the servers decide"
@@ -293,18 +257,48 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> None:
-    """Measure each size, and print how the mean cost grows."""
+    """Measure each size, and print how the mean cost grows, and how it compares with release 0.3.0."""
+    runs: dict[tuple[bool, int], list[Run]] = {}  # by ``is_former`` and size
     try:
-        rounds = [{hosts: measure(hosts, options) for hosts in options.hosts} for _ in range(max(1, options.rounds))]
+        with releases(with_former=options.former, changed=dict(options.set)) as compared:
+            for number, hosts in product(range(max(1, options.rounds)), options.hosts):
+                for release in compared[:: -1 if number % 2 else 1]:
+                    runs.setdefault((release.is_former, hosts), []).append(measure(release, hosts, options))
     except Failed as exc:
         raise SystemExit(f"bench: {exc}") from None
 
     def means(hosts: int, name: str) -> list[float]:
-        phases = [each[hosts][name] for each in rounds]
+        phases = [each[name] for each in runs[False, hosts]]
         return [fmean(map(attrgetter(cost), phases)) for cost in ("seconds", "cpu", "megabytes")]
 
-    for few, many in pairwise(rounds[0]):
+    for few, many in pairwise(options.hosts):
         print(f"\nMeans of {few:,} and {many:,} hosts, and their ratio\n{'':<12}{'seconds':>22}{'cpu s':>22}{'MB':>22}")
-        for name in rounds[0][few]:
+        for name in runs[False, few][0]:
             pairs = zip(means(few, name), means(many, name), strict=True)
             print(f"{name:<12}" + "".join(f"{a:>9.1f}{b:>7.1f}{b / max(a, _TICK):>5.1f}x" for a, b in pairs))
+    for hosts in options.hosts if options.former else ():
+        print(f"\nMeans of {hosts:,} hosts\n{'':<50}{'this release':>13}{FORMER_NAME:>10}{'ratio':>8}  target")
+        ours, theirs = ([[*costs(each, hosts)] for each in runs[is_former, hosts]] for is_former in (False, True))
+        for row, (name, _, target) in enumerate(ours[0]):
+            new, old = (fmean(each[row][1] for each in rounds) for rounds in (ours, theirs))
+            print(f"{name:<50}{new:>13,.2f}{old:>10,.2f}{f'{new / old:.2f}' if old > 0 else '-':>8}  {target}".rstrip())
+    for few, many in pairwise(options.hosts) if options.former else ():
+        growth = means(many, "cold start")[1] / max(means(few, "cold start")[1], _TICK)
+        print(f"\nThe cold start of {many:,} hosts takes {growth:.1f} times the processor time of {few:,}", end="; ")
+        print(f"target: at most {1.1 * many / few:.1f}")
+
+
+def costs(run: Run, hosts: int) -> Iterator[tuple[str, float, str]]:
+    """Return the figures by which releases are compared, each with its name and target."""
+    yield "cold start: ms of processor time for a host", 1000 * run["cold start"].cpu / hosts, ""
+    if "at rest" in run:
+        cores, rest = run["no hosts"].cpu / run["no hosts"].seconds, run["at rest"]
+        added = {name: 1000 * (each.cpu - cores * each.seconds) / hosts for name, each in run.items()}
+        minutes = rest.seconds / 60
+        yield "idle host: ms of processor time in a minute", added["at rest"] / minutes, "ratio at most 0.25"
+        yield "idle host: bytes in a minute", rest.counts["bytes"] / hosts / minutes, "at most 1,000"
+        yield "rotation: ms of processor time for a host", added["rotation"], "ratio at most 0.7"
+        yield "rotation: new connections", run["rotation"].counts["handshakes"], "0"
+        yield "revocation: ms of processor time for a host", added["revocation"], ""
+        yield "revocation: seconds", run["revocation"].seconds, "ratio at most 0.7, with 10,000 hosts"
+    yield "most memory of a server: MB", max(each.megabytes for each in run.values()), "ratio at most 1.2"

@@ -9,6 +9,7 @@ import asyncio
 import select
 import socket
 import ssl
+import struct
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import TypeVar
 
+from caserver.client.connection import _PROBES
 from caserver.raft.mailbox import settle
 from scripts.benchmarks.wrk import Failed
 
@@ -25,6 +27,8 @@ Answer = tuple[dict[str, str], bytes]  # headers in lower case, and body
 T = TypeVar("T")
 _SWEEP = 0.5  # seconds between two searches for timeouts
 _LATE = 2.0  # seconds by which such a search may be late without a report
+_TRAFFIC = struct.Struct("120xQQII")  # of TCP_INFO: bytes sent and received, segments sent and received
+_HEADERS = 52  # bytes of IPv4 and TCP in each segment
 
 
 class Refused(Exception):
@@ -34,6 +38,7 @@ class Refused(Exception):
         super().__init__(text)
         self.status, self.retry_after = status, retry_after
         self.is_outage = not status or status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        self.signs = 0  # of life, before the failure
 
 
 class Sockets:
@@ -43,6 +48,12 @@ class Sockets:
         self._epoll = select.epoll()
         self._waiting: dict[int, asyncio.Future[None]] = {}  # by descriptor
         self._deadlines: dict[int, float] = {}
+        self.open: set[Connection] = set()
+        self.closed_bytes = 0
+
+    def traffic(self) -> int:
+        """Return the bytes of all connections so far."""
+        return self.closed_bytes + sum(each.traffic() for each in self.open)
 
     def add(self, connection: socket.socket) -> None:
         """Watch a socket until it is closed."""
@@ -82,12 +93,30 @@ class Connection:
         except OSError as exc:
             raise Failed(f"the simulated hosts cannot open more connections: {exc.strerror}") from None
         self._sockets, self._deadline = sockets, 0.0
+        self.calls = self.signs = 0  # signs of life during the last call
+        sockets.open.add(self)
 
-    async def open(self, tls: ssl.SSLContext, source: str, seconds: float) -> None:
-        """Connect from the address ``source``, and shake hands; each may take ``seconds``."""
+    def traffic(self) -> int:
+        """Return the bytes in both directions as the kernel counts them, with the headers of IP and TCP."""
+        found = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TRAFFIC.size)
+        sent, received, *segments = _TRAFFIC.unpack(found)
+        return int(sent + received + _HEADERS * sum(segments))
+
+    def close(self) -> None:
+        """Close the socket, and keep the count of its bytes."""
+        with suppress(OSError):  # a failed handshake may have closed it
+            self._sockets.closed_bytes += self.traffic()
+        self._sockets.open.discard(self)
+        self.socket.close()
+
+    async def open(self, tls: ssl.SSLContext, source: str, seconds: float, *, probes: bool) -> None:
+        """Connect from the address ``source``, and shake hands; each may take ``seconds``. ``probes`` are those of TCP."""
         self._deadline = time.monotonic() + seconds
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, probes)
+        for option, value in _PROBES.items() if probes else ():
+            self.socket.setsockopt(socket.IPPROTO_TCP, option, value)
         self.socket.bind((source, 0))
         self.socket.connect_ex(self.at)
         self._sockets.add(self.socket)
@@ -98,11 +127,14 @@ class Connection:
         await self._when_ready(self.socket.do_handshake)
 
     async def ask(self, request: bytes, seconds: float) -> Answer:
-        """Send a request and return its answer; Refused unless its status is 200."""
-        self._deadline = time.monotonic() + seconds
+        """Send a request and return its answer; Refused unless its status is 200. A sign of life gives another ``seconds``."""
+        self._deadline, self.calls, self.signs = time.monotonic() + seconds, self.calls + 1, 0
         await self._when_ready(partial(self.socket.send, request))
         await self._event()
         head, _, body = (await self._read()).partition(b"\r\n\r\n")
+        while head.startswith(b"HTTP/1.1 100 "):
+            self._deadline, self.signs = time.monotonic() + seconds, self.signs + 1
+            head, _, body = (body or await self._read()).partition(b"\r\n\r\n")
         first, *lines = head.decode().lower().split("\r\n")
         headers = dict(line.split(": ", 1) for line in lines)
         while len(body) < int(headers["content-length"]):

@@ -1,7 +1,10 @@
-"""A simulated workload agent with one service, light enough for thousands in a process.
+"""A simulated workload agent with one service and a command that reloads it, light enough for thousands in a process.
 
-It has the requests, connections, timeouts and retries of ``workload/joining.py``, ``client/servers.py`` and
-``client/feed.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate.
+It has the requests and times of ``workload/joining.py``, ``client/feed.py``, ``client/login.py``, ``workload/commands.py`` and
+``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate.
+
+After its first leaf, it behaves as if it had run for days: its next login, its next whole answer and the age of its connection
+have random phases. So a short rest measures the steady state.
 """
 
 from __future__ import annotations
@@ -9,177 +12,87 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import ssl
 import time
-from collections import Counter, deque
 from contextlib import suppress
-from dataclasses import dataclass, field
+from functools import cache
 from http import HTTPStatus
-from typing import Any
+from math import inf
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from cryptography import x509
 
 from caserver.backoff import Backoff
-from caserver.client import authorities, feed, login, servers, waits
-from caserver.client.client import CONNECT_TIMEOUT
+from caserver.client import feed, login, reports, waits
+from caserver.client.effect import History
+from caserver.client.leaf import TrustBundle, read_leaf
+from caserver.client.machine import describe_machine
+from caserver.client.model.answer import Shown
+from caserver.client.model.chains import Anchors, shortened
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
-from caserver.environment import SystemEntropy
+from caserver.environment import PrivateKey, SystemEntropy
+from caserver.pki import effect_report
 from caserver.pki.csr import make_csr
 from caserver.pki.host_proof import make_proof
-from caserver.pki.keys import public_key_der
+from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.spiffe import ServiceID
-from caserver.workload import process
-from scripts.benchmarks.fleet_connection import Address, Answer, Connection, Refused, Sockets
-from scripts.benchmarks.flood import SIGN, request_bytes
-from scripts.benchmarks.targets import ROOTS
+from caserver.workload import commands, process
+from scripts.benchmarks.fleet_connection import Answer, Refused
+from scripts.benchmarks.fleet_servers import INDEX, Servers, Shared
+from scripts.benchmarks.flood import SIGN
 from scripts.benchmarks.wrk import Failed
 
 # ruff: noqa: SLF001 - the timeouts are those of the real agent
 
 RESTART = 1.0  # seconds until systemd starts an agent again
+LOGIN_EVERY = 1800.0  # seconds; half the life of a token
+_COMMAND_TIME = 0.05  # seconds for writing the files and reloading the service
+_REPORTS = effect_report.HEADER.lower()
+_MACHINE = describe_machine(Path(__file__))
 _entropy = SystemEntropy()
 
 
-@dataclass(slots=True)
-class Shared:
-    """The part that all hosts of a process have in common."""
-
-    servers: list[Address]
-    trust_domain: str
-    window_max: float  # seconds
-    starting: asyncio.Semaphore  # held by a host until it has its first leaf
-    counts: Counter[str] = field(default_factory=Counter)
-    failures: Counter[str] = field(default_factory=Counter)
-    sockets: Sockets = field(default_factory=Sockets)
-    tls: ssl.SSLContext = field(default_factory=ssl._create_unverified_context)
-
-    def __post_init__(self) -> None:
-        # As cheap as X25519, the default of OpenSSL. If openssl.cnf prefers P-384, a handshake costs several times as much.
-        self.tls.set_ecdh_curve("prime256v1")
+class _Leaf(NamedTuple):
+    pem: str  # with its chain
+    key: PrivateKey
+    root: str  # that was active at its order
 
 
-class Servers:
-    """Calls one server, and the next one after a failure."""
+class _Files(NamedTuple):
+    """A leaf with the trust bundle and the chain that belong to it now, as a report names them."""
 
-    def __init__(self, shared: Shared, source: str, start: int, *, follows: bool) -> None:
-        self._shared, self._source, self._follows = shared, source, follows
-        self._turn = deque(shared.servers)  # the current one is first
-        self._turn.rotate(start % len(self._turn))
-        self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
-        self._kept: Connection | None = None
-        self._calling: dict[Connection, Address | None] = {}  # with the server whose failure ends the call
-        self._is_idle, self.token = asyncio.Event(), ""
+    leaf: _Leaf
+    roots: tuple[str, ...]
+    path: tuple[str, ...]
 
-    def keep(self, connection: Connection | None = None) -> None:
-        """Keep this connection for the next call, and close the former one."""
-        if self._kept is not None:
-            self._kept.socket.close()
-        self._kept = connection
 
-    async def _send(
-        self, at: Address, method: str, path: str, seconds: float, *, body: str = "", token: str = ""
-    ) -> Answer:
-        headers = {"Host": "{}:{}".format(*at), "User-Agent": "caserver", "Accept": "*/*"}
-        headers |= {"Idempotency-Key": os.urandom(16).hex()} if body else {}
-        headers |= {"X-Consul-Token": token} if token else {}
-        counts, step = self._shared.counts, "handshake"
-        shares, is_done = not path.startswith(authorities.PATH), False  # that connection is not verified
-        if shares and self._kept is not None and self._kept.at == at:
-            connection, self._kept = self._kept, None
-        else:
-            connection = Connection(at, self._shared.sockets)
-        self._calling[connection] = at if body or "wait=" in path else None
-        self._is_idle.clear()
-        try:
-            if not isinstance(connection.socket, ssl.SSLSocket):
-                await connection.open(self._shared.tls, self._source, CONNECT_TIMEOUT)
-                counts["handshakes"] += 1
-            counts["requests"] += 1
-            counts["unauthenticated"] += not token and "wait=" in path  # others count only if they got their turn
-            step = "answer"
-            answer = await connection.ask(request_bytes(method, path, headers, body), seconds)
-            is_done = True
-        except (OSError, Refused) as exc:
-            problem = f"no {step}: {'timeout' if isinstance(exc, TimeoutError) else 'closed'}"
-            refused = exc if isinstance(exc, Refused) else Refused(problem)
-            self._shared.failures[str(refused)] += 1
-            raise refused from None
-        finally:
-            del self._calling[connection]
-            if self._turn[0] not in self._calling.values():
-                self._is_idle.set()
-            self.keep(connection) if is_done and shares and not self._calling else connection.socket.close()
-        counts["unauthenticated"] += not token and "wait=" not in path
-        return answer
+@cache
+def _shown(body: bytes) -> Shown:
+    return msgspec.json.decode(body, type=Shown)
 
-    async def _show(self, at: Address) -> tuple[Address, Answer]:
-        began = time.monotonic()
-        if not self._follows:  # a host that has joined knows the CAs
-            await self._send(at, "GET", f"{authorities.PATH}?nonce={os.urandom(16).hex()}", servers._ANSWER_TIME)
-        query = f"?servers={self._list_index}" if self._follows else ""
-        answer = await self._send(at, "GET", ROOTS + query, servers._ANSWER_TIME)
-        if time.monotonic() - began > servers._HEAD_START:
-            self._timeout = servers._ANSWER_TIME
-        return at, answer
 
-    async def roots(self) -> Answer:
-        """Return the first roots that any server shows; each has a head start on the next one."""
-        idle, asking, failures = deque(self._turn), set[asyncio.Task[tuple[Address, Answer]]](), list[BaseException]()
-        try:
-            while idle or asking:
-                if idle:
-                    asking.add(asyncio.create_task(self._show(idle.popleft())))
-                head_start = servers._HEAD_START if idle else None
-                done, asking = await asyncio.wait(asking, timeout=head_start, return_when=asyncio.FIRST_COMPLETED)
-                failures += filter(None, (each.exception() for each in done))
-                for at, answer in (each.result() for each in done if each.exception() is None):
-                    self._turn.rotate(-self._turn.index(at))
-                    self._is_checked, self._list_index = True, answer[0].get("x-caserver-servers-index", "")
-                    return answer
-        finally:
-            for each in asking:
-                each.cancel()
-        raise failures[0]
+_tags: dict[tuple[str, bytes], tuple[tuple[str, ...], tuple[str, ...]]] = {}  # all leaves of one root share them
 
-    async def newer_roots(self, index: str) -> Answer:
-        """Send a blocking query. If the server fails, return the roots of any other."""
-        if self._is_checked and self._turn[0] in self._calling.values():
-            with suppress(TimeoutError):
-                async with asyncio.timeout(servers._CONNECTION_WAIT):
-                    await self._is_idle.wait()
-        if self._is_checked:
-            at, path = self._turn[0], f"{ROOTS}?index={index}&servers={self._list_index}&wait={waits.WAIT}s"
-            try:
-                return await self._send(at, "GET", path, waits.WAIT + servers._LATE, token=self.token)
-            except Refused as exc:
-                self._leave(at, interrupt="timeout" in str(exc))
-        return await self.roots()
 
-    async def call(self, method: str, path: str, members: object, token: str = "") -> Any:
-        """Send a request to one server after the other, and return the decoded answer."""
-        for _ in self._shared.servers:
-            if not self._is_checked:
-                await self.roots()
-            at = self._turn[0]
-            try:
-                _, body = await self._send(at, method, path, self._timeout, body=json.dumps(members), token=token)
-                return json.loads(body)
-            except Refused as exc:
-                if not exc.is_outage or exc.retry_after is not None:
-                    raise
-                failure = exc
-                if "timeout" in str(exc):
-                    self._timeout = servers._ANSWER_TIME
-                self._leave(at)
-        raise failure
+def _files(leaf: _Leaf, body: bytes) -> _Files:
+    """Return what the real agent would write for a leaf after an answer with the roots."""
+    if (leaf.root, body) not in _tags:
+        shown, history = _shown(body), History()
+        bundle = TrustBundle(shown.trust_domain, tuple(each.der for each in shown.roots))
+        anchors = Anchors(bundle, bundle, shown.intermediates)
+        history.add(shortened(read_leaf(leaf.pem, pkcs8_pem(leaf.key)), anchors), bundle)
+        _tags[leaf.root, body] = history.oldest([history.chain], [history.roots])
+    return _Files(leaf, *_tags[leaf.root, body])
 
-    def _leave(self, at: Address, *, interrupt: bool = True) -> None:
-        if self._turn[0] == at:
-            self._turn.rotate(-1)
-            self._is_checked = False
-            self.keep()
-            for connection, server in self._calling.items():
-                if interrupt and server == at:
-                    connection.interrupt()
+
+async def _wait(event: asyncio.Event, until: float) -> None:
+    """Wait for an event or a monotonic time, and clear the event."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(None if until == inf else until):
+            await event.wait()
+    event.clear()
 
 
 class Host:
@@ -190,27 +103,33 @@ class Host:
         self._source = f"127.{100 + (number >> 14)}.{number >> 7 & 127}.{1 + (number & 127)}"
         self._key, *keys = (_entropy.private_key("ec", 256) for _ in range(4))
         uri = ServiceID(shared.trust_domain, "dc1", self.service).uri
-        self._orders = [(make_csr(key, uri), public_key_der(key.public_key())) for key in keys]
+        self._orders = [(make_csr(key, uri), key) for key in keys]
         self._ca = Servers(shared, self._source, hash(self.service), follows=True)
-        self._has_roots, self._has_one_root = asyncio.Event(), asyncio.Event()
+        self._reporter = os.urandom(effect_report.TAG_LENGTH // 2).hex()
+        self._has_roots, self._has_order, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._body, self._active, self._reports = b"", "", ""
+        self._leaf: _Leaf | None = None
+        # Monotonic times of the next calls. The last one only gives the first long query its phase.
+        self._order_at = self._login_at = self._report_at = self._answer_at = inf
+        self._proved_at = 0  # epoch seconds
+        self._ca.waits.expect(lambda: self._order_at - time.monotonic())
+        self._ca.waits.expect(lambda: self._login_at - time.monotonic())
+        self._ca.waits.expect(lambda: self._report_at - time.monotonic())
+        self._ca.waits.expect(lambda: left if (left := self._answer_at - time.monotonic()) > 0 else inf)
 
     async def run(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
         """Put each of the three leaves into ``received``, with its public key. Failed if the host cannot join.
 
-        The last leaf counts when the host has dropped the revoked roots.
+        A leaf counts when it is reported, if the servers take reports. The last one also needs the end of the revoked roots.
         """
         await self._shared.starting.acquire()
         await self._join()
-        windows = asyncio.Queue[float]()  # one for each new root
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._follow_roots(windows))
-            for csr, key in self._orders:
-                await asyncio.sleep(_entropy.uniform(0, await windows.get()))
-                leaf = await self._order(csr)
-                if csr == self._orders[-1][0]:
-                    await self._has_one_root.wait()
-                received.put_nowait((leaf, key))
-                self._shared.starting.release()
+            group.create_task(self._follow_roots())
+            group.create_task(self._renew())
+            group.create_task(self._deliver(received))
+
+    # -- logins
 
     async def _join(self) -> None:
         end = time.monotonic() + process.JOIN_WITHIN
@@ -229,52 +148,136 @@ class Host:
         ca = Servers(self._shared, self._source, hash(self._join_token), follows=False)
         await ca.roots()
         try:
-            token = await ca.call("POST", login.HostLogin.path, self._proof(int(time.time()) - 1))
+            await self._prove(ca, int(time.time()) - 1, self._join_token)
         except Refused as exc:
             if exc.status != HTTPStatus.FORBIDDEN:
                 raise
-            token = await ca.call("POST", login.HostLogin.path, self._proof(int(time.time())))
+            await self._prove(ca, int(time.time()), self._join_token)
         finally:
             ca.keep()
-        self._ca.token = token["SecretID"]  # no run lasts until the agent would replace it
+        self._login_at = time.monotonic() + _entropy.uniform(0, LOGIN_EVERY)
+        since_login = time.monotonic() - (self._login_at - LOGIN_EVERY)
+        self._answer_at = time.monotonic() + waits.LONGEST - since_login % waits.LONGEST
 
-    def _proof(self, at: int) -> dict[str, str]:
-        return {"Proof": make_proof(self._key, at), "JoinToken": self._join_token}  # type: ignore[arg-type]
+    async def _prove(self, ca: Servers, at: int, join_token: str = "") -> None:
+        self._proved_at, proof = at, make_proof(self._key, at, _MACHINE)  # type: ignore[arg-type]
+        body = json.dumps({"Proof": proof, "JoinToken": join_token}).encode()
+        self._ca.token = json.loads((await ca.call("POST", login.HostLogin.path, body))[1])["SecretID"]
 
-    async def _follow_roots(self, windows: asyncio.Queue[float]) -> None:
-        index, root, backoff = "", "", Backoff(*feed._RETRY, _entropy)
+    async def _log_in(self) -> None:
+        self._login_at = time.monotonic() + login._RETRY[0]
+        with suppress(Refused):
+            await self._prove(self._ca, max(int(time.time()), self._proved_at + 1))
+            self._login_at = time.monotonic() + LOGIN_EVERY
+            self._shared.counts["logins"] += 1
+
+    # -- roots and leaves
+
+    async def _follow_roots(self) -> None:
+        last, backoff = dict[str, str](), Backoff(*feed._RETRY, _entropy)
         while True:
             try:
-                headers, body = await (self._ca.newer_roots(index) if index else self._ca.roots())
+                answer = await (self._ca.roots_after(last) if last else self._ca.roots())
             except Refused:
-                index = ""
+                last = {}
                 self._has_roots.clear()
                 await asyncio.sleep(backoff.next())
                 continue
-            self._has_roots.set()
-            is_new = index != headers["x-consul-index"]
-            if is_new:
-                bundle = json.loads(body)
-                self._has_one_root.set() if len(bundle["Roots"]) == 1 else self._has_one_root.clear()
-            if (active := bundle["ActiveRootID"]) != root:
-                window = float(headers["x-caserver-reissue-window"]) if root else 0.0
-                windows.put_nowait(min(window, self._shared.window_max))
-            await asyncio.sleep(feed._PAUSE if is_new else feed._RETRY[0])
-            index, root = headers["x-consul-index"], active
+            self._learn(answer)
+            await self._rest(has_changed=last.get(INDEX) != answer[0][INDEX])
+            last = {name: value for name, value in answer[0].items() if name == INDEX or name.endswith("-digest")}
             backoff.reset()
 
-    async def _order(self, csr: str) -> str:
+    def _learn(self, answer: Answer) -> None:
+        headers, body = answer
+        self._has_roots.set()
+        if (shown := _shown(body)).active.pem != self._active:
+            window = min(float(headers["x-caserver-reissue-window"]), self._shared.window_max) if self._active else 0.0
+            self._active, self._order_at = shown.active.pem, time.monotonic() + _entropy.uniform(0, window)
+            self._has_order.set()
+        if self._leaf and all(each.pem != self._leaf.root for each in shown.roots):
+            self._order_at = min(self._order_at, time.monotonic())
+            self._has_order.set()
+        if (body, headers.get(_REPORTS, "")) != (self._body, self._reports):
+            self._body, self._reports = body, headers.get(_REPORTS, "")
+            self._has_news.set()
+
+    async def _rest(self, *, has_changed: bool) -> None:
+        if not has_changed:
+            await asyncio.sleep(feed._PAUSES * feed._PAUSE)
+            return
+        for _ in range(feed._PAUSES):
+            await asyncio.sleep(feed._PAUSE)
+            if self._shared.is_former or self._ca.waits.until_call(time.monotonic()) > feed._PAUSE:
+                return
+
+    async def _renew(self) -> None:
         plan = Service()
         while True:
+            await _wait(self._has_order, min(self._order_at, self._login_at))
             await self._has_roots.wait()
+            if self._login_at <= time.monotonic():
+                await self._log_in()
+            if self._order_at <= time.monotonic():
+                try:
+                    await self._order()
+                    plan = Service()
+                except Refused as exc:
+                    now, chance = Now(time.monotonic(), 0.0), _entropy.uniform(0, 1)
+                    plan = failed(plan, now, chance, exc.retry_after, is_outage=exc.is_outage)
+                    self._order_at = plan.order_from
+
+    async def _order(self) -> None:
+        (csr, key), root = self._orders[0], self._active
+        path = SIGN + (f"?{effect_report.REPORTER}=true" if self._reports else "")
+        _, body = await self._ca.call("PUT", path, msgspec.json.encode({"CSRs": [csr]}), self._ca.token)
+        (result,) = json.loads(body)
+        if "CertPEM" not in result:
+            self._shared.failures[problem := f"{result['Status']} {result['Error'][:70]}"] += 1
+            raise Refused(problem, result["Status"])
+        if self._leaf is None:
+            self._ca.wear(_entropy.uniform(0, 1))
+        del self._orders[0]
+        self._leaf, self._order_at = _Leaf(result["CertPEM"], key, root), inf
+        self._report_at = -inf if self._reports else inf
+        self._has_news.set()
+
+    # -- the command, and reports
+
+    async def _deliver(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
+        loaded, reported, counted, free_at = None, None, None, -inf
+        while True:
+            await _wait(self._has_news, inf)
+            if self._leaf is None:
+                continue
+            if self._reports and _files(self._leaf, self._body) != loaded:
+                self._report_at = -inf
+                if self._order_at - time.monotonic() <= reports.SOON:  # the command waits for that leaf
+                    continue
+                await asyncio.sleep(max(free_at - time.monotonic(), 0.0) + _COMMAND_TIME)
+                loaded, free_at = _files(self._leaf, self._body), time.monotonic() + commands.PAUSE
+            leaf, is_last = self._leaf, len(_shown(self._body).roots) == 1
+            if loaded is not None and leaf.root == self._active and (loaded, self._reports) != reported:
+                reported = loaded, await self._report(loaded)
+            self._report_at = inf
+            if leaf is not counted and (self._orders or is_last):
+                counted = leaf
+                received.put_nowait((leaf.pem, public_key_der(leaf.key.public_key())))
+                self._shared.starting.release()
+
+    async def _report(self, files: _Files) -> str:
+        """Send a report until a server takes it, and return the header of the answer."""
+        expires_at = int(x509.load_pem_x509_certificate(files.leaf.pem.encode()).not_valid_after_utc.timestamp())
+        service = effect_report.ServiceReport(self.service, expires_at, files.roots, files.path, confirmed=True)
+        body = msgspec.json.encode(effect_report.Report(self._reporter, (service,)))
+        backoff = Backoff(*reports._RETRY, _entropy)
+        while True:
             try:
-                (result,) = await self._ca.call("PUT", SIGN, {"CSRs": [csr]}, self._ca.token)
+                answer = await self._ca.call("PUT", effect_report.PATH, body, self._ca.token, within=reports._TIMEOUT)
             except Refused as exc:
-                retry_after, is_outage = exc.retry_after, exc.is_outage
+                pause = max(backoff.next(), exc.retry_after or 0.0)
+                self._report_at = time.monotonic() + pause
+                await asyncio.sleep(pause)
             else:
-                if "CertPEM" in result:
-                    return str(result["CertPEM"])
-                self._shared.failures[f"{result['Status']} {result['Error'][:70]}"] += 1
-                retry_after, is_outage = None, result["Status"] >= HTTPStatus.INTERNAL_SERVER_ERROR
-            plan = failed(plan, Now(0.0, 0.0), _entropy.uniform(0, 1), retry_after, is_outage=is_outage)
-            await asyncio.sleep(plan.order_from)
+                self._shared.counts["reports"] += 1
+                return answer[0].get(_REPORTS, "")

@@ -51,11 +51,25 @@ def test_every_host_of_a_fleet_gets_a_leaf_after_a_rotation_and_a_revocation() -
     printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0")
 
     assert [line[:12].strip() for line in printed.splitlines() if line[:1].islower()] == [
+        "no hosts",
         "cold start",
         "at rest",
         "rotation",
         "revocation",
     ]
+
+
+def test_a_fleet_is_compared_with_the_former_release() -> None:
+    printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0", "--former")
+
+    ours, theirs = (line.split() for line in printed.splitlines() if line.startswith("rotation  "))
+    assert (ours[-1], theirs[-1]) == ("5", "0")  # reports
+    assert "0.3.0, 5 hosts; csr_max_per_second = 350" in printed
+    assert printed.splitlines()[-1].endswith("ratio at most 1.2")
+
+
+def test_a_revocation_of_real_agents_is_timed() -> None:
+    assert bench("revoke", "--rounds=1", "--kind=exec").endswith("; target 15 s\n")
 
 
 def test_fleets_of_two_sizes_are_compared_with_the_same_settings() -> None:

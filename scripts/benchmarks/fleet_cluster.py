@@ -1,0 +1,118 @@
+"""The servers of a fleet, of this release or of release 0.3.0, and the commands of their operator."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from caserver.config.agent_config import AgentConfig
+from caserver.pki.csr import make_csr
+from caserver.pki.host_proof import make_proof
+from caserver.pki.spiffe import ServiceID
+from scripts.benchmarks.flood import SIGN
+from scripts.benchmarks.targets import ROOTS
+from scripts.benchmarks.wrk import Failed
+from tests.testkit.processes import other_releases
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node
+
+FORMER, FORMER_NAME = "f4e6f40e", "0.3.0"
+# The settings that its manual gives for 10,000 services.
+_FORMER_SETTINGS = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
+_FORMER_SETTINGS |= {"http_unauthenticated_per_second": 500}
+_SIGNING_DEFAULT = 50
+COMMAND_MAX = 900.0  # seconds
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """A release with the settings of its servers."""
+
+    name: str
+    variables: Mapping[str, str]  # that make Python run it
+    settings: Mapping[str, int]
+
+    @property
+    def is_former(self) -> bool:
+        """Whether it is release 0.3.0."""
+        return self.name == FORMER_NAME
+
+    def run(self, *arguments: str, at: Node | None = None) -> str:
+        """Run a command of this release, as the operator of a server, and return what it prints."""
+        environ = {**os.environ, **self.variables}
+        environ |= {"CONSUL_HTTP_ADDR": at.url, "CONSUL_HTTP_TOKEN": MANAGEMENT} if at else {}
+        command = [sys.executable, "-m", "caserver", *arguments]
+        done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=COMMAND_MAX, check=False)
+        if done.returncode:
+            raise Failed(f"caserver {' '.join(arguments)} has failed: {done.stdout}{done.stderr}")
+        return done.stdout
+
+
+@contextmanager
+def releases(*, with_former: bool, changed: Mapping[str, int]) -> Iterator[list[Release]]:
+    """Return this release with the limits of ``caserver init``, and on request release 0.3.0 with its best settings."""
+    with tempfile.TemporaryDirectory(prefix="caserver-bench-") as directory:
+        Release("", {}, {}).run("init", f"-out={directory}/init", "a=127.0.0.1")
+        file = Path(directory, "init/a/agent.hcl")
+        limits = AgentConfig.load([str(file)], flags={}, environ={}, hostname="a").limits
+        signing = re.search(r"csr_max_per_second\s*=\s*(\d+)", file.read_text())
+        settings = {"csr_max_per_second": int(signing[1]) if signing else _SIGNING_DEFAULT}
+        settings |= {name: getattr(limits, name) for name in _FORMER_SETTINGS if name not in settings}
+        found = [Release("this release", {}, {**settings, **changed})]
+        if with_former:
+            variables = other_releases.installed(FORMER, Path(directory))
+            found.append(Release(FORMER_NAME, variables, {**_FORMER_SETTINGS, **changed}))
+        yield found
+
+
+@contextmanager
+def servers(release: Release, ports: Sequence[int]) -> Iterator[Cluster]:
+    """Start three servers like those of ``caserver init``, with HTTPS at the ports."""
+    limits = {name: value for name, value in release.settings.items() if not name.startswith("csr_")}
+    ca_config = {name: value for name, value in release.settings.items() if name not in limits}
+    settings = {"acl": ACL_SETTINGS, "tls": {"auto": True}, "limits": limits, "performance": {}}
+    with (
+        tempfile.TemporaryDirectory(prefix="caserver-bench-") as directory,
+        Cluster(Path(directory), settings=settings, connect={"ca_config": ca_config}) as cluster,
+    ):
+        for node, port in zip(cluster, ports, strict=True):
+            node.extra = ["-hcl", f'ports {{ https = {port} }} audit {{ file = "{directory}/{node.name}-audit.log" }}']
+            node.environ = dict(release.variables)
+        yield cluster.start_ready()
+
+
+def join_tokens(leader: Node, hosts: int) -> list[str]:
+    """Create a join token for each host."""
+
+    def create(number: int) -> str:
+        body = json.dumps({"Services": [f"service-{number}"]})
+        return str(leader.put("/v1/acl/join-token", body, token=MANAGEMENT).json()["JoinToken"])
+
+    with ThreadPoolExecutor(16) as pool:
+        return list(pool.map(create, range(hosts)))
+
+
+def stolen_host(leader: Node) -> str:
+    """Let a further host join and get a leaf; return its ID."""
+    host = leader.put("/v1/acl/join-token", {"Services": ["stolen"]}, token=MANAGEMENT).json()
+    key, domain = ec.generate_private_key(ec.SECP256R1()), leader.get(ROOTS).json()["TrustDomain"]
+    proof = {"Proof": make_proof(key, int(time.time())), "JoinToken": host["JoinToken"]}
+    token = leader.request("POST", "/v1/acl/join", proof).json()["SecretID"]
+    leader.put(SIGN, {"CSR": make_csr(key, ServiceID(domain, "dc1", "stolen").uri)}, token=token).json()
+    return str(host["ID"])
+
+
+def revoke(release: Release, leader: Node, host_id: str) -> None:
+    """Run the command that an operator would."""
+    release.run("connect", "ca", "revoke", f"-host={host_id}", at=leader)
