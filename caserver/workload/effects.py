@@ -1,7 +1,8 @@
 """Find out which identity is in effect for each service, from everything that passes it on.
 
 Files count when their command has succeeded, a stream when its client has taken the message, and ``check`` with what it has
-seen. Of several, the oldest leaf and the oldest roots are in effect. A socket without a client has the newest ones.
+seen. Of several, the oldest leaf and the oldest roots are in effect. A socket without a client has the newest ones,
+unless a client from before the restart of the agent has yet to return.
 """
 
 from __future__ import annotations
@@ -118,6 +119,7 @@ class Effects:
             uses.chains += stream.chains(service)
             uses.bundles += stream.bundles()
             uses.obstacles.append(Obstacle.SECRET_REJECTED if stream.is_rejected else None)
+        self._add_expected(uses, service, now)
         uses.obstacles.append(Obstacle.SOCKET_FAILED if self._sockets.has_failed(service) else None)
         obstacle, restart_at = first_of(uses.obstacles), progress.restart_at if progress else None
         if obstacle is None and restart_at is not None and not self._has_come(restart_at - PAUSE, now):
@@ -147,6 +149,13 @@ class Effects:
         if time > now:
             self._look_at = min(self._look_at, time)
         return time <= now
+
+    def _add_expected(self, uses: _Uses, service: str, now: float) -> None:
+        expected = self._sockets.streams.expected()
+        if not self._has_come(expected.get((service, "leaf"), now), now):
+            uses.chains.append(None)
+        if not self._has_come(expected.get((service, "roots"), now), now):
+            uses.bundles.append(None)
 
     def _add_files(self, uses: _Uses, workload: Workload, progress: Progress | None) -> None:
         written, loaded = self._delivery.written(workload), self._delivery.loaded(workload)

@@ -1,25 +1,33 @@
-"""The sockets of the agent: opened as the settings say, and again after something has removed them."""
+"""The sockets of the agent: opened as the settings say, and again after something has removed them.
+
+A file beside each socket notes what its clients use. So the next agent does not take the socket for unused until they return.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
 import structlog
 
-from caserver.environment import Clock, Workers, wait_at_most
+from caserver.client.files import read_regular, replacing
+from caserver.environment import Clock, Workers, wait_at_most, within
 from caserver.net.unix_socket import Inode, UnixSocket
 from caserver.workload.attestation import ServedSocket, Source, of_everyone, of_users
 from caserver.workload.delivery import CHECK
 from caserver.workload.files import opened
 from caserver.workload.settings import Settings
-from caserver.workload.streams import Streams
+from caserver.workload.streams import Streams, Use
 
 if TYPE_CHECKING:
     from caserver.workload.grpc_server import Server
     from caserver.workload.jwt_cache import Tokens
+
+_NOTED_WITHIN = 2.0  # seconds; a disk that hangs must not keep the agent from ending
 
 _Key = tuple[UnixSocket, str]  # a socket and its service; no service for the shared socket
 
@@ -46,6 +54,7 @@ class Sockets:
         self._servers: dict[_Key, Server] = {}
         self._inodes: dict[_Key, Inode | None] = {}
         self._errors: dict[_Key, str] = {}
+        self._noted: dict[_Key, set[Use]] = {}
         self._configured = asyncio.Event()
 
     def has_failed(self, service: str) -> bool:
@@ -58,8 +67,13 @@ class Sockets:
         self._errors = {key: each for key, each in self._errors.items() if key in self._wanted}
         self._configured.set()
         for key in self._servers.keys() - self._wanted.keys():
+            await self._note(key)
             del self._inodes[key]
             await self._servers.pop(key).close()
+        self._noted = {key: each for key, each in self._noted.items() if key in self._wanted}
+        for key in self._wanted.keys() - self._noted.keys():
+            self._noted[key] = await self._workers.run(_read_note, key[0].path)
+            self.streams.expect(self._own(key, self._noted[key]))
         failures = [await self._open(key) for key in self._wanted if key not in self._servers]
         if failure := next(filter(None, failures), None):
             raise failure
@@ -73,6 +87,7 @@ class Sockets:
                 found = await self._workers.run(_inode, key[0].path)
                 if key in self._wanted and known == self._inodes.get(key) and (found is None or found != known):
                     await self._repair(key)
+                await self._note(key)
             changed = self._configured.wait()
             await (wait_at_most(self._clock, CHECK, changed) if self._wanted else changed)
 
@@ -83,6 +98,16 @@ class Sockets:
         for each in settings.workloads:
             if (own := each.own_socket) is not None:
                 yield (own, each.service), ServedSocket(own, of_everyone(each.service), self.streams)
+
+    def _own(self, key: _Key, uses: set[Use]) -> set[Use]:
+        return {each for each in uses if (each[0] == key[1] if key[1] else each[0] in self.owners)}
+
+    async def _note(self, key: _Key) -> None:
+        uses = self._own(key, self.streams.uses())
+        if uses != self._noted.get(key, uses):
+            with suppress(OSError):  # the next look tries again; TimeoutError is one, too
+                await within(self._clock, _NOTED_WITHIN, self._workers.run(_write_note, key[0].path, uses))
+                self._noted[key] = uses
 
     async def _repair(self, key: _Key) -> None:
         before = self._errors.get(key)
@@ -113,6 +138,27 @@ class Sockets:
         self._inodes[key] = _inode(path)
         self._errors.pop(key, None)
         return None
+
+
+def _note_of(socket: Path) -> Path:
+    return socket.with_name(f".{socket.name}.clients")
+
+
+def _read_note(socket: Path) -> set[Use]:
+    try:
+        return msgspec.json.decode(read_regular(_note_of(socket), own=True), type=set[Use])
+    except (OSError, ValueError):
+        return set()
+
+
+def _write_note(socket: Path, uses: set[Use]) -> None:
+    with opened(socket.parent) as directory:  # a service may have replaced its directory by a link
+        note = Path(f"/proc/self/fd/{directory}", _note_of(socket).name)
+        if not uses:
+            note.unlink(missing_ok=True)
+            return
+        with replacing(note) as file:
+            file.write(msgspec.json.encode(sorted(uses)))
 
 
 def _inode(path: Path) -> Inode | None:

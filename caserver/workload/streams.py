@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from typing import Literal
 
 from msgspec import Struct
 
 from caserver.client.effect import Chain, Roots
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.environment import Clock, SystemClock
+
+RETURNS_WITHIN = 35.0  # seconds; Envoy and go-spiffe look for a restarted agent after up to 30
+
+Use = tuple[str, Literal["leaf", "roots"]]  # a service, and the part of its identity that a client follows
 
 
 class Message(Struct, frozen=True):
@@ -36,9 +41,10 @@ class Stream:
         return leaves if leaves and self._sent.bundle is None else self._services
 
     @property
-    def has_leaves(self) -> bool:
-        """Whether the client wants more than roots."""
-        return bool(self._sent.leaves)
+    def uses(self) -> set[Use]:
+        """The parts of identities that it carries."""
+        leaves: set[Use] = {(each.service, "leaf") for each in self._sent.leaves}
+        return leaves.union((each, "roots") for each in self._services if self._sent.bundle is not None)
 
     def chains(self, service: str) -> list[Chain | None]:
         """Return the chain of a service that the client has; None if that is unknown, nothing if it wants none."""
@@ -79,6 +85,26 @@ class Streams:
         self._on_change = on_change
         self.clock = clock or SystemClock()
         self._open: dict[Stream, None] = {}
+        self._expected: dict[Use, float] = {}  # monotonic; until when
+
+    def expect(self, uses: Collection[Use]) -> None:
+        """Count the clients of an earlier agent until they are back. They go on with its identities meanwhile."""
+        self._expected |= dict.fromkeys(uses, self.clock.monotonic() + RETURNS_WITHIN)
+        self._on_change()
+
+    def expected(self) -> dict[Use, float]:
+        """Return the uses whose clients have not returned yet, each with the end of the wait."""
+        if self._expected:
+            now, present = self.clock.monotonic(), self._present()
+            self._expected = {each: end for each, end in self._expected.items() if end > now and each not in present}
+        return self._expected
+
+    def uses(self) -> set[Use]:
+        """Return the uses of present and expected clients."""
+        return self._present().union(self.expected())
+
+    def _present(self) -> set[Use]:
+        return {use for each in self._open for use in each.uses}
 
     @contextmanager
     def opened(self) -> Iterator[Stream]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from contextlib import asynccontextmanager
 from math import inf
@@ -10,6 +11,7 @@ from math import inf
 import pytest
 from cryptography import x509
 
+from caserver.client.client import ClientSettings
 from caserver.client.probe import Handshake
 from caserver.client.spiffe_messages import SECURITY_HEADER, DiscoveryRequest
 from caserver.environment import InlineWorkers
@@ -17,14 +19,16 @@ from caserver.pki.effect_report import Obstacle, tag_of_root
 from caserver.workload.attestation import Caller, of_everyone
 from caserver.workload.check import GRACE
 from caserver.workload.commands import Commands
+from caserver.workload.delivery import CHECK as CHECK_EVERY
 from caserver.workload.delivery import Delivery
 from caserver.workload.effects import SLOW, Effects
 from caserver.workload.files import read_files
 from caserver.workload.process import Newest
 from caserver.workload.sds import stream_secrets
-from caserver.workload.settings import Workload
+from caserver.workload.settings import Workload, read_settings
 from caserver.workload.sockets import Sockets
 from caserver.workload.spiffe_api import follow, x509_svids
+from caserver.workload.streams import RETURNS_WITHIN
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.identities import Host
 
@@ -293,3 +297,55 @@ async def test_check_finds_a_program_that_stops_later_but_not_a_short_restart(ri
 async def test_a_bundle_endpoint_is_named(rig):
     async with rig.agent(directory=None, bundle_endpoint=CHECK):
         assert rig.effect.serves_bundle
+
+
+@asynccontextmanager
+async def with_socket(rig, path):
+    async with rig.agent(directory=None):
+        await rig.sockets.serve(read_settings([], client=ClientSettings(), workloads={"web": {"socket": str(path)}}))
+        keeping = asyncio.create_task(rig.sockets.run())
+        try:
+            yield
+        finally:
+            keeping.cancel()
+            await rig.sockets.serve(None)
+
+
+async def test_after_a_restart_a_socket_confirms_nothing_until_each_former_stream_is_back(rig, tmp_path):
+    async with with_socket(rig, tmp_path / "socket"):
+        leaf, roots = Envoy(rig, "default"), Envoy(rig, "ROOTCA")
+        await rig.after(0)
+        await rig.after(0, leaf.ack, roots.ack)
+    await rig.after(0, leaf.close, roots.close, rig.rotate)
+    for _ in range(2):  # also if it restarts again before that
+        async with with_socket(rig, tmp_path / "socket"):
+            assert await rig.after(20) == ("", "", True, Obstacle.LOADING)
+    async with with_socket(rig, tmp_path / "socket"):
+        leaf = Envoy(rig, "default")
+        await rig.after(0)
+        assert await rig.after(0, leaf.ack) == ("", "BA", True, None)
+        roots = Envoy(rig, "ROOTCA")
+        await rig.after(0)
+        assert await rig.after(0, roots.ack) == ("AB", "BA", True, None)
+        assert await rig.after(0, leaf.close, roots.close) == ("AB", "BA", True, None)
+    async with with_socket(rig, tmp_path / "socket"):
+        assert await rig.after(0) == ("AB", "BA", True, None)
+
+
+async def test_a_killed_agent_has_noted_its_clients_and_waits_for_them_only_for_a_while(rig, tmp_path):
+    async with with_socket(rig, tmp_path / "first" / "socket"):
+        leaf = Envoy(rig, "default")
+        await rig.after(CHECK_EVERY)
+        shutil.copytree(tmp_path / "first", tmp_path / "second", ignore=shutil.ignore_patterns("socket"))
+        leaf.close()
+    async with with_socket(rig, tmp_path / "second" / "socket"):
+        assert await rig.after(RETURNS_WITHIN - 1) == ("A", "", True, Obstacle.LOADING)
+        assert await rig.after(1) == ("A", "A", True, None)
+    assert not [*(tmp_path / "second").iterdir()]
+
+
+@pytest.mark.parametrize("text", ["", "[1]", '[["web", "key"]]', '[["other", "leaf"]]'])
+async def test_a_damaged_note_of_clients_is_ignored(rig, tmp_path, text):
+    (tmp_path / ".socket.clients").write_text(text)
+    async with with_socket(rig, tmp_path / "socket"):
+        assert await rig.after(0) == ("A", "A", True, None)
