@@ -36,6 +36,7 @@ LONGEST = (
     "cluster/join",
     "e2e/fortnight",
     "e2e/federation",
+    "e2e/revocation",
     "e2e/examples",
     "e2e/from_consul",
     "fault/hsm",

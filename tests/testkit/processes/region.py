@@ -39,6 +39,7 @@ class Region(Cluster):
         """``prefix`` returns the command that runs a server at an address. ``environ`` is for servers and shell."""
         super().__init__(directory, ())
         self._prefix, self._environ = prefix, dict(environ or {})
+        self._tell = tell
         self._ports = free_ports(4)
         self.shell = Terminal(directory, self._environ, print, lambda line: tell(line.replace(_PREPARED, "")))
         self.folder = self.shell.home / "cluster"
@@ -63,6 +64,14 @@ class Region(Cluster):
         lines = (_PREPARED + each for each in commands)
         return self.shell.type(*lines, fails=fails, within=COMMAND_WITHIN, **values)
 
+    def attempt(self, command: str, *, within: float) -> tuple[int, str]:
+        """Type a command that may fail, and return its exit code and output."""
+        self._tell(f"  {self.directory.name}# {command}")
+        printed, _, code = self.shell.run(f"{_PREPARED}set +e; {command}; printf '\\n%s' $?", within=within).rpartition(
+            "\n"
+        )
+        return int(code), printed
+
     def read(self, path: str) -> Any:
         """Return a document of the leader."""
         return self.leader().get(path, token=(self.folder / "management.token").read_text().strip()).json()
@@ -84,6 +93,18 @@ class Region(Cluster):
         self.nodes.remove(old)
         self.outside.append(old)
         shutil.rmtree(self.folder / old.name)
+
+    def rebuild(self, backup: str) -> None:
+        """Lose all servers, and start a new cluster from a backup at their addresses."""
+        servers = {node.name: node.address for node in self}
+        for node in self:
+            self.kill(node)
+            shutil.rmtree(self._machine(node))
+        words = " ".join(map("=".join, servers.items()))
+        init = f"caserver init -restore={backup} -config-dir=lost/{self.nodes[0].name} -out=cluster {words}"
+        self.shell.type("rm -rf lost; mv cluster lost", init)
+        self.nodes = [self._install(*each) for each in servers.items()]
+        self.wait_ready()
 
     def command(self, node: Node) -> list[str]:
         return [*node.prefix, *agent_command("agent", f"-config-file={self._machine(node)}/agent.hcl")]

@@ -1,0 +1,40 @@
+"""Revoke stolen hosts while nginx, Envoy and PostgreSQL fail to follow, and after lost servers. Run it as scripts/revocation."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import traceback
+from contextlib import ExitStack
+
+from scripts.trials.federation import tell
+from tests.testkit.trials.revocation.site import Site, unavailable
+from tests.testkit.trials.revocation.trial import SHORT, STAGES, Trial
+
+PAUSE = 0.1  # seconds between two connections of a client
+
+
+def main() -> int:
+    """Return 1 if the trial failed."""
+    parser = argparse.ArgumentParser(prog="scripts/revocation", description=__doc__)
+    choices = f"by default: {', '.join(STAGES)}; the tests run {', '.join(SHORT)}"
+    parser.add_argument("stages", nargs="*", metavar="STAGE", help=choices)
+    options = parser.parse_args()
+    if unknown := [name for name in options.stages if name not in STAGES | SHORT]:
+        parser.error(f"there is no stage {unknown[0]}; choose from {', '.join(STAGES | SHORT)}")
+    if reason := unavailable():
+        parser.error(reason)
+    os.environ["NO_PROXY"] = os.environ["no_proxy"] = "*"
+    try:
+        with ExitStack() as stack:
+            Trial(Site(stack, tell), stack, pause=PAUSE, tell=tell).run(options.stages or [*STAGES])
+    except AssertionError as exc:
+        traceback.print_exc()  # with the logs of all programs
+        print(f"failed: {exc}", file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
