@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import ExitStack
-from secrets import token_hex
 from ssl import PEM_cert_to_DER_cert
 from typing import Any
 
@@ -29,6 +28,7 @@ from caserver.client.spiffe_messages import (
     SpiffeValidator,
     read_discovery_request,
 )
+from caserver.environment import Clock
 from caserver.errors import InvalidRequest, Unavailable
 from caserver.pki.spiffe import foreign_domain_problem, signing_uri
 from caserver.workload.attestation import Caller, Granted
@@ -50,9 +50,10 @@ _log = structlog.get_logger("caserver.workload")
 class Subscription:
     """State of one stream: the secrets that the client wants, and the last answer."""
 
-    def __init__(self, user: int, stream: Stream, *, is_marked: bool = True) -> None:
-        self._stream = stream
-        self._mark = _new_mark() if is_marked else ""
+    def __init__(self, user: int, stream: Stream, clock: Clock | None = None) -> None:
+        """Without a clock, the secrets have no mark of the attempt."""
+        self._stream, self._clock = stream, clock
+        self._mark = ""
         self._user = user  # for the log
         self._names: frozenset[str] | None = None  # empty: all secrets of the caller
         self._wants_plain_roots = False
@@ -104,10 +105,9 @@ class Subscription:
         self._stream.serve(granted.services)
         if secrets == self._sent:
             return None
-        if (
-            self._stream.is_rejected or self._stream.is_waiting
-        ):  # Envoy may have the hash of a secret that it has not taken
-            self._mark = _new_mark()
+        is_taken = self._mark and not (self._stream.is_rejected or self._stream.is_waiting)
+        if self._clock and not is_taken:  # Envoy may have the hash of a secret that it has refused
+            self._mark = f"# attempt {self._answers + 1} at {self._clock.now().isoformat()}\n"  # readers of PEM skip it
         marked = [self._secret(name, granted, self._mark) for name in names]
         leaves = (_leaf(name, granted) for name in names if not _names_roots(name, granted))
         has_roots = not {ROOTS, ALL_ROOTS, _roots_name(granted)}.isdisjoint(names)
@@ -132,7 +132,7 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
     caller.granted(needs_leaf=False)  # do not read the requests of others
     ending = ExitStack()
     stream = ending.enter_context(caller.streams.opened())
-    subscription = Subscription(caller.user, stream)
+    subscription = Subscription(caller.user, stream, caller.streams.clock)
     asked = asyncio.ensure_future(anext(requests, None))
     changed: asyncio.Future[None] | None = None
     pause: asyncio.Future[None] | None = None
@@ -170,16 +170,11 @@ async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Async
     granted = caller.granted(needs_leaf=False)
     request = read_discovery_request(await anext(requests, b""))
     # It ends at once, so it is no client to wait for, and acknowledges nothing.
-    subscription = Subscription(caller.user, Stream(lambda: None), is_marked=False)
+    subscription = Subscription(caller.user, Stream(lambda: None))
     subscription.receive(request)
     answer = subscription.answer(granted)
     answer.nonce = ""
     yield answer
-
-
-def _new_mark() -> str:
-    """Return a line that readers of PEM skip."""
-    return f"# attempt {token_hex(8)}\n"
 
 
 def _leaf(name: str, granted: Granted) -> Leaf:
