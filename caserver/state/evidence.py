@@ -26,6 +26,7 @@ from caserver.state.reported import Goal, Reported, RevocationStep
 from caserver.state.value import Value
 
 GRACE = 40.0  # seconds after the window in which a healthy holder confirms; one whose server hangs follows after 36
+_HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 ALL_SERVICES = "(all)"  # in the place of the service of a partner
 
 
@@ -132,6 +133,8 @@ class _Scale:
         self._goal, self._timing = goal, timing
         # A holder that an earlier withdrawal has cut off loses nothing more.
         self._past = frozenset(map(tag_of_id, withdrawn_ids(state).difference(going) if going else ()))
+        known = withdrawn_ids(state).union(root.id for root in state.roots)
+        self._known = frozenset(map(tag_of_id, known)) if state.restored_index else None
         self.evidence = Evidence()
 
     def by_receipt(self, holding: Holding) -> Finding | None:
@@ -184,8 +187,14 @@ class _Scale:
         if is_in_time and obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF}:
             self.evidence.moving += 1
             self.evidence.moving_reporters += 1
+        handed_over_at = report.seen_at + _HANDOVER
+        if not obstacle and self._timing.now < handed_over_at and self._has_lost_root(report):
+            return self._finding(holding, Reason.LOST_ROOT, due_at=handed_over_at)
         reason = obstacle or (Reason.ENDED if report.is_last else Reason.MOVING if is_in_time else Reason.SILENT)
         return self._finding(holding, reason, due_at=report.due_at if obstacle == Obstacle.RESTART_DUE else 0)
+
+    def _has_lost_root(self, report: Reported) -> bool:
+        return self._known is not None and not report.is_last and not self._known.issuperset(report.roots)
 
     def _is_in_time(self, lacking: RevocationStep) -> bool:
         """Return whether a healthy holder may still lack a step. One that has missed an earlier step has had its time."""

@@ -16,6 +16,7 @@ from operator import attrgetter
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from caserver.pki.certificates import format_time
 from caserver.pki.effect_report import tag_of_id
 from caserver.state.acl import ANONYMOUS_ID, Token
 from caserver.state.contacts import is_shared, machines, successors
@@ -27,6 +28,7 @@ from caserver.state.pods import PodReceipt, named_signers
 from caserver.state.receipt import Receipt
 from caserver.state.removals import removals_of
 from caserver.state.reported import Goal, Reported
+from caserver.text.quoting import first_few
 
 _AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
 _NAMED_MAX = 3  # hosts in a reason
@@ -139,6 +141,7 @@ class Census(Struct):
         is_exact = not (self.restored or self.unlisted) and all(root.id in complete for root in state.roots)
         yield from count.read_reports(reports, is_exact=is_exact)
         yield from count.sort()
+        count.note_missing_hosts()
 
 
 class _Count:
@@ -223,6 +226,23 @@ class _Count:
                     census.unlisted[root.id] = (
                         "leaves of Consul, or from after the restored backup, are not in the ledger"
                     )
+
+    def note_missing_hosts(self) -> None:
+        """Find the hosts that ran before the restored backup, and have not called since. They may have renewed their leaves."""
+        census, state = self._census, self._state
+        if not (roots := census.restored - {self._active, *census.unlisted}):
+            return
+        known = {each.host_id for each in census.holdings}
+        missing = [
+            f"{host_title(host)} (last contact: {format_time(host.proved_at)})"
+            for host in state.acl.hosts.values()
+            if host.modify_index <= state.restored_index and host.id not in known
+            if any(each.at > each.first_at for each in host.contacts or ())  # a join alone makes no holder
+        ]
+        if missing:
+            hosts = first_few(sorted(missing), _NAMED_MAX)
+            why = f"these hosts may have leaves from after the restored backup, so start their agents or delete them: {hosts}"
+            census.unlisted |= dict.fromkeys(roots, why)
 
     def read_reports(self, reports: Iterable[Reported], *, is_exact: bool) -> Iterator[None]:
         """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without one is no holder."""

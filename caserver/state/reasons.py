@@ -14,6 +14,7 @@ class Reason(StrEnum):
     MOVING = "Moving"
     SILENT = "Silent"
     NO_NEW_LEAF = "NoNewLeaf"
+    LOST_ROOT = "LostRoot"
     ENDED = "Ended"
     OTHER = "Other"  # in the place of an obstacle that this release does not know
     POD = "Pod"
@@ -52,6 +53,10 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.NO_NEW_LEAF: (
         "it cannot report, and has not asked for a new leaf",
         "let it fetch the roots and a new leaf; delete a host or token that is gone",
+    ),
+    Reason.LOST_ROOT: (
+        "it still trusts a root that a restore has lost",
+        "wait; its agent drops that root about two minutes after the restore",
     ),
     Reason.ENDED: ("its process has ended, as with -once", "run it again"),
     Reason.OTHER: ("it reports a problem that this release does not know", "read the log of its agent"),

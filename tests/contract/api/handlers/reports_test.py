@@ -10,9 +10,10 @@ from caserver.pki.effect_report import HEADER, SERVICES_MAX, Obstacle
 from caserver.state.commands import BeginRevocation
 from caserver.state.reasons import WORDS, Reason
 from tests.contract.acl_world import get, made_token, put
+from tests.contract.api.handlers.hosts_test import join, made, proof
 from tests.contract.api.handlers.receipts_test import record_leaves
 from tests.contract.api.handlers.revocation_test import HEADERS, count, restore, save
-from tests.contract.revoking import REPORT, Agent, fleet_of, read
+from tests.contract.revoking import REPORT, Agent, fleet_of, new_key, read
 
 ROOTS = "/v1/connect/ca/roots"
 OTHER_ID = "838f036d-2872-2c69-9558-000000000002"
@@ -331,6 +332,39 @@ async def test_the_holders_of_a_backup_are_known_in_a_new_cluster(fleet, is_stop
         assert (named(report), report["Unknown"]) == ([("host web-2", "Silent")] * is_stopped, "")
         assert (bool(report["RootIDs"]), agent.accepts(thief.leaf)) == (is_stopped, is_stopped)
         assert "after the restored backup" in " ".join(report["Warnings"])
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_a_stopped_host_is_named_although_the_backup_lacks_its_leaf(fleet, has_run):
+    key, agent = new_key(), await fleet.agent("web-1")
+    read(
+        await join(fleet.world, proof(fleet.world, key), (await made(fleet.world, "db", HostName="db-1"))["JoinToken"])
+    )
+    await fleet.world.clock.advance(60)
+    if has_run:
+        read(await join(fleet.world, proof(fleet.world, key)))
+    async with fleet_of(seed=2, cluster_id=OTHER_ID, start=fleet.world.clock.now()) as new:
+        await restore(new, await save(fleet))
+
+        report = await new.revoke({"host": agent.id})
+
+        assert (bool(report["RootIDs"]), "db-1 (last contact: 2026-11-23T12:01" in report["Unknown"]) == (
+            has_run,
+            has_run,
+        )
+
+
+async def test_the_handover_of_a_lost_root_is_waited_for(fleet):
+    await fleet.agent("web-1")
+    agent, backup = await fleet.agent("web-2"), await save(fleet)
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    await agent.follow()
+    await restore(fleet, backup)
+    ends = fleet.world.clock.monotonic() + 120
+    when(fleet, lambda: True, lambda: setattr(agent, "is_running", fleet.world.clock.monotonic() > ends))
+
+    assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
+    assert any("web-2: it still trusts a root that a restore has lost" in each for each in fleet.told)
 
 
 async def test_a_leaf_that_only_the_ledger_knows_confirms_nothing(fleet):
