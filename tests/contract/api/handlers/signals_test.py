@@ -18,7 +18,7 @@ from caserver.state import risks
 from caserver.state.reasons import WORDS
 from tests.contract.acl_world import MASTER, get, put
 from tests.contract.api.handlers.receipts_test import record_leaves
-from tests.contract.api.handlers.revocation_test import HEADERS
+from tests.contract.api.handlers.revocation_test import HEADERS, go_below_a_company
 from tests.contract.revoking import fleet_of, read
 from tests.contract.world import waiting
 from tests.testkit.doubles.fakes import settle
@@ -329,3 +329,9 @@ async def test_beside_an_older_server_no_holder_counts_as_confirmed():
         await fleet.agent("web-1")
 
         assert await checks(fleet) == [("OK", "0 confirmed, 0 only written, 1 unable to report", None)]
+
+
+async def test_below_the_root_of_a_company_doctor_promises_no_time(fleet, run):
+    await go_below_a_company(fleet)
+
+    assert "OK revocation revoke would stop new leaves but keep this root" in await run("connect ca doctor")
