@@ -159,7 +159,9 @@ class Receipts:
     def note_reports(self, reports: Iterable[Reported]) -> None:
         """Note what a holder has in effect."""
         for each in reports:
-            self._add_report(replace(each, at=self._next_time()))
+            known = self._reports.former(each)
+            moved_at = 0 if known is None else known.moved_at if known.issuer == each.issuer else each.seen_at
+            self._add_report(replace(each, at=self._next_time(), moved_at=moved_at))
         self._pass_on()
 
     def void_reports(self, holder: str, service: str, *, has_ended: bool) -> None:

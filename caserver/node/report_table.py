@@ -52,10 +52,15 @@ class ReportTable:
         """Return the reports of all processes of a holder on a service."""
         return [each for _, each in self._known.get((holder, service), {}).values()]
 
+    def former(self, report: Reported) -> Reported | None:
+        """Return the known report of the same process on the same service."""
+        known = self._entry(report)
+        return known[1] if known else None
+
     def is_newer(self, report: Reported) -> bool:
         """Return whether a report from another server replaces the known one."""
-        known = self._entry(report)
-        return known is None or known[1].at < report.at
+        known = self.former(report)
+        return known is None or known.at < report.at
 
     def add(self, report: Reported, number: int) -> None:
         """Enter a report under a number that is higher than all before."""

@@ -289,7 +289,7 @@ class _Count:
         if old is not None:
             census.behind.setdefault(holding.service, {})[holding.name] = old
         elif holding.reports or holding.has_receipt:
-            at = int(self._arrived.get(key, leaf.first_at))
+            at = max([int(self._arrived.get(key, leaf.first_at)), *(each.moved_at for each in holding.reports)])
             census.moved_at[holding.service] = max(at, census.moved_at.get(holding.service, 0))
         elif (former := self._recorded_old.get(key)) is not None:  # it has asked for a new leaf, and may not have it
             self._note_unknown(holding.service, former.batch)

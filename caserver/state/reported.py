@@ -48,6 +48,12 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     seen_at: int  # epoch seconds
     at: float  # orders reports, like ``Receipt.at``
     is_void: bool = False  # the holder has ended, or now gets its leaves without reporting
+    moved_at: int = 0  # epoch seconds; when the process changed to this ``issuer``; 0 if nobody saw that
+
+    @property
+    def issuer(self) -> str:
+        """The root of the leaf in effect; empty unless the programs trust it, too."""
+        return self.path[0] if self.path and self.path[0] in self.roots else ""
 
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""

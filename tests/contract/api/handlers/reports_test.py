@@ -400,9 +400,12 @@ async def test_a_service_has_moved_only_when_its_program_has(fleet):
     assert (rotation["Moved"], [each["RootID"] for each in rotation["Behind"]]) == (0, [old])
     assert f"web on host web-1: {'; '.join(WORDS['WriteFailed'])}" in warnings
 
-    agent.obstacle = ""
+    await fleet.world.clock.advance(600)
+    agent.obstacle, repaired = "", fleet.world.clock.now()
     await agent.follow()
-    assert read(await get(fleet.world, "/v1/connect/ca/status"))["Rotation"]["Moved"] == 1
+    await fleet.pass_time(600)
+    rotation = read(await get(fleet.world, "/v1/connect/ca/status"))["Rotation"]
+    assert (rotation["Moved"], rotation["MovedAt"]) == (1, f"{repaired:%FT%TZ}")
 
 
 @pytest.mark.parametrize("obstacle", ["", "CommandFailed"])
