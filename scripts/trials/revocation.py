@@ -20,6 +20,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/revocation", description=__doc__)
     choices = f"by default: {', '.join(STAGES)}; the tests run {', '.join(SHORT)}"
     parser.add_argument("stages", nargs="*", metavar="STAGE", help=choices)
+    parser.add_argument("--without-partner", action="store_true", help="as in the tests: no step waits for a timer")
     options = parser.parse_args()
     if unknown := [name for name in options.stages if name not in STAGES | SHORT]:
         parser.error(f"there is no stage {unknown[0]}; choose from {', '.join(STAGES | SHORT)}")
@@ -28,7 +29,8 @@ def main() -> int:
     os.environ["NO_PROXY"] = os.environ["no_proxy"] = "*"
     try:
         with ExitStack() as stack:
-            Trial(Site(stack, tell), stack, pause=PAUSE, tell=tell).run(options.stages or [*STAGES])
+            site = Site(stack, tell, has_partner=not options.without_partner)
+            Trial(site, stack, pause=PAUSE, tell=tell).run(options.stages or [*STAGES])
     except AssertionError as exc:
         traceback.print_exc()  # with the logs of all programs
         print(f"failed: {exc}", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""The short form of ``scripts/revocation``: five faults in one revocation, during which all servers are killed."""
+"""The short form of ``scripts/revocation``: five faults in one revocation, and then the death of all servers."""
 
 from contextlib import ExitStack
 
@@ -15,4 +15,4 @@ def test_revoke_names_each_broken_host_and_the_thief_is_refused_when_it_finishes
     if (reason := unavailable()) is not None:
         pytest.skip(reason)
     with ExitStack() as stack:
-        Trial(Site(stack, print), stack, pause=PAUSE, tell=print).run([*SHORT])
+        Trial(Site(stack, print, has_partner=False), stack, pause=PAUSE, tell=print).run([*SHORT])

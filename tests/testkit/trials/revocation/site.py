@@ -68,24 +68,27 @@ class Fault:
 class Site:
     """Starts everything; ``stack`` ends it."""
 
-    def __init__(self, stack: ExitStack, tell: Callable[[str], None]) -> None:
+    def __init__(self, stack: ExitStack, tell: Callable[[str], None], *, has_partner: bool) -> None:
+        """A partner's hosts cannot report to our servers, so `revoke` then also waits for timers."""
+        self.has_partner = has_partner
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="caserver-revocation-")))
         self._stack, self._application = stack, stack.enter_context(application())
         self.hosts, self._agents = dict[str, Machine](), dict[str, WorkloadAgent]()
-        self.us, self.eu = (stack.enter_context(Region(directory / name, tell=tell)) for name in ("us", "eu"))
+        self.us = stack.enter_context(Region(directory / "us", tell=tell))
         self.us.init(
             {f"ca{each}": f"127.0.0.{each}" for each in (1, 2, 3)}, "-trust-domain=us.example.org -domain=mesh.internal"
         )
-        self.eu.init({"ca1": LOOPBACK}, "-trust-domain=eu.example.org")
-        self._federate()
+        if has_partner:
+            self.eu = stack.enter_context(Region(directory / "eu", tell=tell))
+            self.eu.init({"ca1": LOOPBACK}, "-trust-domain=eu.example.org")
+            self._federate()
+        self.us.wait_ready()
         for name in ("web", "api"):
             self._nginx_server(name)
         self._nginx_client()
         self._postgresql()
         self._envoys()
-        web, api, db, shop, orders, billing = map(
-            self.hosts.__getitem__, ("web", "api", "db", "shop", "orders", "billing")
-        )
+        web, api, db, shop, orders = (self.hosts[each] for each in ("web", "api", "db", "shop", "orders"))
         self.servers = {
             "nginx": (web.port(NGINX), HTTP),
             "second nginx": (api.port(NGINX), HTTP),
@@ -98,9 +101,10 @@ class Site:
                 for name, (port, talk) in self.servers.items()
             },
             "from nginx": partial(converse, shop.port(NGINX_CLIENT)),
-            "to the partner": partial(converse, orders.port(ENVOY_CLIENT)),
-            "from the partner": partial(converse, billing.port(ENVOY_CLIENT)),
+            "from Envoy": partial(converse, orders.port(ENVOY_CLIENT)),
         }
+        if has_partner:
+            self.exchanges["from the partner"] = partial(converse, self.hosts["billing"].port(ENVOY_CLIENT))
         for each in self.exchanges.values():
             wait_until_accepted(each)
         self.faults = {
@@ -118,7 +122,7 @@ class Site:
         return [name for name, each in self.servers.items() if _accepts(*each, thief)]
 
     def partner_accepts(self, thief: Files) -> bool:
-        return _accepts(self.hosts["billing"].port(ENVOY), HTTP, thief)
+        return self.has_partner and _accepts(self.hosts["billing"].port(ENVOY), HTTP, thief)
 
     def _federate(self) -> None:
         for region, other in ((self.us, self.eu), (self.eu, self.us)):
@@ -173,7 +177,7 @@ class Site:
         )
 
     def _envoys(self) -> None:
-        """Start one Envoy in each cluster. They call each other, and both accept ``shop``."""
+        """Start one Envoy in each cluster. They call each other, and accept ``shop``. A lone one calls itself."""
         peers = (
             _ID.format(*each)
             for each in (("us.example.org", "shop"), ("us.example.org", "orders"), ("eu.example.org", "billing"))
@@ -186,8 +190,9 @@ class Site:
             "{san_type: URI, matcher: {suffix: /svc/web}}": ", ".join(matchers),
             _CHECKS: _CHECKS.replace("match", f"crl: {{filename: crl.pem}}\n{' ' * 16}match"),
         }
-        orders, billing = (self._machine(name, texts) for name in ("orders", "billing"))
-        for region, name, other in ((self.us, "orders", billing), (self.eu, "billing", orders)):
+        regions = {"orders": self.us} | ({"billing": self.eu} if self.has_partner else {})
+        machines = [self._machine(name, texts) for name in regions]
+        for (name, region), other in zip(regions.items(), reversed(machines), strict=True):
             machine = self.hosts[name]
             self._join(region, name, _SOCKET)
             (machine.directory / "crl.pem").write_text("Envoy reads this file again for each change of the roots.\n")

@@ -68,16 +68,15 @@ class Trial:
     def broken(self, *faults: str, kills: bool = False) -> None:
         """The revocation must name exactly the broken hosts, and finish after their repair.
 
-        With ``kills``, all servers die while it waits.
+        With ``kills``, all servers die before the repair, and lose the reports in their memory.
         """
         thief = self._steal()
         with self._caused(faults) as expected:
-            before, command = self._root_ids(), self._begin(thief.revoke)
-            if kills:
-                self._kill_servers_after("rotation", command, before.__ne__)
-            printed = self._stalled(command, expected)
+            printed = self._stalled(self._begin(thief.revoke), expected)
             assert "Revoked" not in printed, printed
             assert self._site.accepting(thief.leaves[0]), "no program accepts the thief, so nothing was left to do"
+            if kills:
+                self._kill_servers()
         self._finish(thief)
 
     def rotation(self) -> None:
@@ -139,7 +138,7 @@ class Trial:
         assert self._site.accepting(leaf) == [*self._site.servers], (
             "the leaf is refused already, so this proves nothing"
         )
-        assert self._site.partner_accepts(leaf)
+        assert self._site.partner_accepts(leaf) == self._site.has_partner
 
     @contextmanager
     def _caused(self, names: Sequence[str]) -> Iterator[dict[str, str]]:
@@ -160,13 +159,16 @@ class Trial:
     def _finish(self, thief: Thief, command: Future[tuple[int, str]] | None = None) -> None:
         printed = self._result(command or self._begin(thief.revoke, thief))
         assert f"Revoked: host {thief.name}" in printed, printed
-        assert HOLDERS.format(1) in printed, printed
+        assert HOLDERS.format(int(self._site.has_partner)) in printed, printed
         assert "cut off" not in printed.rpartition("Revoked: ")[2], printed
+        self._say("all programs refuse the thief at once")
+        if not self._site.has_partner:
+            return
         ended = time.monotonic()
         self._wait(
             "the partner's refusal", lambda: not any(map(self._site.partner_accepts, thief.leaves)), ARRIVES_WITHIN
         )
-        self._say(f"all programs refuse the thief at once, and the partner within {time.monotonic() - ended:.1f} s")
+        self._say(f"the partner refuses the thief within {time.monotonic() - ended:.1f} s")
 
     def _begin(self, command: str, refused: Thief | None = None) -> Future[tuple[int, str]]:
         """Type a command, for its exit code and output. If it succeeds, the thief must be refused without any delay."""
