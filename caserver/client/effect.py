@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.pki.chain import leads_to
-from caserver.pki.effect_report import ROOTS_MAX, Obstacle, tag_of_root
+from caserver.pki.effect_report import PATIENT, ROOTS_MAX, Obstacle, tag_of_root
 
 Chain = tuple[bytes, ...]  # DER, the leaf first
 Roots = frozenset[bytes]  # DER
@@ -40,7 +40,7 @@ def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:
 
 def is_failure(obstacle: Obstacle | None) -> bool:
     """Return whether an obstacle needs a repair, and not only time."""
-    return obstacle not in (None, Obstacle.RESTART_DUE, Obstacle.LOADING)
+    return obstacle is not None and obstacle not in PATIENT
 
 
 class History:

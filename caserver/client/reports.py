@@ -75,8 +75,14 @@ class _Sent(Struct, frozen=True):
 class Reporter:
     """Sends the reports of one feed. Threads can share it."""
 
-    def __init__(self, servers: Servers, name: str, *, holder: str = "", only_last: bool = False) -> None:
-        """``name`` tells this process from others of the same holder. With ``only_last``, only ``finish`` sends a report."""
+    def __init__(
+        self, servers: Servers, name: str, *, holder: str = "", only_last: bool = False, is_transient: bool = False
+    ) -> None:
+        """``name`` tells this process from others of the same holder. With ``only_last``, only ``finish`` sends a report.
+
+        ``is_transient``: the programs end with this process.
+        """
+        self.is_transient = is_transient
         self._servers, self._name, self._only_last = servers, name, only_last
         self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
@@ -188,7 +194,7 @@ class Reporter:
 
     def _send(self, states: Mapping[str, _State], *, is_last: bool) -> None:
         now = self._clock.monotonic()
-        report = Report(self._name, tuple(_written(*each, now) for each in states.items()), is_last)
+        report = Report(self._name, tuple(_written(*each, now) for each in states.items()), is_last, self.is_transient)
         try:
             self._servers.log_in()
             caller = self._servers.caller
@@ -226,7 +232,7 @@ class OwnReporter(Reporter):
     """Reports for a program that uses the identities of its own feed, so the newest ones are always in effect."""
 
     def __init__(self, servers: Servers) -> None:
-        super().__init__(servers, servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex())
+        super().__init__(servers, servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex(), is_transient=True)
         self._histories: dict[str, History] = {}
         self._process = os.getpid()
 

@@ -234,12 +234,14 @@ class Receipts:
             found.pods, found.pod_renewal = self.pod_leaves(state), self._pods.renewal(state.acl, now)
             found.pod_signers = self._pods.renewers(state.acl, now)
             found.is_bundle_read = abs(now - self._bundle_read_at) < _READ_LASTS
+            found.running_for, found.remembered_from = self.running_for, self._tallies.first_index()
             reports = [*self._reports] if self._takes_reports else []
             steps = found.take(
                 state, receipts, reports, heard=heard, restored_at=restored_at, now=now, complete=complete
             )
             for _ in steps:
                 await self._clock.sleep(0)
+            self._keep_cut_off(found)
         return found
 
     @property
@@ -305,6 +307,13 @@ class Receipts:
             self._sweep()
         elif len(self._order) > 2 * self._sweep_above:
             self._order = list(self._known.values())
+
+    def _keep_cut_off(self, census: Census) -> None:
+        """Give receipts to the holders that only the ledger knew. A withdrawal has dropped their leaves there since the census."""
+        listed = {root.id for root in self._log.state.roots}
+        for leaf in (each for each in census.recorded if each.root_id not in listed):
+            if (leaf.serial, leaf.holder) not in self._known:
+                self._write(leaf)
 
     def _add_report(self, report: Reported) -> None:
         self._number += 1
@@ -437,7 +446,7 @@ def _with_shared_names(report: Reported) -> Reported:
 
 @lru_cache(maxsize=256)
 def _shared(tags: tuple[str, ...]) -> tuple[str, ...]:
-    return tags
+    return tuple(map(intern, tags))
 
 
 def _occasions(state: CAState, leadership: Leadership) -> object:

@@ -17,6 +17,7 @@ from caserver.state.holders import account_of
 from caserver.state.reported import Reported
 
 REPORTS_MAX = 200_000  # then a quarter is evicted
+ACCOUNT_MAX, REPORTERS_MAX = 20_000, 64  # reports that stay of one account, and of one holder on one service
 RATE, BURST = 200.0, 2000  # services in the reports of one account: in a second, and at once
 _SWEEP_MIN = 1000  # entries
 
@@ -64,7 +65,10 @@ class ReportTable:
 
     def add(self, report: Reported, number: int) -> None:
         """Enter a report under a number that is higher than all before."""
-        self._known.setdefault((report.holder, report.service), {})[report.reporter] = numbered = number, report
+        group = self._known.setdefault((report.holder, report.service), {})
+        group[report.reporter] = numbered = number, report
+        if len(group) > REPORTERS_MAX:
+            del group[min(group, key=lambda name: group[name][1].at)]
         self._order.append(numbered)
         if len(self._order) > self._sweep_above:
             self._sweep()
@@ -86,11 +90,12 @@ class ReportTable:
         """Drop replaced and expired reports. In a full table, a caller that makes up reports displaces only its own."""
         now, kept = self._clock.now().timestamp(), self._most * 3 // 4
         live = [each for each in self._order if each[1].not_after > now and self.is_current(*each)]
-        if len(live) > kept:
+        if len(live) > min(kept, ACCOUNT_MAX):
             groups = defaultdict[str, list[Reported]](list)
             for each in sorted(map(itemgetter(1), live), key=attrgetter("at"), reverse=True):
                 groups[account_of(each.holder)].append(each)
-            gone = set(above_share(groups.values(), kept))
+            gone = {each for group in groups.values() for each in group[ACCOUNT_MAX:]}
+            gone.update(above_share([group[:ACCOUNT_MAX] for group in groups.values()], kept))
             live = [each for each in live if each[1] not in gone]
         self._order, self._known = live, {}
         for numbered in live:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from caserver.environment import Clock, epoch_seconds, shielded, within
 from caserver.node.receipts import Receipts
-from caserver.state.evidence import GRACE, Evidence, Finding, Timing, weigh
+from caserver.state.evidence import Evidence, Finding, Timing, weigh
 from caserver.state.holders import Census, Holding, account_of
 from caserver.state.lifecycle import links
 from caserver.state.log import Log
@@ -24,7 +24,7 @@ from caserver.state.model import CAState
 from caserver.state.pods import PROJECTION
 from caserver.state.reasons import FAILURES
 from caserver.state.receipt import Receipt
-from caserver.state.reported import Goal, Reported, takes_reports
+from caserver.state.reported import GRACE, Goal, Reported, takes_reports
 from caserver.state.risks import Risk, risks
 
 # Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from math import inf
 
 from caserver.operations.receipts import Tally
 from caserver.state.ledger import hour_is_over
@@ -42,6 +43,10 @@ class Tallies:
             if own <= number:
                 return
             yield tally
+
+    def first_index(self) -> float:
+        """Return the lowest index of a leaf that has had a receipt; infinity if none has."""
+        return min((each.first for _, each in self._known.values()), default=inf)
 
     def expire(self, now: int) -> None:
         """Drop the tallies of hours that are over."""

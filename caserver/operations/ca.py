@@ -58,7 +58,7 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
 
     service: str = ""  # empty: the CSR names it
     ttl: int = 0  # seconds at most; 0: as granted
-    holder: str | msgspec.UnsetType = msgspec.UNSET  # the client's name in receipts; level 4
+    holder: str | msgspec.UnsetType = msgspec.UNSET  # the client's name in the ledger; level 4
 
 
 @operation(SERVICE_WRITE, DROP_AFTER, signs=Signs.LEAVES)  # checked again for the service of each CSR

@@ -17,6 +17,7 @@ PATH = "/v1/connect/ca/report"
 # roots differs from that in the last answer, the server may lack the reports, so the holder sends all of them again.
 HEADER = "X-Caserver-Reports"
 REPORTER = "reporter"  # parameter of an order for leaves, by which a holder says that a report will follow
+LASTING, TRANSIENT = "true", "transient"  # its values; the second one is for ``Report.is_transient``
 SERVICES_MAX = 100  # in one report
 ROOTS_MAX = 64  # for one service
 DUE_MAX = 3600  # seconds, like exec_roots_spread
@@ -66,6 +67,10 @@ class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):
     reporter: Annotated[Tag, Meta(description="Tells the processes of one holder apart.")]
     services: Annotated[tuple[ServiceReport, ...], Meta(max_length=SERVICES_MAX)]
     is_last: Annotated[bool, Meta(description="The process ends now, so no further report follows.")] = False
+    is_transient: Annotated[bool, Meta(description="Its programs end with this process.")] = False
+
+
+PATIENT = frozenset({Obstacle.RESTART_DUE, Obstacle.LOADING})  # obstacles that end by themselves
 
 
 def tag_of_root(der: bytes) -> str:

@@ -22,10 +22,9 @@ from caserver.state.pods import PodReceipt
 from caserver.state.reasons import FAILURES, Reason
 from caserver.state.reissue import RENEW_WINDOW_MIN
 from caserver.state.removals import withdrawn_ids
-from caserver.state.reported import Goal, Reported, RevocationStep
+from caserver.state.reported import GRACE, Goal, Reported, RevocationStep
 from caserver.state.value import Value
 
-GRACE = 40.0  # seconds after the window in which a healthy holder confirms; one whose server hangs follows after 36
 _HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 ALL_SERVICES = "(all)"  # in the place of the service of a partner
 
@@ -72,6 +71,7 @@ class Evidence(Struct):
     awaited: int = 0  # behind, and able to confirm or to be confirmed
     undelivered: list[str] = field(default_factory=list)  # trust domains of partners that need a new file
     ended: list[str] = field(default_factory=list)  # holders that lack a later step until their process runs again
+    cut_off: list[str] = field(default_factory=list)  # holders that an earlier withdrawal has left behind
     has_reports: bool = False
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
@@ -94,6 +94,7 @@ def weigh(state: CAState, census: Census, goal: Goal, timing: Timing, *, going: 
         if finding is not None:
             found.append((account_of(holding.holder), finding))
     scale.evidence.findings = _in_turns(found)
+    scale.evidence.has_unseen |= census.has_gaps
     return scale.evidence
 
 
@@ -131,7 +132,7 @@ class _Scale:
 
     def __init__(self, state: CAState, goal: Goal, timing: Timing, going: Collection[str]) -> None:
         self._goal, self._timing = goal, timing
-        # A holder that an earlier withdrawal has cut off loses nothing more.
+        self._is_change = bool(going)  # only a change does not wait for some holders that are behind
         self._past = frozenset(map(tag_of_id, withdrawn_ids(state).difference(going) if going else ()))
         known = withdrawn_ids(state).union(root.id for root in state.roots)
         self._known = frozenset(map(tag_of_id, known)) if state.restored_index else None
@@ -141,6 +142,7 @@ class _Scale:
         """Judge a holder by the last leaf that it got."""
         evidence, timing, root = self.evidence, self._timing, tag_of_id(holding.leaf.root_id)
         if root in self._past:
+            self._cut_off(holding)
             return None
         evidence.has_unseen = True
         if root in self._goal.issuers and holding.has_receipt:
@@ -159,20 +161,25 @@ class _Scale:
         """Judge a holder by its own word."""
         evidence, goal, now = self.evidence, self._goal, self._timing.now
         reports = goal.running(holding.reports, now)
-        if all(each.roots and self._past.issuperset(each.roots) for each in reports):
-            return None
-        is_unseen = any(not each.is_last for each in holding.reports[1:] if each not in reports)
-        evidence.has_reports = True
+        counted = {each.reporter for each in reports}
+        is_unseen = any(
+            goal.lacking(each) for each in holding.reports if not (each.reporter in counted or each.is_last)
+        )
         evidence.has_unseen |= is_unseen
+        if not reports:  # its programs have ended
+            return None
+        if all(each.roots and self._past.issuperset(each.roots) for each in reports):
+            self._cut_off(holding)
+            return None
+        evidence.has_reports = True
         evidence.serves_bundle |= any(each.serves_bundle for each in reports)
         lagging = [(each, step) for each in reports if (step := goal.lacking(each)) is not None]
-        if lagging and all(
-            each.is_last and step is not RevocationStep.ROTATE and not each.obstacle for each, step in lagging
-        ):
-            evidence.ended.append(f"{holding.service} on {holding.name}")
-        elif lagging:
+        awaited = [(each, step) for each, step in lagging if not self._is_excused(each, step)]
+        if awaited:
             evidence.awaited += 1
-            return self._behind(holding, *max(lagging, key=lambda each: each[0].obstacle_at(now) in FAILURES))
+            return self._behind(holding, *max(awaited, key=lambda each: each[0].obstacle_at(now) in FAILURES))
+        if lagging:
+            evidence.ended.append(f"{holding.service} on {holding.name}")
         if is_unseen:
             evidence.unable += 1
         elif all(each.confirmed and not each.is_last for each in reports):
@@ -182,9 +189,19 @@ class _Scale:
         failure = next((each.obstacle for each in reports if each.obstacle_at(now) in FAILURES), "")
         return self._finding(holding, failure, is_behind=False) if failure else None
 
+    def _is_excused(self, report: Reported, lacking: RevocationStep) -> bool:
+        """Return whether a single run has written the new root and leaf. A change cannot wait for a run for each step."""
+        return self._is_change and report.is_last and lacking is not RevocationStep.ROTATE and not report.obstacle
+
+    def _cut_off(self, holding: Holding) -> None:
+        """Count a holder that has only withdrawn roots. Its peers refuse it already, so no change waits for it."""
+        self.evidence.unable += 1
+        self.evidence.cut_off.append(f"{holding.service} on {holding.name}")
+
     def _behind(self, holding: Holding, report: Reported, lacking: RevocationStep) -> Finding:
         obstacle, is_in_time = report.obstacle_at(self._timing.now), self._is_in_time(lacking) and not report.is_last
-        if is_in_time and obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF}:
+        restarts_in_time = obstacle == Obstacle.RESTART_DUE and self._is_in_time(lacking, report.due_at)
+        if is_in_time and (obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} or restarts_in_time):
             self.evidence.moving += 1
             self.evidence.moving_reporters += 1
         handed_over_at = report.seen_at + _HANDOVER
@@ -196,11 +213,14 @@ class _Scale:
     def _has_lost_root(self, report: Reported) -> bool:
         return self._known is not None and not report.is_last and not self._known.issuperset(report.roots)
 
-    def _is_in_time(self, lacking: RevocationStep) -> bool:
-        """Return whether a healthy holder may still lack a step. One that has missed an earlier step has had its time."""
+    def _is_in_time(self, lacking: RevocationStep, at: int = 0) -> bool:
+        """Return whether a healthy holder may lack a step now, or ``at`` a later time.
+
+        One that has missed an earlier step has had its time.
+        """
         timing = self._timing
         had = timing.waited if lacking is self._goal.step else timing.age if lacking is RevocationStep.ROTATE else inf
-        return had < timing.window + GRACE
+        return had + max(0, at - timing.now) < timing.window + GRACE
 
     def _finding(self, holding: Holding, reason: str, *, is_behind: bool = True, due_at: int = 0) -> Finding:
         return Finding(holding.service, holding.name, reason, is_behind, holding.last_contact, due_at, holding.host_id)

@@ -1,8 +1,8 @@
 """The holders of all services, each with its last leaf and its reports. Pure functions.
 
 A holder has received a leaf that is still valid. Receipts say who got a leaf, and from level 4 on the ledger names the sender
-of each CSR, too. A leaf with neither has an unknown holder. So a lost receipt, whatever the cause, never makes a service count
-as moved. ``evidence`` judges the holders.
+of each CSR, too. A leaf with neither has an unknown holder. A holder that has announced reports moves only by
+them. ``evidence`` judges the holders.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
-from math import ceil
+from math import ceil, inf
 from operator import attrgetter
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.pki.certificates import format_time
-from caserver.pki.effect_report import tag_of_id
+from caserver.pki.effect_report import TRANSIENT, tag_of_id
 from caserver.state.acl import ANONYMOUS_ID, Token
 from caserver.state.contacts import is_shared, machines, successors
 from caserver.state.hosts import NAMES_LEVEL, host_title
@@ -25,7 +25,7 @@ from caserver.state.ledger import HOLDERS_LEVEL, hour_is_over
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.state.pods import PodReceipt, named_signers
-from caserver.state.receipt import Receipt
+from caserver.state.receipt import Receipt, read_ledger_name
 from caserver.state.removals import removals_of
 from caserver.state.reported import Goal, Reported
 from caserver.text.quoting import first_few
@@ -74,7 +74,9 @@ class Holding(Struct, frozen=True, gc=False):
     name: str  # for operators
     leaf: Receipt  # the last one that it got
     reports: tuple[Reported, ...] = ()  # the latest first
-    has_receipt: bool = True  # otherwise only the ledger says that it has asked for the leaf
+    has_receipt: bool = (
+        True  # otherwise the ledger says that it has asked for the leaf, and its report or receipt is due
+    )
     last_contact: int = 0  # epoch seconds
     host_id: str = ""
 
@@ -94,6 +96,10 @@ class Census(Struct):
     pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
     pod_signers: tuple[str, ...] = ()  # whose calls have set that time
+    recorded: list[Receipt] = field(default_factory=list)  # last leaves of the holders that only the ledger knows
+    has_gaps: bool = False  # some live leaves have a holder that is not in ``holdings``, and may still report
+    running_for: float = inf  # seconds in which holders could report
+    remembered_from: float = inf  # index of the first leaf that the servers have in memory
     is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
@@ -129,7 +135,7 @@ class Census(Struct):
         now: int,
         complete: Collection[str] = (),
     ) -> Iterator[None]:
-        """Fill a census that has only its facts of pods; yields after every few milliseconds of work.
+        """Fill a census that has only the facts of pods and of this server; yields after every few milliseconds of work.
 
         ``heard`` are the processes whose receipts are all there. The latest restore was not after ``restored_at``.
         ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
@@ -157,6 +163,7 @@ class _Count:
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
+        self._kinds = dict[_Key, str]()  # of the reports that the holder of the latest such leaf has announced
         self._reports = defaultdict[_Key, list[Reported]](list)
 
     def read_receipts(self, receipts: Iterable[Receipt], heard: Collection[str]) -> Iterator[None]:
@@ -196,8 +203,10 @@ class _Count:
                 self._census.unlisted[root_id] = "the ledger is full and has dropped leaves"
 
     def _without_receipt(self, batch: LeafBatch, place: int) -> None:
-        service, holder = batch.services[place], batch.holders[place] if isinstance(batch, HeldBatch) else ""
+        service = batch.services[place]
+        holder, kind = read_ledger_name(batch.holders[place] if isinstance(batch, HeldBatch) else "")
         if not holder:
+            self._census.has_gaps = True
             self._note_unknown(service, batch)
             return
         times, at = (batch.not_before, batch.not_after), batch.issued_at
@@ -205,6 +214,8 @@ class _Count:
         key = self._key(leaf)
         for found in (self._recorded, *([self._recorded_old] if batch.root_id != self._active else [])):
             found[key] = max(leaf, found.get(key, leaf), key=attrgetter("index"))
+        if self._recorded[key] is leaf:
+            self._kinds[key] = kind
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
         if batch.root_id != self._active:
@@ -247,12 +258,12 @@ class _Count:
     def read_reports(self, reports: Iterable[Reported], *, is_exact: bool) -> Iterator[None]:
         """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without one is no holder."""
         having = {(service, account_of(holder)) for service, holder in self._latest} if is_exact else ()
-        processes = set[tuple[str, str, str]]()
+        processes = set[tuple[str, ...]]()
         for done, each in enumerate(sorted(reports, key=attrgetter("at"), reverse=True), 1):
             holder = self._merged(each.holder)[0]
             account = account_of(holder)
             # A process whose address has changed has left a report under its former name.
-            is_replaced = (process := (each.service, account, each.reporter)) in processes
+            is_replaced = (process := (each.service, account, holder.partition(" on ")[2], each.reporter)) in processes
             processes.add(process)
             is_over = (
                 each.is_void or each.not_after <= self._now or (is_exact and (each.service, account) not in having)
@@ -299,8 +310,16 @@ class _Count:
         (service, holder), reports = key, tuple(self._reports.get(key, ()))
         got, old = self._latest.get(key), self._recorded_old.get(key)
         leaf = got or self._recorded.get(key) or _claimed(reports[0], self._active)
-        if got is not None and old is not None and old.index > got.index:
+        if got is not None and old is not None and old.index > got.index and self._kinds[key] != TRANSIENT:
             leaf = old
+        has_receipt = leaf is got
+        if not (has_receipt or reports):
+            if self._kinds[key] == TRANSIENT:  # if it still runs, it reports again
+                self._census.has_gaps = True
+                return
+            self._census.recorded.append(leaf)
+            # A later leaf would have a receipt if it had been sent.
+            has_receipt = not self._kinds[key] and leaf.index < self._census.remembered_from
         kind, host_id = _caller(holder)
         host = self._state.acl.host(host_id) if kind == "host" else None
         name = holder.replace(host_id, host_title(host), 1) if host else holder
@@ -309,7 +328,7 @@ class _Count:
         contact = min(self._now, max(times))
         if reports and leaf.cache:
             yield Holding(service, holder, name, leaf, (), last_contact=contact, host_id=host.id if host else "")
-        yield Holding(service, holder, name, leaf, reports, leaf is got, contact, host.id if host else "")
+        yield Holding(service, holder, name, leaf, reports, has_receipt, contact, host.id if host else "")
 
     @cached_property
     def _goal(self) -> Goal:

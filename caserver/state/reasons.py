@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import StrEnum
 
-from caserver.pki.effect_report import Obstacle
+from caserver.pki.effect_report import PATIENT, Obstacle
 
 
 class Reason(StrEnum):
@@ -42,7 +42,10 @@ WORDS: Mapping[str, tuple[str, str]] = {
         f"start the program, or correct that address; {_LOG}",
     ),
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by its own clock", "set the clock of the host right"),
-    Obstacle.NO_LEAF: ("its order of a new leaf fails", f"check its permission and the signing limit; {_LOG}"),
+    Obstacle.NO_LEAF: (
+        "its order of a new leaf fails",
+        f"it tries again by itself; if that lasts, check its permission and the signing limit; {_LOG}",
+    ),
     Obstacle.RESTART_DUE: ("exec_roots waits for its time", "wait, or shorten exec_roots_spread"),
     Obstacle.LOADING: ("the program is still loading", "wait; if it lasts, look for a command or a client that hangs"),
     Reason.MOVING: ("it has not confirmed the change yet", "wait"),
@@ -51,8 +54,8 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "start its agent, and check that it reaches the servers; delete a host that is gone",
     ),
     Reason.NO_NEW_LEAF: (
-        "it cannot report, and has not asked for a new leaf",
-        "let it fetch the roots and a new leaf; delete a host or token that is gone",
+        "it sends no report, and has not asked for a new leaf",
+        "start its agent, or let the program fetch the roots and a new leaf; delete a host or token that is gone",
     ),
     Reason.LOST_ROOT: (
         "it still trusts a root that a restore has lost",
@@ -70,5 +73,4 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "give it the present output of: caserver connect ca partner export",
     ),
 }
-PATIENT = frozenset({Obstacle.RESTART_DUE, Obstacle.LOADING})  # obstacles that end by themselves
 FAILURES = frozenset({*Obstacle, Reason.OTHER}) - PATIENT

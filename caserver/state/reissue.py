@@ -15,7 +15,7 @@ from caserver.state.holders import is_deleted, without_name
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.pods import PodReceipt
-from caserver.state.receipt import Receipt
+from caserver.state.receipt import SHARED_FROM, Receipt
 from caserver.state.removals import removals_of
 from caserver.state.revocation import revoked_roots
 
@@ -26,7 +26,6 @@ SIGNED_MAX = 500.0  # leaves per second that any leader can sign, whatever the l
 HOLDER_LEAVES_MAX = 100  # that count for one holder; further ones wait for its own share of the signing limit
 NAMED_LEAVES_MAX = 500  # the same for all names that one caller has given itself
 SPARE = 0.0  # ``Receipt.first_at`` of a cached leaf that a rotation does not replace; see ``node.leaf_cache``
-_SHARED_FROM = 2  # cluster level at which servers exchange receipts
 
 
 def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int, servers: int, now: int) -> int:
@@ -51,7 +50,7 @@ def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int
     unknown = sum(live) - max(seen, tallied)
     if unknown <= 0:
         return known
-    everywhere = known if state.level >= _SHARED_FROM else known * servers
+    everywhere = known if state.level >= SHARED_FROM else known * servers
     expected = max(everywhere, _registered(state.acl)) + HOLDER_LEAVES_MAX
     return max(known, min(expected, known + unknown, max(live, default=0)))
 

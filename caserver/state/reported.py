@@ -17,18 +17,19 @@ from caserver.pki.effect_report import REPEAT_AFTER, tag_of_id
 from caserver.raft.ports import Leadership
 from caserver.state.links import offered
 from caserver.state.model import CAState
+from caserver.state.receipt import SHARED_FROM
 from caserver.state.removals import withdrawn_ids
 from caserver.state.value import Value
 
 REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
-_SHARED_FROM = 2  # cluster level at which servers exchange receipts
+GRACE = 40.0  # seconds in which a healthy holder reports a change; one whose server hangs follows after 36
 _CURRENT_FOR = 3 * REPEAT_AFTER  # seconds; a holder that has not repeated its obstacle by then is silent
 
 
 def takes_reports(state: CAState, leadership: Leadership) -> bool:
     """Return whether the servers take reports. A server of an earlier release would lose those of its clients."""
     known = (leadership.releases.get(name) for name in leadership.peers)
-    return state.level >= _SHARED_FROM and all(each is None or each.level >= REPORTS_LEVEL for each in known)
+    return state.level >= SHARED_FROM and all(each is None or each.level >= REPORTS_LEVEL for each in known)
 
 
 class Reported(Value, frozen=True, array_like=True, gc=False):
@@ -48,12 +49,18 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     seen_at: int  # epoch seconds
     at: float  # orders reports, like ``Receipt.at``
     is_void: bool = False  # the holder has ended, or now gets its leaves without reporting
+    is_transient: bool = False
     moved_at: int = 0  # epoch seconds; when the process changed to this ``issuer``; 0 if nobody saw that
 
     @property
     def issuer(self) -> str:
         """The root of the leaf in effect; empty unless the programs trust it, too."""
         return self.path[0] if self.path and self.path[0] in self.roots else ""
+
+    @property
+    def is_only_witness(self) -> bool:
+        """Whether its programs outlast it, and others may share its address. Then no other report speaks for them."""
+        return not (self.is_transient or self.holder.startswith("host ") or " on " in self.holder)
 
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
@@ -114,11 +121,18 @@ class Goal(Struct, frozen=True):
         return None if self.barred.isdisjoint(report.roots) else RevocationStep.WITHDRAW
 
     def running(self, reports: Sequence[Reported], now: float) -> list[Reported]:
-        """Return the reports of one holder that count; the latest is first in both lists.
+        """Return the reports of one holder that count. ``reports`` has the latest first.
 
-        Several processes may share the name of a holder, and most end without a word. So an earlier report counts only if it
-        shows that its process has run lately. Otherwise one healthy process would hide one that fails.
+        Several processes may share the name of a holder, and most end without a word. Where a later one may have taken over
+        its programs, an earlier report counts only while it shows that its process runs.
         """
-        latest, *others = reports
-        alive = (each for each in others if each.obstacle_at(now) or self.active in each.roots)
-        return [latest, *(each for each in alive if not each.is_last)]
+        latest = reports[0]
+        return [
+            each
+            for each in reports
+            if not (each.is_last and each.is_transient)
+            if each is latest or each.is_only_witness or (not each.is_last and self._shows_life(each, now))
+        ]
+
+    def _shows_life(self, report: Reported, now: float) -> bool:
+        return bool(report.obstacle_at(now)) or (self.active in report.roots and abs(now - report.seen_at) < GRACE)

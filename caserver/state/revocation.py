@@ -22,6 +22,7 @@ from caserver.state.request_ids import refuse_duplicate, with_request
 from caserver.state.results import Applied, Reason, Refused, Result
 
 STOLEN_MAX = 100  # identities that an unfinished revocation names
+_WITHDRAWN_MAX = 100  # roots that it keeps of earlier ones
 
 
 def revoked_roots(state: CAState) -> list[CARoot]:
@@ -75,7 +76,8 @@ def after_return(state: CAState, root_ids: tuple[RootID, ...]) -> CAState:
         return state
     left = tuple(each for each in state.revocation.root_ids if each not in root_ids)
     compromised = tuple(each for each in state.revocation.compromised if each in left)
-    return replace(state, revocation=replace(state.revocation, root_ids=left, compromised=compromised))
+    is_open = state.revocation.is_open and bool(left)
+    return replace(state, revocation=replace(state.revocation, root_ids=left, compromised=compromised, is_open=is_open))
 
 
 def _deletion(acl: ACLState, command: BeginRevocation) -> DeleteHost | DeleteToken | None:
@@ -113,12 +115,14 @@ def _joined(state: CAState, command: BeginRevocation) -> Revocation:
     before = state.revocation if state.revocation and is_unfinished(state) else Revocation((), (), (), 0)
     compromised = (*before.compromised, *(command.root_ids if command.stolen.kind == "all" else ()))
     root_ids = tuple(root.id for root in state.roots if root.id in (*before.root_ids, *command.root_ids))
+    # Holders may still trust the roots that an open revocation has withdrawn.
+    withdrawn = tuple(each for each in before.root_ids if before.is_open and state.root(each) is None)[-_WITHDRAWN_MAX:]
     return Revocation(
         stolen=tuple(dict.fromkeys((*before.stolen, command.stolen)))[-STOLEN_MAX:],
-        root_ids=root_ids,
+        root_ids=(*withdrawn, *root_ids),
         compromised=tuple(each for each in root_ids if each in compromised),
         valid_until=max([0, *(_last_leaf(state, each, command.at) for each in state.roots if each.id not in root_ids)]),
-        is_open=bool(root_ids or before.is_open) if state.level >= EndRevocation.level else UNSET,
+        is_open=bool(withdrawn or root_ids) if state.level >= EndRevocation.level else UNSET,
     )
 
 

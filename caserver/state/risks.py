@@ -15,13 +15,13 @@ from msgspec import Struct
 
 from caserver.pki.chain import accepts
 from caserver.pki.effect_report import Obstacle, tag_of_id
-from caserver.state.evidence import GRACE, Finding, Timing
+from caserver.state.evidence import Finding, Timing
 from caserver.state.holders import Holding
 from caserver.state.lineage import lineage
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState
 from caserver.state.reasons import Reason
-from caserver.state.reported import Goal, Reported
+from caserver.state.reported import GRACE, Goal, Reported
 
 TRUSTS_WITHDRAWN = "it still trusts a withdrawn root"
 LACKS_ROOT = "it lacks the active root, and refuses new leaves that carry no cross-signed certificate"

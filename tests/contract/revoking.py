@@ -19,6 +19,7 @@ from caserver.state.links import offered
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.hosts_test import join, made, proof
 from tests.contract.world import World
+from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import split_chain
 
@@ -72,7 +73,12 @@ class Agent(Holder):
     path: tuple = ()
     leaf: str = ""
 
-    query = "?reporter=true"
+    is_transient: bool = False
+    name: str = ""  # that it gives itself
+
+    @property
+    def query(self):
+        return f"?reporter={'transient' if self.is_transient else 'true'}&holder={self.name}"
 
     async def follow(self):
         """Get the roots and a leaf under the active one, deliver them, and report."""
@@ -90,7 +96,7 @@ class Agent(Holder):
             )
         await self.report()
 
-    async def report(self, *, is_last=False, query="", **changes):
+    async def report(self, *, is_last=False, **changes):
         entry = {
             "Service": self.service,
             "ExpiresAt": describe(split_chain(self.chain)[0]).not_after,
@@ -100,7 +106,9 @@ class Agent(Holder):
             "Obstacle": self.obstacle,
         }
         body = {"Reporter": self.reporter, "Services": [entry | self.extra | changes], "IsLast": is_last}
-        return await put(self.world, REPORT + query, body, self.token)
+        return await put(
+            self.world, f"{REPORT}?holder={self.name}", body | {"IsTransient": self.is_transient}, self.token
+        )
 
     def accepts(self, chain):
         """Return whether its program accepts a chain."""
@@ -127,8 +135,27 @@ class Fleet:
         """Let a holder report from now on."""
         agent = Agent(**vars(holder), **settings)
         self.holders[self.holders.index(holder)] = agent
+        read(await agent.renew())
         await agent.follow()
         return agent
+
+    async def sibling(self, agent, reporter):
+        """Start a further process with the token and the address of an agent."""
+        self.holders.append(other := Agent(**vars(agent) | {"reporter": reporter * 16, "is_running": True}))
+        read(await other.renew())
+        await other.follow()
+        return other
+
+    def restart_servers(self):
+        """Let the server lose its memory. Its parts keep their references, so the table starts anew in place."""
+        world = self.world
+        world.node.receipts.__init__(
+            world.log,
+            leader=lambda: world.node.leader,
+            clock=world.clock,
+            entropy=SeededEntropy(self.state.index),
+            may_sign=lambda *_: True,
+        )
 
     async def survey(self):
         return read(await get(self.world, "/v1/connect/ca/holders"))

@@ -69,7 +69,7 @@ from caserver.state.levels import GRANTS_LEVEL, require_level
 from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
 from caserver.state.model import CAState
-from caserver.state.receipt import RELEASE_LEVEL
+from caserver.state.receipt import RELEASE_LEVEL, ledger_name
 from caserver.state.removals import REMOVALS_LEVEL, ROOTS_LEVEL, named_roots
 from caserver.state.reported import takes_reports
 from caserver.text.fields import Secret
@@ -332,7 +332,7 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     body = documents.decode_sign(call.text)
     caller, holder = call.caller(node), call.holder(node)
-    terms = _terms(node, body, holder)
+    terms = _terms(node, body, ledger_name(holder, call.options.flags.get(effect_report.REPORTER, "")))
     if body.csr:
         leaf = (await node.leaf_requests.sign(caller, body.csr, terms)).leaf
         return _signed_reply(node, call, Leaf.of(leaf), [leaf], holder)

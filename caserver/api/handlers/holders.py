@@ -9,6 +9,7 @@ from math import ceil
 from typing import Annotated
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from caserver.api.call import Call, NodeView, Reply, json_reply
 from caserver.api.documents.ca import Count, Document
@@ -17,6 +18,9 @@ from caserver.api.freshness import fresh_state
 from caserver.api.handlers.ca_status import Doubt
 from caserver.api.handlers.connect_ca import check_ca
 from caserver.authority.rotation.revocation_time import RevocationTime, revocation_time
+from caserver.state.evidence import add_partners
+from caserver.state.federation_apply import partners_of
+from caserver.state.reported import Goal
 
 NAMED = 100  # holders of each kind in an answer
 
@@ -72,6 +76,9 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
     found = await node.surveyor.current(exact=True)
     state, evidence, timing = node.log.state, found.evidence, found.timing
     waits = revocation_time(state, found.census, evidence, node.receipts.reissued(state), timing.now)
+    evidence = replace(evidence)  # the surveyor keeps its own
+    files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
+    add_partners(evidence, state, Goal.of_rotation(state), timing, files)
     document = Holders(
         confirmed=evidence.confirmed,
         written=evidence.written,

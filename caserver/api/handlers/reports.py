@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 import msgspec
 
 from caserver.acl.permissions import SERVICE_WRITE
@@ -9,13 +11,16 @@ from caserver.api.call import Call, NodeView, Reply
 from caserver.api.documents.ca import UNMARSHAL
 from caserver.api.handlers.connect_ca import check_ca, report_header
 from caserver.errors import Conflict, InvalidRequest
-from caserver.pki.effect_report import Obstacle, Report
+from caserver.pki.effect_report import Obstacle, Report, tag_of_id
 from caserver.pki.spiffe import check_service_name
 from caserver.state.grants import settings_of
+from caserver.state.model import CAState
 from caserver.state.reasons import Reason
+from caserver.state.removals import withdrawn_ids
 from caserver.state.reported import Reported
 
 _KNOWN = {each.value: each.value for each in Obstacle} | {"": ""}
+_UNKNOWN_MAX = 3  # roots
 _DECODER = msgspec.json.Decoder(Report)
 
 
@@ -32,14 +37,15 @@ async def put_report(node: NodeView, call: Call) -> Reply:
     node.receipts.admit_report(holder := call.holder(node), len(report.services))
     state, now = node.log.state, int(node.gate.now())
     last_expiry = max([now + settings_of(state).leaf_ttl, *(root.leaf_not_after_max for root in state.roots)])
-    node.receipts.note_reports(
+    known = _known_tags(state)
+    reports = [
         Reported(
             service=each.service,
             holder=holder,
             reporter=report.reporter,
             not_after=min(each.expires_at, last_expiry),
-            roots=each.roots,
-            path=each.path,
+            roots=_bounded(each.roots, known),
+            path=_bounded(each.path, known),
             confirmed=each.confirmed,
             obstacle=_KNOWN.get(each.obstacle, Reason.OTHER.value),
             due_at=now + each.due_in,
@@ -47,11 +53,34 @@ async def put_report(node: NodeView, call: Call) -> Reply:
             is_last=report.is_last,
             seen_at=now,
             at=0.0,
+            is_transient=report.is_transient,
         )
         for each, is_allowed in zip(report.services, allowed, strict=True)
         if is_allowed
-    )
-    return Reply(headers=header)
+    ]
+
+    def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
+        if is_sent:  # otherwise this server may have hung, and the holder has sent later reports to another one
+            node.receipts.note_reports(reports)
+
+    return Reply(headers=header, on_end=note)
+
+
+def _known_tags(state: CAState) -> frozenset[str]:
+    return _tags_of(frozenset(withdrawn_ids(state).union(root.id for root in state.roots)))
+
+
+@lru_cache(maxsize=2)
+def _tags_of(root_ids: frozenset[str]) -> frozenset[str]:
+    return frozenset(map(tag_of_id, root_ids))
+
+
+def _bounded(tags: tuple[str, ...], known: frozenset[str]) -> tuple[str, ...]:
+    """Return the roots in a report, but only a few that this server does not know: a restore has lost them, or they are new."""
+    if known.issuperset(tags):
+        return tuple(dict.fromkeys(tags))
+    others = [each for each in tags if each not in known][:_UNKNOWN_MAX]
+    return tuple(dict.fromkeys(each for each in tags if each in known or each in others))
 
 
 def _read(call: Call) -> Report:

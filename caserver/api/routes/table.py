@@ -220,7 +220,10 @@ ROUTES: tuple[Route, ...] = (
         needs(ca.SignLeaves),
         answer=(Leaf, SignResults),
         takes=SignRequest,
-        parameters=(_HOLDER, Parameter(effect_report.REPORTER, "The caller will report on these leaves.", _Flag)),
+        parameters=(
+            _HOLDER,
+            Parameter(effect_report.REPORTER, "The caller will report on these leaves.", Literal["true", "transient"]),
+        ),
         media_takes=connect_ca.PEM_TYPE,
         body_max=LARGE_BODY_MAX,
         protected=True,

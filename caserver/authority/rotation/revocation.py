@@ -180,7 +180,9 @@ class Revocations:
             warnings += plan.warnings if isinstance(changes[0], RotateRoot) else ()
 
         async def look() -> RevocationReport:
-            is_same = _root_ids(self._log.state) == _root_ids(before)  # otherwise the delivered file is outdated
+            # The delivered file is outdated after a change of the roots, also after that by an earlier attempt.
+            is_same = _root_ids(self._log.state) == _root_ids(before)
+            is_same &= request.step is RevocationStep.ROTATE or bool(revoked_roots(before))
             return await self._report(self._log.state, request if is_same else replace(request, delivered=UNSET))
 
         report = await look()
@@ -204,7 +206,8 @@ class Revocations:
             return report
         if state.level >= EndRevocation.level:
             await submit(self._log, EndRevocation(epoch_seconds(self._clock)))
-        self._ended = state.revocation
+        else:
+            self._ended = state.revocation
         _log.warning("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
         return replace(report, root_ids=())
 

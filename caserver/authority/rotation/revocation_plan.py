@@ -159,6 +159,10 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
     found += [_AT_START]
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
     found += [READERS] if verdict.has_readers else []
+    if evidence.cut_off:
+        found.append(
+            f"these holders were cut off before, and may accept these stolen leaves, too: {first_few(evidence.cut_off)}"
+        )
     if evidence.ended and verdict.step is RevocationStep.WITHDRAW:
         found.append(f"these holders accept the stolen leaves until they run again: {first_few(evidence.ended)}")
     return found

@@ -12,7 +12,7 @@ from caserver.state.holders import Census
 from caserver.state.model import CAState, RootID
 from caserver.state.partner_views import POLLED_WITHIN, polling_time
 from caserver.state.reissue import RENEW_WINDOW_MIN
-from caserver.state.reported import Goal, RevocationStep
+from caserver.state.reported import GRACE, Goal, RevocationStep
 from caserver.text.quoting import first_few
 
 _NAMED_MAX = 5  # services with unknown holders
@@ -46,9 +46,11 @@ def judge(
     evidence = weigh(state, census, goal, timing, going=going)
     add_partners(evidence, state, goal, timing, delivered)
     has_readers = census.is_bundle_read or evidence.serves_bundle
+    # After a start of the servers, holders that they do not know yet need time to report.
+    starting = ceil(max(0.0, GRACE - census.running_for)) if census.has_gaps else 0
     if goal.step is RevocationStep.WITHDRAW:  # a holder that cannot confirm it has nothing left to wait for
-        may_end = not (evidence.moving_reporters if force else evidence.awaited)
-        return Verdict(goal.step, evidence, "", 0, may_end, has_readers)
+        may_end = not (starting or (evidence.moving_reporters if force else evidence.awaited))
+        return Verdict(goal.step, evidence, "", starting, may_end, has_readers)
     unknown = _doubt(census, going)
     waits: list[float] = [
         polling_time(state),
@@ -56,7 +58,7 @@ def judge(
     ]
     if unknown or evidence.has_unseen or not evidence.has_reports or _may_lack_holders(state, census, going):
         waits += [RENEW_WINDOW_MIN, timing.window]
-    timer = _left(state, max(waits), timing.now)
+    timer = max(starting, _left(state, max(waits), timing.now))
     left = max(timer, _left(state, timing.window, timing.now) if evidence.behind else 0)
     is_held_up = evidence.moving_reporters if force else evidence.behind or unknown
     return Verdict(goal.step, evidence, unknown, left, not (timer or is_held_up), has_readers)

@@ -283,7 +283,7 @@ COMMANDS = (
             Flag(
                 "force",
                 "Skip failing, silent and unknown holders, which cuts them off. Healthy agents still get their time for each "
-                "step. Pods and a planned exec_roots do not.",
+                "step. Pods, and an exec_roots that is planned for later, do not.",
                 takes=Takes.NOTHING,
             ),
             Flag(

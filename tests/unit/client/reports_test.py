@@ -72,7 +72,7 @@ def test_each_step_of_a_revocation_costs_one_report(ca):
         (both, (new,)),
         ((new,), (new,)),
     ]
-    assert {each[1] for each in asked(ca, SIGN)} == {f"{SIGN}?reporter=true"}
+    assert {each[1] for each in asked(ca, SIGN)} == {f"{SIGN}?reporter=transient"}
 
 
 def test_a_renewal_within_a_long_window_does_not_hold_back_a_report(ca):
@@ -171,6 +171,20 @@ def test_a_failed_report_is_logged_once_repeated_and_moves_no_server(ca, status,
         ca.reported(confirmed=True)
         assert (feed.problem("web"), other.asked) == ("", [])
     assert caplog.text.count("cannot report") == 1
+
+
+def test_a_state_that_returns_is_sent_again_after_a_failed_report(ca):
+    with feeding(ca, reporter=lambda servers: Reporter(servers, NAME)) as (_, reporter):
+        reporter.update(99, {"web": Effect(obstacle=Obstacle.WRITE_FAILED)})
+        ca.reported(obstacle=Obstacle.WRITE_FAILED)
+        ca.refusals[REPORT] = Refusal(504, "a proxy has lost the answer")
+        reporter.update(99, {"web": Effect(confirmed=True)})
+        ca.await_request(REPORT, 2)
+        reporter.update(99, {"web": Effect(obstacle=Obstacle.WRITE_FAILED)})
+        ca.await_request(REPORT, 3)  # long before it would repeat an obstacle
+        ca.reports.clear()
+        del ca.refusals[REPORT]
+        ca.reported(obstacle=Obstacle.WRITE_FAILED)
 
 
 def test_a_failing_order_is_reported_with_the_withdrawn_root(ca):

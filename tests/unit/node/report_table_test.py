@@ -1,6 +1,6 @@
 """The table of reports is bounded, and a caller that makes up reports displaces only its own."""
 
-from caserver.node.report_table import ReportTable
+from caserver.node.report_table import ACCOUNT_MAX, REPORTERS_MAX, ReportTable
 from caserver.state.reported import Reported
 from tests.testkit.doubles.fakes import ManualClock
 
@@ -29,3 +29,15 @@ def test_replaced_and_expired_reports_need_no_room():
     assert [each.at for each in table] == [99]
     assert [number for number, each in table.after(0, 100) if table.is_current(number, each)] == [99]
     assert [table.is_newer(reported("host a at ::1", at)) for at in (99, 100)] == [False, True]
+
+
+def test_one_account_and_one_holder_have_limits_in_a_table_with_room():
+    table = ReportTable(ManualClock())
+    processes = [reported("host a at ::1", number, reporter=str(number)) for number in range(1000)]
+    names = [reported(f"token liar on name-{number}", number) for number in range(3 * ACCOUNT_MAX)]
+
+    for number, each in enumerate([*processes, *names], 1):
+        table.add(each, number)
+
+    assert table.of("host a at ::1", "web") == processes[-REPORTERS_MAX:]
+    assert len([*table]) < 2.1 * ACCOUNT_MAX

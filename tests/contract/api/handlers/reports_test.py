@@ -110,6 +110,7 @@ async def test_a_holder_that_shows_nothing_keeps_the_routine_window(fleet, other
 
     assert (report["RootIDs"], seconds >= 30) == ([], True)
     assert report["Unable"] == int(other in {"an older agent", "a reader of the cache"})
+    assert ("Waiting 7 s until services have loaded their new chains." in fleet.told) == bool(report["Unable"])
 
 
 @pytest.mark.parametrize("obstacle", FAILURES)
@@ -164,7 +165,9 @@ async def test_force_lists_failing_and_silent_holders_without_a_second_wait(flee
     assert (named(report), await fleet.codes()) == ([("host web-3", "CommandFailed"), ("host web-4", "Silent")], [])
     await fleet.pass_time(30)
     assert named(await fleet.survey(), "Holders") == named(report)
-    assert (await fleet.revoke({"service": "web"}))["RootIDs"] == []  # they have nothing more to lose
+    report = await fleet.revoke({"service": "web"})  # they have nothing more to lose
+    assert (report["RootIDs"], report["Unable"]) == ([], 2)
+    assert "cut off before, and may accept these stolen leaves, too: web on host web-3" in " ".join(report["Warnings"])
 
 
 @pytest.mark.parametrize("step", [lambda _: True, is_shortened, is_withdrawn], ids=["rotate", "shorten", "withdraw"])
@@ -181,18 +184,19 @@ async def test_force_gives_a_slow_agent_its_time(fleet, step):
     assert (report["Behind"], slow.accepts(thief.leaf), 35 < seconds < 37) == ([], False, True)
 
 
-async def test_a_planned_restart_is_waited_for_and_shown(fleet):
+@pytest.mark.parametrize(("due_in", "force"), [(180, False), (30, True)])
+async def test_a_planned_restart_is_waited_for_and_shown(fleet, due_in, force):
     await fleet.agent("web-1")
-    etcd, due = await fleet.agent("etcd-1", "etcd"), fleet.world.clock.monotonic() + 180
+    etcd, due = await fleet.agent("etcd-1", "etcd"), fleet.world.clock.monotonic() + due_in
 
     def plan():
         left = int(due - fleet.world.clock.monotonic())
         etcd.obstacle, etcd.extra = ("RestartDue", {"DueIn": left}) if left > 0 else ("", {})
 
     when(fleet, lambda: True, plan)
-    report, seconds = await timed(fleet, {"host": "web-1"})
+    report, seconds = await timed(fleet, {"host": "web-1"}, force=force)
 
-    assert (report["RootIDs"], 179 < seconds < 182) == ([], True)
+    assert (report["RootIDs"], report["Behind"], due_in - 1 < seconds < due_in + 2) == ([], [], True)
     assert any("etcd on host etcd-1: exec_roots waits for its time, at 2026-11-23T12:0" in each for each in fleet.told)
 
 
@@ -220,8 +224,8 @@ async def test_a_liar_hides_no_other_holder(fleet):
     failing = await fleet.agent("web-2", obstacle="WriteFailed")
     liar = await fleet.reporting(await fleet.token("a"))
     for number in range(150):
-        await liar.report(query=f"?holder=a{number}", Obstacle="WriteFailed")
-        liar.reporter = f"{number:016x}"
+        liar.name = f"a{number}"
+        await liar.report(Obstacle="WriteFailed")
     read_only = await liar.report(Service="web", Roots=[], Obstacle="")
     await failing.report()
 
@@ -243,7 +247,7 @@ async def test_a_grant_alone_makes_no_holder(fleet):
 async def test_a_healthy_process_does_not_hide_a_failing_one_of_the_same_name(fleet):
     await fleet.agent("web-1")
     failing = await fleet.reporting(await fleet.token())
-    fleet.holders.append(Agent(**vars(failing) | {"reporter": "1" * 16}))
+    await fleet.sibling(failing, "1")
     failing.obstacle = "CommandFailed"
 
     assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == ["CommandFailed"]
@@ -252,7 +256,7 @@ async def test_a_healthy_process_does_not_hide_a_failing_one_of_the_same_name(fl
 @pytest.mark.parametrize("successor", ["another process", "an older agent"])
 async def test_the_report_of_a_replaced_process_does_not_block_it(fleet, successor):
     await fleet.agent("web-1")
-    former = await fleet.reporting(await fleet.token())
+    former = await fleet.reporting(await fleet.token(), is_transient=successor == "another process")
     if successor == "another process":
         former.reporter = "1" * 16
     else:
@@ -277,14 +281,14 @@ async def test_a_single_run_counts_as_written_and_is_named_at_the_end(fleet):
 
     assert (report["RootIDs"], report["Written"], seconds) == ([], 1, 14)
     assert "accept the stolen leaves until they run again: web on host web-2" in " ".join(report["Warnings"])
+    assert named(await fleet.survey(), "Holders") == [("host web-2", "Ended")]
 
 
 async def test_a_released_name_is_no_holder(fleet):
     sidecar = await fleet.token()
-    sidecar = Agent(**vars(sidecar), obstacle="CommandFailed")
-    sidecar.query = "?reporter=true&holder=pod-1"
+    sidecar = Agent(**vars(sidecar), obstacle="CommandFailed", name="pod-1")
     await sidecar.renew()
-    await sidecar.report(query="?holder=pod-1")
+    await sidecar.report()
     assert (await fleet.survey())["Failing"] == 1
 
     await put(fleet.world, "/v1/connect/ca/release?holder=pod-1", token=sidecar.token)
@@ -332,6 +336,16 @@ async def test_the_holders_of_a_backup_are_known_in_a_new_cluster(fleet, is_stop
         assert (named(report), report["Unknown"]) == ([("host web-2", "Silent")] * is_stopped, "")
         assert (bool(report["RootIDs"]), agent.accepts(thief.leaf)) == (is_stopped, is_stopped)
         assert "after the restored backup" in " ".join(report["Warnings"])
+
+
+async def test_holders_from_after_the_backup_get_the_routine_window(fleet):
+    await fleet.agent("web-1")
+    await fleet.agent("web-2")
+    await restore(fleet, await save(fleet))
+
+    report, seconds = await timed(fleet, {"host": "web-1"})
+
+    assert (report["RootIDs"], report["Confirmed"], 30 <= seconds < 32) == ([], 1, True)
 
 
 @pytest.mark.parametrize("has_run", [False, True])
@@ -436,17 +450,21 @@ async def test_readers_of_the_bundle_get_their_refresh_hint(fleet, evidence):
     assert "bundle_endpoint" in " ".join(report["Warnings"])
 
 
-async def test_a_partner_with_a_file_needs_the_new_root_and_then_the_withdrawal(fleet):
-    await fleet.agent("web-1")
-    await fleet.agent("web-2")
+async def add_file_partner(fleet):
     async with fleet_of(seed=2, cluster_id=OTHER_ID) as other:
         partner = {"Profile": "file", "TrustDomain": "eu.example", "Bundle": other.state.active_root.pem}
         read(await put(fleet.world, "/v1/connect/ca/partners", partner | {"Services": ["web"]}))
+
+
+async def test_a_partner_with_a_file_needs_the_new_root_and_then_the_withdrawal(fleet):
+    await fleet.agent("web-1")
+    await fleet.agent("web-2")
+    await add_file_partner(fleet)
     delivered = {"delivered": "eu.example"}
 
     early = await fleet.revoke({"host": "web-1", **delivered})  # that file cannot have had the new root
     first = await fleet.revoke(delivered)
-    again = await fleet.revoke({})
+    again = read(await fleet.ask({"step": "withdraw", **delivered}))  # as after a lost answer
 
     assert [(each["Step"], each["Undelivered"]) for each in (early, first, again)] == [
         (step, ["eu.example"]) for step in ("rotate", "withdraw", "withdraw")

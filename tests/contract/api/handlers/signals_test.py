@@ -228,7 +228,8 @@ async def test_a_program_with_old_roots_is_named_with_the_second_in_which_it_bre
         stale = await fleet.reporting(await fleet.token())
         peer, old = await fleet.token("db"), stale.roots
         await rotate(fleet)
-        await fleet.world.clock.advance(15 * DAY)
+        fleet.world.clock.jump(15 * DAY)
+        await fleet.world.clock.advance(1)
         await stale.renew()
         await stale.follow()
         stale.roots = old
@@ -237,7 +238,7 @@ async def test_a_program_with_old_roots_is_named_with_the_second_in_which_it_bre
         ((verdict, text, seconds),) = await checks(fleet)
 
         assert (verdict, text.endswith(risks.LACKS_ROOT)) == ("FAIL", True)
-        await fleet.world.clock.advance(seconds - 1)
+        fleet.world.clock.jump(seconds - 1)
         read(await peer.renew())
         assert stale.accepts(peer.chain)
         await fleet.world.clock.advance(1)
@@ -271,8 +272,8 @@ async def test_holders_that_force_has_cut_off_are_broken_now(fleet):
 async def test_a_liar_fills_no_list_and_hides_no_host(fleet):
     liar = await fleet.reporting(await fleet.token("a"))
     for number in range(150):
-        liar.reporter = f"{number:016x}"
-        await liar.report(query=f"?holder=a{number}", Obstacle="WriteFailed", Roots=["0" * 16])
+        liar.reporter, liar.name = f"{number:016x}", f"a{number}"
+        await liar.report(Obstacle="WriteFailed", Roots=["0" * 16])
     await fleet.agent("web-1", obstacle="CommandFailed")
 
     series, found = await scrape(fleet), await checks(fleet)
