@@ -43,7 +43,7 @@ from caserver.client.reports import Reporter
 from caserver.client.servers import Servers, is_outage
 from caserver.environment import Clock, Entropy, PrivateKey
 from caserver.pki.csr import make_csr
-from caserver.pki.effect_report import LASTING, REPORTER, TRANSIENT
+from caserver.pki.effect_report import REPORTER
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.spiffe import ServiceID
 from caserver.text.fields import Secret
@@ -392,8 +392,9 @@ class Feed:
         """Order new leaves; return whether any has arrived."""
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
         csrs = [make_csr(key, _spiffe_id(shown, service)) for service, key in private_keys.items()]
-        kind = TRANSIENT if self._reporter and self._reporter.is_transient else LASTING
-        query = urlencode(self._holder | ({REPORTER: kind} if self._reporter and shown.reports else {}))
+        query = urlencode(
+            self._holder | ({REPORTER: self._reporter.announced} if self._reporter and shown.reports else {})
+        )
         path = "/v1/connect/ca/sign" + (query and f"?{query}")
         try:
             self._granted_to = self._granted_to or self._servers.log_in()

@@ -33,6 +33,7 @@ from caserver.pki.effect_report import (
     REPEAT_AFTER,
     SERVICES_MAX,
     TAG_LENGTH,
+    TRANSIENT,
     Obstacle,
     Report,
     ServiceReport,
@@ -82,7 +83,8 @@ class Reporter:
 
         ``is_transient``: the programs end with this process.
         """
-        self.is_transient = is_transient
+        self.announced = TRANSIENT if is_transient else name  # in orders for leaves
+        self._is_transient = is_transient
         self._servers, self._name, self._only_last = servers, name, only_last
         self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
@@ -194,7 +196,7 @@ class Reporter:
 
     def _send(self, states: Mapping[str, _State], *, is_last: bool) -> None:
         now = self._clock.monotonic()
-        report = Report(self._name, tuple(_written(*each, now) for each in states.items()), is_last, self.is_transient)
+        report = Report(self._name, tuple(_written(*each, now) for each in states.items()), is_last, self._is_transient)
         try:
             self._servers.log_in()
             caller = self._servers.caller

@@ -66,9 +66,9 @@ class ReportTable:
     def add(self, report: Reported, number: int) -> None:
         """Enter a report under a number that is higher than all before."""
         group = self._known.setdefault((report.holder, report.service), {})
+        if len(group) >= REPORTERS_MAX and report.reporter not in group:
+            del group[min((each for _, each in group.values()), key=_worth).reporter]
         group[report.reporter] = numbered = number, report
-        if len(group) > REPORTERS_MAX:
-            del group[min(group, key=lambda name: group[name][1].at)]
         self._order.append(numbered)
         if len(self._order) > self._sweep_above:
             self._sweep()
@@ -101,3 +101,8 @@ class ReportTable:
         for numbered in live:
             self._known.setdefault((numbered[1].holder, numbered[1].service), {})[numbered[1].reporter] = numbered
         self._sweep_above = min(self._most, 2 * len(live) + _SWEEP_MIN)
+
+
+def _worth(report: Reported) -> tuple[bool, bool, float]:
+    """Order reports for eviction: first those whose programs have ended, last those whose programs outlast their process."""
+    return not (report.is_void or (report.is_last and report.is_transient)), not report.is_transient, report.at

@@ -7,6 +7,7 @@ the servers choose the words and the remedy.
 from __future__ import annotations
 
 import hashlib
+import re
 from enum import StrEnum
 from typing import Annotated
 
@@ -16,13 +17,16 @@ PATH = "/v1/connect/ca/report"
 # Beside the roots, and in the answer to a report. It is absent while the servers take no reports. If the value beside the
 # roots differs from that in the last answer, the server may lack the reports, so the holder sends all of them again.
 HEADER = "X-Caserver-Reports"
-REPORTER = "reporter"  # parameter of an order for leaves, by which a holder says that a report will follow
-LASTING, TRANSIENT = "true", "transient"  # its values; the second one is for ``Report.is_transient``
+# A parameter of an order for leaves, by which a holder says that a report will follow. Its value is ``Report.reporter``, or
+# ``TRANSIENT`` for ``Report.is_transient``.
+REPORTER, TRANSIENT = "reporter", "transient"
 SERVICES_MAX = 100  # in one report
 ROOTS_MAX = 64  # for one service
 DUE_MAX = 3600  # seconds, like exec_roots_spread
 REPEAT_AFTER = 60.0  # seconds after which a holder repeats a report with an obstacle
 TAG_LENGTH = 16
+
+ANNOUNCED = re.compile(f"[0-9a-f]{{{TAG_LENGTH}}}|{TRANSIENT}")
 
 Tag = Annotated[str, Meta(pattern=f"^[0-9a-f]{{{TAG_LENGTH}}}$", max_length=TAG_LENGTH)]
 Tags = Annotated[tuple[Tag, ...], Meta(max_length=ROOTS_MAX)]

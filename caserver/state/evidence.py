@@ -160,7 +160,7 @@ class _Scale:
     def by_reports(self, holding: Holding) -> Finding | None:
         """Judge a holder by its own word."""
         evidence, goal, now = self.evidence, self._goal, self._timing.now
-        reports = goal.running(holding.reports, now)
+        reports = goal.running(holding.reports, now, is_step_new=self._is_in_time(goal.step))
         counted = {each.reporter for each in reports}
         is_unseen = any(
             goal.lacking(each) for each in holding.reports if not (each.reporter in counted or each.is_last)

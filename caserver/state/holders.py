@@ -27,7 +27,7 @@ from caserver.state.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.state.pods import PodReceipt, named_signers
 from caserver.state.receipt import Receipt, read_ledger_name
 from caserver.state.removals import removals_of
-from caserver.state.reported import Goal, Reported
+from caserver.state.reported import Goal, Reported, may_be_several
 from caserver.text.quoting import first_few
 
 _AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
@@ -74,9 +74,7 @@ class Holding(Struct, frozen=True, gc=False):
     name: str  # for operators
     leaf: Receipt  # the last one that it got
     reports: tuple[Reported, ...] = ()  # the latest first
-    has_receipt: bool = (
-        True  # otherwise the ledger says that it has asked for the leaf, and its report or receipt is due
-    )
+    has_receipt: bool = True  # otherwise only the ledger knows of the leaf, and a report or receipt is due
     last_contact: int = 0  # epoch seconds
     host_id: str = ""
 
@@ -163,7 +161,11 @@ class _Count:
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
-        self._kinds = dict[_Key, str]()  # of the reports that the holder of the latest such leaf has announced
+        self._kinds = dict[_Key, str]()  # the reporter that was announced for the latest such leaf
+        self._announced = defaultdict[_Key, dict[str, Receipt]](
+            dict
+        )  # by lasting reporter: a leaf of ``_recorded_old``
+        self._processes = set[tuple[str, ...]]()  # that have reported; see ``_process``
         self._reports = defaultdict[_Key, list[Reported]](list)
 
     def read_receipts(self, receipts: Iterable[Receipt], heard: Collection[str]) -> Iterator[None]:
@@ -216,6 +218,8 @@ class _Count:
             found[key] = max(leaf, found.get(key, leaf), key=attrgetter("index"))
         if self._recorded[key] is leaf:
             self._kinds[key] = kind
+        if kind not in {"", TRANSIENT} and batch.root_id != self._active:
+            self._announced[key][kind] = leaf
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
         if batch.root_id != self._active:
@@ -258,13 +262,12 @@ class _Count:
     def read_reports(self, reports: Iterable[Reported], *, is_exact: bool) -> Iterator[None]:
         """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without one is no holder."""
         having = {(service, account_of(holder)) for service, holder in self._latest} if is_exact else ()
-        processes = set[tuple[str, ...]]()
         for done, each in enumerate(sorted(reports, key=attrgetter("at"), reverse=True), 1):
             holder = self._merged(each.holder)[0]
             account = account_of(holder)
             # A process whose address has changed has left a report under its former name.
-            is_replaced = (process := (each.service, account, holder.partition(" on ")[2], each.reporter)) in processes
-            processes.add(process)
+            is_replaced = (process := _process(each.service, holder, each.reporter)) in self._processes
+            self._processes.add(process)
             is_over = (
                 each.is_void or each.not_after <= self._now or (is_exact and (each.service, account) not in having)
             )
@@ -312,6 +315,9 @@ class _Count:
         leaf = got or self._recorded.get(key) or _claimed(reports[0], self._active)
         if got is not None and old is not None and old.index > got.index and self._kinds[key] != TRANSIENT:
             leaf = old
+        unheard = self._unheard(key)
+        if unheard is not None and leaf is got and not reports:
+            leaf = unheard
         has_receipt = leaf is got
         if not (has_receipt or reports):
             if self._kinds[key] == TRANSIENT:  # if it still runs, it reports again
@@ -328,7 +334,14 @@ class _Count:
         contact = min(self._now, max(times))
         if reports and leaf.cache:
             yield Holding(service, holder, name, leaf, (), last_contact=contact, host_id=host.id if host else "")
+        if reports and unheard is not None and may_be_several(holder):
+            yield Holding(service, holder, name, unheard, (), has_receipt=False, last_contact=int(unheard.at))
         yield Holding(service, holder, name, leaf, reports, has_receipt, contact, host.id if host else "")
+
+    def _unheard(self, key: _Key) -> Receipt | None:
+        """Return an old leaf of an agent whose reports the servers have lost."""
+        announced = self._announced.get(key, {}).items()
+        return next((leaf for name, leaf in announced if _process(*key, name) not in self._processes), None)
 
     @cached_property
     def _goal(self) -> Goal:
@@ -370,6 +383,11 @@ class _Count:
             found = holder, host_title(host) if len(set(addresses)) < len(addresses) else ""
         self._holders[holder] = found
         return found
+
+
+def _process(service: str, holder: str, reporter: str) -> tuple[str, ...]:
+    """Name the process that reports on a service, whatever its address."""
+    return service, account_of(holder), holder.partition(" on ")[2], reporter
 
 
 def _claimed(report: Reported, root_id: str) -> Receipt:

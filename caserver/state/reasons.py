@@ -61,7 +61,10 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "it still trusts a root that a restore has lost",
         "wait; its agent drops that root about two minutes after the restore",
     ),
-    Reason.ENDED: ("its process has ended, as with -once", "run it again"),
+    Reason.ENDED: (
+        "its process has ended, as with -once",
+        "run it again; if its host name changes, as in a container, set holder",
+    ),
     Reason.OTHER: ("it reports a problem that this release does not know", "read the log of its agent"),
     Reason.POD: ("its kubelet has not asked for a new leaf", "wait, or restart the pod"),
     Reason.PARTNER: (

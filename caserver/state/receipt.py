@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from caserver.pki.effect_report import LASTING, TRANSIENT
 from caserver.state.ledger import BACKDATED
 from caserver.state.model import Index, LeafBatch, RootID
 from caserver.state.value import Value
@@ -10,18 +9,18 @@ from caserver.state.value import Value
 RELEASE_LEVEL = 3
 RELEASED = -1.0  # ``Receipt.first_at`` of a leaf that its holder has given up
 SHARED_FROM = 2  # cluster level at which servers exchange receipts
-_MARKS = {LASTING: "+", TRANSIENT: "~"}
-_KINDS = {mark: kind for kind, mark in _MARKS.items()}
+_MARK = "+"  # no holder begins with it
 
 
 def ledger_name(holder: str, reporter: str) -> str:
-    """Return a holder as the ledger has it: after a mark for the kind of its reports, if it has announced any."""
-    return _MARKS.get(reporter, "") + holder
+    """Return a holder as the ledger has it: after the process that will report, if it has announced one."""
+    return f"{_MARK}{reporter} {holder}" if reporter else holder
 
 
 def read_ledger_name(name: str) -> tuple[str, str]:
     """Return the arguments of ``ledger_name``."""
-    return (name[1:], _KINDS[name[0]]) if name[:1] in _KINDS else (name, "")
+    reporter, _, holder = name.removeprefix(_MARK).partition(" ")
+    return (holder, reporter) if name.startswith(_MARK) else (name, "")
 
 
 class Receipt(Value, frozen=True, array_like=True, gc=False):

@@ -32,6 +32,11 @@ def takes_reports(state: CAState, leadership: Leadership) -> bool:
     return state.level >= SHARED_FROM and all(each is None or each.level >= REPORTS_LEVEL for each in known)
 
 
+def may_be_several(holder: str) -> bool:
+    """Return whether several machines may have this name, because only an address tells it from others."""
+    return not (holder.startswith("host ") or " on " in holder)
+
+
 class Reported(Value, frozen=True, array_like=True, gc=False):
     """The latest report of one process. ``pki.effect_report`` explains the members."""
 
@@ -60,7 +65,7 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     @property
     def is_only_witness(self) -> bool:
         """Whether its programs outlast it, and others may share its address. Then no other report speaks for them."""
-        return not (self.is_transient or self.holder.startswith("host ") or " on " in self.holder)
+        return not self.is_transient and may_be_several(self.holder)
 
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
@@ -120,19 +125,21 @@ class Goal(Struct, frozen=True):
             return RevocationStep.WITHDRAW
         return None if self.barred.isdisjoint(report.roots) else RevocationStep.WITHDRAW
 
-    def running(self, reports: Sequence[Reported], now: float) -> list[Reported]:
+    def running(self, reports: Sequence[Reported], now: float, *, is_step_new: bool = False) -> list[Reported]:
         """Return the reports of one holder that count. ``reports`` has the latest first.
 
         Several processes may share the name of a holder, and most end without a word. Where a later one may have taken over
-        its programs, an earlier report counts only while it shows that its process runs.
+        its programs, an earlier report counts only while it shows that its process runs. While ``is_step_new``, the
+        confirmation of the former step shows that. A transient process takes over from no lasting one.
         """
-        latest = reports[0]
+        latest = reports[0], next((each for each in reports if not each.is_transient), None)
         return [
             each
             for each in reports
             if not (each.is_last and each.is_transient)
-            if each is latest or each.is_only_witness or (not each.is_last and self._shows_life(each, now))
+            if each in latest or each.is_only_witness or self._shows_life(each, now, is_step_new=is_step_new)
         ]
 
-    def _shows_life(self, report: Reported, now: float) -> bool:
-        return bool(report.obstacle_at(now)) or (self.active in report.roots and abs(now - report.seen_at) < GRACE)
+    def _shows_life(self, report: Reported, now: float, *, is_step_new: bool) -> bool:
+        is_recent = abs(now - report.seen_at) < GRACE or (is_step_new and self.lacking(report) is self.step)
+        return not report.is_last and (bool(report.obstacle_at(now)) or (self.active in report.roots and is_recent))

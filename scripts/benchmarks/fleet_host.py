@@ -229,7 +229,7 @@ class Host:
 
     async def _order(self) -> None:
         (csr, key), root = self._orders[0], self._active
-        path = SIGN + (f"?{effect_report.REPORTER}=true" if self._reports else "")
+        path = SIGN + (f"?{effect_report.REPORTER}={self._reporter}" if self._reports else "")
         _, body = await self._ca.call("PUT", path, msgspec.json.encode({"CSRs": [csr]}), self._ca.token)
         (result,) = json.loads(body)
         if "CertPEM" not in result:

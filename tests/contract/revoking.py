@@ -78,7 +78,7 @@ class Agent(Holder):
 
     @property
     def query(self):
-        return f"?reporter={'transient' if self.is_transient else 'true'}&holder={self.name}"
+        return f"?reporter={'transient' if self.is_transient else self.reporter}&holder={self.name}"
 
     async def follow(self):
         """Get the roots and a leaf under the active one, deliver them, and report."""

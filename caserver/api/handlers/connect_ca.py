@@ -332,13 +332,21 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     body = documents.decode_sign(call.text)
     caller, holder = call.caller(node), call.holder(node)
-    terms = _terms(node, body, ledger_name(holder, call.options.flags.get(effect_report.REPORTER, "")))
+    terms = _terms(node, body, ledger_name(holder, _reporter(call)))
     if body.csr:
         leaf = (await node.leaf_requests.sign(caller, body.csr, terms)).leaf
         return _signed_reply(node, call, Leaf.of(leaf), [leaf], holder)
     results = await _sign_list(node, caller, body.csrs, terms)
     leaves = [each for each in results if isinstance(each, IssuedLeaf)]
     return _signed_reply(node, call, [_result(each) for each in results], leaves, holder)
+
+
+def _reporter(call: Call) -> str:
+    """Return the process that will report on the leaves; empty if there is none."""
+    name = call.options.flags.get(effect_report.REPORTER)
+    if name is not None and not effect_report.ANNOUNCED.fullmatch(name):
+        raise InvalidQuery(f"Invalid reporter; use the Reporter of your reports, or {effect_report.TRANSIENT}")
+    return name or ""
 
 
 def _terms(node: NodeView, body: documents.SignRequest, holder: str) -> Terms | UnsetType:

@@ -222,7 +222,7 @@ ROUTES: tuple[Route, ...] = (
         takes=SignRequest,
         parameters=(
             _HOLDER,
-            Parameter(effect_report.REPORTER, "The caller will report on these leaves.", Literal["true", "transient"]),
+            Parameter(effect_report.REPORTER, "The Reporter of the reports on these leaves, or transient.", str),
         ),
         media_takes=connect_ca.PEM_TYPE,
         body_max=LARGE_BODY_MAX,

@@ -46,8 +46,10 @@ def judge(
     evidence = weigh(state, census, goal, timing, going=going)
     add_partners(evidence, state, goal, timing, delivered)
     has_readers = census.is_bundle_read or evidence.serves_bundle
-    # After a start of the servers, holders that they do not know yet need time to report.
-    starting = ceil(max(0.0, GRACE - census.running_for)) if census.has_gaps else 0
+    # After a start of the servers, holders that they have not heard yet need time to report.
+    starting = ceil(max(0.0, GRACE - census.running_for))
+    if starting and not census.has_gaps and all(each.has_receipt or each.reports for each in census.holdings):
+        starting = 0
     if goal.step is RevocationStep.WITHDRAW:  # a holder that cannot confirm it has nothing left to wait for
         may_end = not (starting or (evidence.moving_reporters if force else evidence.awaited))
         return Verdict(goal.step, evidence, "", starting, may_end, has_readers)

@@ -225,7 +225,7 @@ def test_an_obstacle_is_repeated_with_the_time_that_is_left():
         ca.reported(due_in=100 - REPEAT_AFTER)
     assert {each[1] for each in ca.asked if not each[1].startswith(ROOTS)} == {
         f"{REPORT}?holder=a+b",
-        f"{SIGN}?holder=a+b&reporter=true",
+        f"{SIGN}?holder=a+b&reporter={NAME}",
     }
 
 

@@ -8,7 +8,7 @@ import pytest_asyncio
 
 from caserver.pki.effect_report import tag_of_id
 from caserver.state.commands import IssueHeldLeaves
-from caserver.state.model import LeafBatch
+from caserver.state.model import HOUR, LeafBatch
 from tests.contract.acl_world import get, put
 from tests.contract.api.handlers.receipts_test import record_leaves
 from tests.contract.api.handlers.reports_test import add_file_partner, is_withdrawn, named, servers, timed, when
@@ -30,10 +30,10 @@ async def stall_after_the_withdrawal(fleet, agent):
     fleet.before_holders.clear()
 
 
-def record(fleet, holder):
+def record(fleet, holder, lifetime=HOUR):
     """Enter a leaf in the ledger, without a receipt."""
     state, at = fleet.state, int(fleet.world.clock.now().timestamp())
-    batch = LeafBatch(state.active_root.id, at - 60, at + 3600, ("web",), (state.index,))
+    batch = LeafBatch(state.active_root.id, at - 60, at + lifetime, ("web",), (state.index,))
     fleet.world.leader_log.commit(IssueHeldLeaves(at, state.ca_epoch, batch, (holder,)))
 
 
@@ -184,7 +184,8 @@ async def test_the_backup_of_an_open_revocation_can_end_again(fleet):
 
 async def test_a_backup_has_the_holders_beside_leaves_without_one(fleet):
     await fleet.agent("web-1")
-    record_leaves(fleet.world, "db")
+    record(fleet, "address 192.0.2.1", 72 * HOUR)
+    record_leaves(fleet.world, "db")  # they expire in the same hour
     ledger = fleet.state.ledger
 
     await restore(fleet, await save(fleet))

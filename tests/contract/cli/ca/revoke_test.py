@@ -287,3 +287,12 @@ def test_a_plan_says_whether_it_cuts_holders_off(server, capsys, force):
 
     assert revoke(server, "-continue", "-dry-run", *["-force"] * force) == 0
     assert ("cut off" in capsys.readouterr().out) == force
+
+
+@pytest.mark.parametrize("other", [{}, {"Written": 1}, {"Unable": 1}])
+def test_only_confirmations_prove_that_services_refuse_the_thief(server, capsys, other):
+    server.answers(json.dumps(DONE | {"Confirmed": 2, "Written": 0, "Unable": 0} | other))
+
+    assert revoke(server, "-host=web-1") == 0
+
+    assert ("as soon as they have loaded" in capsys.readouterr().out) == bool(other)
