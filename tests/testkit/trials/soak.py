@@ -103,6 +103,7 @@ class Mesh:
         self._interval = 1 / handshakes
         self._chance = random.Random(seed)
         self._down: set[str] = set()  # servers that are killed on purpose
+        self._back_at: dict[str, float] = {}  # monotonic; when each of them was ready again
         self._issued: dict[str, float] = {}  # serial number -> beginning of its validity
         self._ended = False
         self._thread = threading.Thread(target=lambda: asyncio.run(self._main()), daemon=True)
@@ -120,6 +121,7 @@ class Mesh:
         """Accept that this server closes its connections."""
         self._down.add(node.name)
         yield
+        self._back_at[node.name] = time.monotonic()
         self._down.discard(node.name)
 
     def all_newer_than(self, index: int) -> bool | None:
@@ -166,20 +168,22 @@ class Mesh:
             node = self._chance.choice([each for each in self._nodes if each.name not in self._down])
             try:
                 while True:
+                    began = time.monotonic()
                     async with session.get(f"{node.url}{path}?index={index}") as response:
                         text = await response.text()
                     if response.status != HTTPStatus.OK:
-                        self._failed(node, f"{path}: {response.status} {text}")
+                        self._failed(node, began, f"{path}: {response.status} {text}")
                         break
                     self.counts[path.split("/")[5]] += 1
                     index = int(response.headers["X-Consul-Index"])
                     store(service, json.loads(text))
             except (aiohttp.ClientError, OSError) as exc:
-                self._failed(node, f"{path}: {exc!r}")
+                self._failed(node, began, f"{path}: {exc!r}")
             await asyncio.sleep(_RETRY)
 
-    def _failed(self, node: Node, what: str) -> None:
-        if node.name in self._down:
+    def _failed(self, node: Node, began: float, what: str) -> None:
+        """Note a failed request. On a busy machine, this thread may hear of it only after its server is back."""
+        if node.name in self._down or began < self._back_at.get(node.name, began):
             self.counts["excused"] += 1
         else:
             self.failures.append(f"through {node.name}: {what}")
