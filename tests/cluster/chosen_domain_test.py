@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from cryptography import x509
 
 from caserver.client import Identity
-from tests.cluster.upgrade_test import CURRENT, ROOTS, cli, former, read, replace_root, write
+from tests.cluster.upgrade_test import CURRENT, ROOTS, cli, read, replace_root, second, write
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import Cluster, keygen, wait_for
@@ -13,7 +13,7 @@ from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault import now
 
-__all__ = ["former"]
+__all__ = ["second"]
 
 NAME, CA = "example.org", "/v1/connect/ca"
 CONNECT = {"ca_config": {"trust_domain": NAME, "csr_max_per_second": 0}}
@@ -37,12 +37,12 @@ def install(node, company, permitted=NAME):
     return node.put(f"{CA}/install-chain", (signed + company.pem).encode())
 
 
-def test_agents_of_both_releases_follow_their_ca_but_not_its_namesake(tmp_path, former):
+def test_agents_of_both_releases_follow_their_ca_but_not_its_namesake(tmp_path, second):
     secret, files = keygen(), [tmp_path / name / "files" for name in ("old", "new")]
     with (
         Cluster(tmp_path / "ours", connect=CONNECT, secret=secret) as ours,
         Cluster(tmp_path / "theirs", ["n1"], connect=CONNECT, secret=secret, grows=True) as theirs,
-        agent(tmp_path / "old", ours.start_ready(), former) as old,
+        agent(tmp_path / "old", ours.start_ready(), second) as old,
         agent(tmp_path / "new", ours, CURRENT, f"-trust-domain={NAME}") as new,
     ):
         (other,) = theirs.start_ready()

@@ -335,6 +335,7 @@ OWN_HEADERS: Mapping[str, str] = {
     "X-Caserver-Backups": "tells the doctor whether a server writes automatic backups",
     "X-Caserver-Level": "tells a command whether every server knows a repeated write",
     "X-Caserver-Digest": "lets a client wait with signs of life while the answer stays the same",
+    "X-Caserver-Reports": "tells a holder whether the servers take its reports, and when to send them again",
     "X-Caserver-Datacenter": "tells a client the datacenter of the SPIFFE ID in its CSR",
     "X-Caserver-Reissue-Window": "tells a client over how many seconds to spread its new leaves after a rotation",
     "X-Caserver-Leaf-Domains": "tells a client when its leaf has other DNS names than a new one",
