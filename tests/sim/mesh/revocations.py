@@ -43,7 +43,7 @@ class Revocations:
         self.pending: Mapping[str, str] | None = None  # flags of a command without -force that has not finished
         self.is_patient = False  # such a command runs
         self._stolen: set[Certificates] = set()
-        self._roots: set[Certificate] = set()  # that the revocation removes
+        self._roots: dict[Service, set[Certificate]] = {}  # that the revocation takes from each program
         self._links: set[Certificate] = set()  # that it may take out of chains
         self._pairs: list[tuple[Service, Service, int]] = []  # that worked at its beginning, with their ``starts``
         self._abrupt = 0  # number of abrupt changes by then
@@ -110,7 +110,8 @@ class Revocations:
             # A revocation ends all leaves of the present roots, so each of them can stand for the stolen one.
             copies = (host.in_files(service) for host in world.copies for service in host.services)
             self._stolen = {each.chain for each in (*(each.loaded for each in self._programs), *copies) if each}
-            self._roots, self._abrupt = {*world.witness.roots}, len(world.witness.abrupt)
+            self._roots = {each: {*world.witness.roots} & {*each.loaded.roots} for each in self._programs}
+            self._abrupt = len(world.witness.abrupt)
             self._pairs = [
                 (client, server, client.starts + server.starts)
                 for client, server in product(self._holders(), repeat=2)
@@ -191,7 +192,7 @@ class Revocations:
                 chain, roots = client.loaded.chain, server.loaded.roots
                 fault = by_both(chain, roots, now)
                 # Otherwise it would also fail with all that the revocation has removed, as after an expiry.
-                is_harm = fault and not by_search((*chain, *self._links), (*roots, *self._roots), now)
+                is_harm = fault and not by_search((*chain, *self._links), (*roots, *self._roots[server]), now)
                 world.check("unharmed", is_harm and f"{server} refuses {client}: {fault}")
 
     def check_finished(self, result: Result) -> None:
