@@ -30,6 +30,7 @@ from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import IssuedLeaf
 from caserver.operations.receipts import TALLIES_LEVEL, ExchangeReceipts, ReceiptPage, Tally
 from caserver.operations.table import Handlers
+from caserver.pki.effect_report import tag_of_id
 from caserver.raft.ports import Leadership
 from caserver.state.holders import Census
 from caserver.state.lifecycle import links
@@ -165,9 +166,9 @@ class Receipts:
         self._pass_on()
 
     def void_reports(self, holder: str, service: str, *, has_ended: bool) -> None:
-        """Note that a holder has ended, or has got a leaf without reporting. Another of its processes may still fail."""
+        """Note that a holder has ended, or has got a leaf without reporting."""
         now, known = self._clock.now().timestamp(), self._reports.of(holder, service)
-        if over := [each for each in known if not each.is_void and (has_ended or not each.obstacle_at(now))]:
+        if over := [each for each in known if not each.is_void and (has_ended or each.yields_to_order(now))]:
             self.note_reports(replace(each, is_void=True) for each in over)
 
     def note_bundle_read(self) -> None:
@@ -309,8 +310,13 @@ class Receipts:
             self._order = list(self._known.values())
 
     def _keep_cut_off(self, census: Census) -> None:
-        """Give receipts to the holders that only the ledger knew. A withdrawal has dropped their leaves there since the census."""
+        """Remember the holders that only the ledger knew. A withdrawal has dropped their leaves there since the census."""
         listed = {root.id for root in self._log.state.roots}
+        tags = set(map(tag_of_id, listed))
+        for report in (each for each in census.lost if tags.isdisjoint(each.roots)):
+            if self._reports.is_newer(report):
+                self._add_report(report)
+                self._pass_on()
         for leaf in (each for each in census.recorded if each.root_id not in listed):
             if (leaf.serial, leaf.holder) not in self._known:
                 self._write(leaf)

@@ -1,8 +1,8 @@
 """The holders of all services, each with its last leaf and its reports. Pure functions.
 
 A holder has received a leaf that is still valid. Receipts say who got a leaf, and from level 4 on the ledger names the sender
-of each CSR, too. A leaf with neither has an unknown holder. A holder that has announced reports moves only by
-them. ``evidence`` judges the holders.
+of each CSR, too. A leaf with neither has an unknown holder. An agent that has announced reports moves only by
+them, so a stand-in replaces a report that the servers have lost. ``evidence`` judges the holders.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from caserver.state.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.state.pods import PodReceipt, named_signers
 from caserver.state.receipt import Receipt, read_ledger_name
 from caserver.state.removals import removals_of
-from caserver.state.reported import Goal, Reported, may_be_several
+from caserver.state.reported import Goal, LostReport, Reported
 from caserver.text.quoting import first_few
 
 _AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
@@ -95,10 +95,18 @@ class Census(Struct):
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
     pod_signers: tuple[str, ...] = ()  # whose calls have set that time
     recorded: list[Receipt] = field(default_factory=list)  # last leaves of the holders that only the ledger knows
+    lost: list[Reported] = field(default_factory=list)  # stand-ins for the reports that the servers have lost
+    has_transients: bool = False  # only the ledger knows of a leaf that ends with its process
     has_gaps: bool = False  # some live leaves have a holder that is not in ``holdings``, and may still report
     running_for: float = inf  # seconds in which holders could report
     remembered_from: float = inf  # index of the first leaf that the servers have in memory
     is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
+
+    @property
+    def awaits_reports(self) -> bool:
+        """Whether a running process may be missing, because it has not reported since the servers started."""
+        is_unheard = any(not (each.has_receipt or each.reports) for each in self.holdings)
+        return bool(is_unheard or self.lost or self.has_gaps or self.has_transients)
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
@@ -161,11 +169,9 @@ class _Count:
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
-        self._kinds = dict[_Key, str]()  # the reporter that was announced for the latest such leaf
-        self._announced = defaultdict[_Key, dict[str, Receipt]](
-            dict
-        )  # by lasting reporter: a leaf of ``_recorded_old``
-        self._processes = set[tuple[str, ...]]()  # that have reported; see ``_process``
+        self._announced = dict[tuple[_Key, str], Receipt]()  # the same for each agent, by the name of its reporter
+        self._transient = set[_Key]()  # have such a leaf, which ends with its process
+        self._unannounced = Counter[_Key]()  # index of the latest order without a reporter
         self._reports = defaultdict[_Key, list[Reported]](list)
 
     def read_receipts(self, receipts: Iterable[Receipt], heard: Collection[str]) -> Iterator[None]:
@@ -192,6 +198,8 @@ class _Count:
         missing = {root.id: Counter(dict(root.live_by_hour)) for root in state.roots if root.id not in complete}
         batches = (batch for within in state.ledger.hours.values() for batch in within.batches.values())
         for done, batch in enumerate(batches if missing else (), 1):
+            if isinstance(batch, HeldBatch):
+                self._note_unannounced(batch)
             if batch.root_id in missing:
                 missing[batch.root_id][batch.not_after // HOUR] -= len(batch.services)
                 self._accounted.subtract((batch.index, service) for service in batch.services)
@@ -204,9 +212,15 @@ class _Count:
             if root_id != self._active and not all(hour_is_over(hour, now) for hour in +hours):
                 self._census.unlisted[root_id] = "the ledger is full and has dropped leaves"
 
+    def _note_unannounced(self, batch: HeldBatch) -> None:
+        for service, (holder, reporter) in zip(batch.services, map(read_ledger_name, batch.holders), strict=False):
+            if holder and not reporter:
+                key = service, self._merged(holder)[0]
+                self._unannounced[key] = max(batch.index, self._unannounced[key])
+
     def _without_receipt(self, batch: LeafBatch, place: int) -> None:
         service = batch.services[place]
-        holder, kind = read_ledger_name(batch.holders[place] if isinstance(batch, HeldBatch) else "")
+        holder, reporter = read_ledger_name(batch.holders[place] if isinstance(batch, HeldBatch) else "")
         if not holder:
             self._census.has_gaps = True
             self._note_unknown(service, batch)
@@ -214,12 +228,15 @@ class _Count:
         times, at = (batch.not_before, batch.not_after), batch.issued_at
         leaf = Receipt(service, batch.serials[place] or 0, batch.root_id, batch.index, *times, holder, "", at, at)
         key = self._key(leaf)
+        if reporter == TRANSIENT:
+            self._transient.add(key)
+            return
         for found in (self._recorded, *([self._recorded_old] if batch.root_id != self._active else [])):
             found[key] = max(leaf, found.get(key, leaf), key=attrgetter("index"))
-        if self._recorded[key] is leaf:
-            self._kinds[key] = kind
-        if kind not in {"", TRANSIENT} and batch.root_id != self._active:
-            self._announced[key][kind] = leaf
+        if reporter:
+            self._announced[key, reporter] = max(
+                leaf, self._announced.get((key, reporter), leaf), key=attrgetter("index")
+            )
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
         if batch.root_id != self._active:
@@ -262,12 +279,19 @@ class _Count:
     def read_reports(self, reports: Iterable[Reported], *, is_exact: bool) -> Iterator[None]:
         """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without one is no holder."""
         having = {(service, account_of(holder)) for service, holder in self._latest} if is_exact else ()
-        for done, each in enumerate(sorted(reports, key=attrgetter("at"), reverse=True), 1):
+        lost = [
+            report
+            for (key, reporter), leaf in self._announced.items()
+            for report in [LostReport.of(leaf, reporter)]
+            if not (leaf.index < self._unannounced[key] and report.yields_to_order(self._now))
+        ]
+        census, processes = self._census, set[tuple[str, ...]]()
+        for done, each in enumerate(sorted([*reports, *lost], key=attrgetter("at"), reverse=True), 1):
             holder = self._merged(each.holder)[0]
             account = account_of(holder)
             # A process whose address has changed has left a report under its former name.
-            is_replaced = (process := _process(each.service, holder, each.reporter)) in self._processes
-            self._processes.add(process)
+            is_replaced = (process := _process(each.service, holder, each.reporter)) in processes
+            processes.add(process)
             is_over = (
                 each.is_void or each.not_after <= self._now or (is_exact and (each.service, account) not in having)
             )
@@ -275,6 +299,9 @@ class _Count:
                 self._reports[each.service, holder].append(each)
             if done % _AT_ONCE == 0:
                 yield
+        # A transient process reports again if it still runs. Nothing else tells whether it does.
+        census.has_gaps |= any(key not in self._reports and key not in self._latest for key in self._transient)
+        census.has_transients = bool(self._transient)
 
     def sort(self) -> Iterator[None]:
         """Enter each holder as moved, behind or deleted."""
@@ -300,6 +327,7 @@ class _Count:
         census, key, leaf = self._census, (holding.service, holding.holder), holding.leaf
         if holding.reports or leaf.not_after > self._now:
             census.holdings.append(holding)
+            census.lost += (each for each in holding.reports if isinstance(each, LostReport))
         if old is not None:
             census.behind.setdefault(holding.service, {})[holding.name] = old
         elif holding.reports or holding.has_receipt:
@@ -313,19 +341,13 @@ class _Count:
         (service, holder), reports = key, tuple(self._reports.get(key, ()))
         got, old = self._latest.get(key), self._recorded_old.get(key)
         leaf = got or self._recorded.get(key) or _claimed(reports[0], self._active)
-        if got is not None and old is not None and old.index > got.index and self._kinds[key] != TRANSIENT:
+        if got is not None and old is not None and old.index > got.index:
             leaf = old
-        unheard = self._unheard(key)
-        if unheard is not None and leaf is got and not reports:
-            leaf = unheard
         has_receipt = leaf is got
-        if not (has_receipt or reports):
-            if self._kinds[key] == TRANSIENT:  # if it still runs, it reports again
-                self._census.has_gaps = True
-                return
+        if key in self._recorded and not has_receipt:
             self._census.recorded.append(leaf)
             # A later leaf would have a receipt if it had been sent.
-            has_receipt = not self._kinds[key] and leaf.index < self._census.remembered_from
+            has_receipt = self._unannounced[key] == leaf.index < self._census.remembered_from
         kind, host_id = _caller(holder)
         host = self._state.acl.host(host_id) if kind == "host" else None
         name = holder.replace(host_id, host_title(host), 1) if host else holder
@@ -334,14 +356,7 @@ class _Count:
         contact = min(self._now, max(times))
         if reports and leaf.cache:
             yield Holding(service, holder, name, leaf, (), last_contact=contact, host_id=host.id if host else "")
-        if reports and unheard is not None and may_be_several(holder):
-            yield Holding(service, holder, name, unheard, (), has_receipt=False, last_contact=int(unheard.at))
         yield Holding(service, holder, name, leaf, reports, has_receipt, contact, host.id if host else "")
-
-    def _unheard(self, key: _Key) -> Receipt | None:
-        """Return an old leaf of an agent whose reports the servers have lost."""
-        announced = self._announced.get(key, {}).items()
-        return next((leaf for name, leaf in announced if _process(*key, name) not in self._processes), None)
 
     @cached_property
     def _goal(self) -> Goal:

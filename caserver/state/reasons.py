@@ -51,7 +51,10 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.MOVING: ("it has not confirmed the change yet", "wait"),
     Reason.SILENT: (
         "it has not confirmed the change",
-        "start its agent, and check that it reaches the servers; delete a host that is gone",
+        (
+            "start its agent, and check that it reaches the servers; delete a host that is gone; "
+            "for an agent with a token that has moved or was replaced, use -force, and set holder in its file"
+        ),
     ),
     Reason.NO_NEW_LEAF: (
         "it sends no report, and has not asked for a new leaf",

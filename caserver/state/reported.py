@@ -17,7 +17,7 @@ from caserver.pki.effect_report import REPEAT_AFTER, tag_of_id
 from caserver.raft.ports import Leadership
 from caserver.state.links import offered
 from caserver.state.model import CAState
-from caserver.state.receipt import SHARED_FROM
+from caserver.state.receipt import SHARED_FROM, Receipt
 from caserver.state.removals import withdrawn_ids
 from caserver.state.value import Value
 
@@ -67,9 +67,36 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
         """Whether its programs outlast it, and others may share its address. Then no other report speaks for them."""
         return not self.is_transient and may_be_several(self.holder)
 
+    def yields_to_order(self, now: float) -> bool:
+        """Return whether a later order without a reporter replaces this report, as when an older agent takes over."""
+        return not (self.is_only_witness or self.obstacle_at(now))
+
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
         return self.obstacle if abs(now - self.seen_at) <= _CURRENT_FOR else ""
+
+
+class LostReport(Reported, frozen=True, array_like=True, gc=False):
+    """Stands in for the report of an agent that only the ledger knows, as after a restart of all servers."""
+
+    @classmethod
+    def of(cls, leaf: Receipt, reporter: str) -> LostReport:
+        """Return the stand-in for the process that has ordered a leaf. Without a path, it lacks every goal."""
+        return cls(
+            service=leaf.service,
+            holder=leaf.holder,
+            reporter=reporter,
+            not_after=leaf.not_after,
+            roots=(tag_of_id(leaf.root_id),),
+            path=(),
+            confirmed=False,
+            obstacle="",
+            due_at=0,
+            serves_bundle=False,
+            is_last=False,
+            seen_at=int(leaf.at),
+            at=float(leaf.index),  # before every real report, whatever the clocks say
+        )
 
 
 class RevocationStep(StrEnum):

@@ -48,7 +48,7 @@ def judge(
     has_readers = census.is_bundle_read or evidence.serves_bundle
     # After a start of the servers, holders that they have not heard yet need time to report.
     starting = ceil(max(0.0, GRACE - census.running_for))
-    if starting and not census.has_gaps and all(each.has_receipt or each.reports for each in census.holdings):
+    if starting and not census.awaits_reports:
         starting = 0
     if goal.step is RevocationStep.WITHDRAW:  # a holder that cannot confirm it has nothing left to wait for
         may_end = not (starting or (evidence.moving_reporters if force else evidence.awaited))

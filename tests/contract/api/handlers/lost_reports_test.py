@@ -67,7 +67,7 @@ async def test_force_lists_a_stopped_host_that_only_the_ledger_knows(fleet):
     fleet.restart_servers()
     assert named(await fleet.revoke({"host": "web-1"})) == [("host web-3", "Silent")]
 
-    assert named(await fleet.revoke({}, force=True)) == [("host web-3", "NoNewLeaf")]
+    assert named(await fleet.revoke({}, force=True)) == [("host web-3", "Silent")]
     assert [each["Holder"] for each in (await fleet.survey())["Holders"]] == ["host web-3"]
 
 

@@ -256,10 +256,11 @@ async def test_a_healthy_process_does_not_hide_a_failing_one_of_the_same_name(fl
 @pytest.mark.parametrize("successor", ["another process", "an older agent"])
 async def test_the_report_of_a_replaced_process_does_not_block_it(fleet, successor):
     await fleet.agent("web-1")
-    former = await fleet.reporting(await fleet.token(), is_transient=successor == "another process")
     if successor == "another process":
+        former = await fleet.reporting(await fleet.token(), is_transient=True)
         former.reporter = "1" * 16
     else:
+        former = await fleet.agent("web-2")
         former.is_running = False
         await fleet.holder("web", former.token, "")
 

@@ -5,6 +5,7 @@ import pytest_asyncio
 
 from caserver.node.report_table import REPORTERS_MAX
 from tests.contract.acl_world import put
+from tests.contract.api.handlers.lost_reports_test import stall_after_the_withdrawal
 from tests.contract.api.handlers.reports_test import is_withdrawn, named, when
 from tests.contract.revoking import fleet_of, read
 
@@ -15,13 +16,31 @@ async def fleet():
         yield found
 
 
-async def script(fleet, agent, number=1):
-    """A Python program with the same credential gets a leaf, reports and closes."""
-    other = type(agent)(**vars(agent) | {"reporter": f"{number + 1:016x}", "is_transient": True})
+@pytest.fixture(params=["servers run on", "servers restart"])
+def maybe_restart(request, fleet):
+    return fleet.restart_servers if request.param == "servers restart" else lambda: None
+
+
+async def process(fleet, agent, number=1, *, is_transient=True):
+    """Another process with the same credential gets a leaf, and reports."""
+    changed = {"reporter": f"{number + 1:016x}", "is_transient": is_transient, "is_running": True}
+    fleet.holders.append(other := type(agent)(**vars(agent) | changed))
     await fleet.world.clock.advance(1)
     read(await other.renew())
     await other.follow()
+    return other
+
+
+async def script(fleet, agent, number=1):
+    """A Python program with the same credential gets a leaf, reports and closes."""
+    other = await process(fleet, agent, number)
+    other.is_running = False
     assert (await other.report(is_last=True)).status == 200
+
+
+def reconnect_after(fleet, holder, seconds):
+    holder.is_running, back = False, fleet.world.clock.monotonic() + seconds
+    when(fleet, lambda: fleet.world.clock.monotonic() >= back, lambda: setattr(holder, "is_running", True))
 
 
 async def test_a_running_worker_is_awaited_after_a_long_step(fleet):
@@ -49,10 +68,14 @@ async def test_a_running_worker_is_awaited_after_a_long_step(fleet):
     assert (report["RootIDs"], slow.accepts(thief.leaf)) == ([], False)
 
 
-async def test_a_closed_script_does_not_hide_the_stopped_agent_of_its_host(fleet):
-    thief, stopped, _ = [await fleet.agent(f"web-{n}") for n in (1, 2, 3)]
+@pytest.mark.parametrize("program", [script, process])
+@pytest.mark.parametrize("is_host", [True, False])
+async def test_a_python_program_does_not_hide_a_stopped_agent(fleet, maybe_restart, program, is_host):
+    thief, _ = await fleet.agent("web-1"), await fleet.agent("web-3")
+    stopped = await fleet.reporting(await (fleet.host("web-2") if is_host else fleet.token()))
     stopped.is_running = False
-    await script(fleet, stopped)
+    await program(fleet, stopped)
+    maybe_restart()
 
     report = await fleet.revoke({"host": "web-1"})
 
@@ -81,6 +104,102 @@ async def test_a_restart_does_not_hide_an_agent_behind_the_address_of_another(fl
     report = await fleet.revoke({"host": "web-1"})
 
     assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
+
+
+async def test_two_agents_behind_one_address_stay_apart_after_the_withdrawal(fleet, maybe_restart):
+    thief, stopped = await fleet.agent("web-1"), await fleet.reporting(await fleet.token())
+    await fleet.sibling(stopped, "1")
+    await stall_after_the_withdrawal(fleet, stopped)
+    stopped.is_running = False
+    maybe_restart()
+
+    report = await fleet.revoke({})
+
+    assert (bool(report["RootIDs"]), len(named(report)), stopped.accepts(thief.leaf)) == (True, 1, True)
+
+
+async def test_a_worker_gets_time_to_reconnect_after_the_agent_of_its_host(fleet, maybe_restart):
+    thief, web = await fleet.agent("web-1"), await fleet.agent("web-2")
+    worker = await process(fleet, web)
+    maybe_restart()
+    reconnect_after(fleet, worker, 10)
+
+    assert ((await fleet.revoke({"host": "web-1"}))["RootIDs"], worker.accepts(thief.leaf)) == ([], False)
+
+
+async def test_force_remembers_an_agent_behind_the_address_of_another(fleet, maybe_restart):
+    await fleet.agent("web-1")
+    stopped = await fleet.reporting(await fleet.token())
+    await fleet.sibling(stopped, "1")
+    stopped.is_running = False
+    maybe_restart()
+
+    report = await fleet.revoke({"host": "web-1"}, force=True)
+
+    assert (report["RootIDs"], len(named(report)), len((await fleet.survey())["Holders"])) == ([], 1, 1)
+
+
+@pytest.mark.parametrize("is_replaced_first", [True, False])
+async def test_an_agent_that_is_replaced_by_an_older_one_moves_by_its_receipt(fleet, is_replaced_first):
+    await fleet.agent("web-1")
+    web = await fleet.agent("web-2")
+    web.is_running = False
+    if not is_replaced_first:
+        fleet.restart_servers()
+    await fleet.holder("web", web.token, web.id)
+    if is_replaced_first:
+        fleet.restart_servers()
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert (report["RootIDs"], report["Unable"]) == ([], 1)
+
+
+async def test_a_client_without_reports_does_not_hide_an_agent_at_its_address(fleet, maybe_restart):
+    thief, stopped = await fleet.agent("web-1"), await fleet.reporting(await fleet.token())
+    stopped.is_running = False
+    await fleet.holder("web", stopped.token, stopped.id)
+    maybe_restart()
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
+
+
+@pytest.mark.parametrize("name", ["", "web-2"])
+async def test_an_agent_that_is_installed_anew_takes_over_on_a_host_or_under_its_name(fleet, maybe_restart, name):
+    await fleet.agent("web-1")
+    former = await fleet.reporting(await (fleet.token() if name else fleet.host("web-2")))
+    if name:  # its first name stays with the agent that runs on
+        former = await process(fleet, type(former)(**vars(former) | {"name": name}), 2, is_transient=False)
+    former.is_running = False
+    await process(fleet, former, is_transient=False)
+    await fleet.pass_time(41)
+    maybe_restart()
+
+    assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
+
+
+async def test_a_run_that_has_ended_with_a_failure_yields_to_the_next_one(fleet):
+    await fleet.agent("web-1")
+    failed = await fleet.agent("web-2")
+    working = await process(fleet, failed, is_transient=False)
+    failed.obstacle, failed.is_running = "CommandFailed", False
+    await failed.report(is_last=True)
+    await working.report()
+
+    assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
+
+
+async def test_running_scripts_and_repeated_reports_do_not_evict_an_agent(fleet):
+    thief, stopped = await fleet.agent("web-1"), await fleet.reporting(await fleet.token())
+    stopped.is_running = False
+    workers = [await process(fleet, stopped, number) for number in range(REPORTERS_MAX)]
+    await workers[-1].report()
+    census = await fleet.world.node.receipts.census(fleet.state, always=True)
+
+    kept = max(({each.reporter for each in holding.reports} for holding in census.holdings), key=len)
+    assert (len(kept), stopped.reporter in kept, stopped.accepts(thief.leaf)) == (REPORTERS_MAX, True, True)
 
 
 async def test_an_agent_that_announced_reports_does_not_move_by_its_receipt(fleet):
