@@ -30,6 +30,11 @@ class Handshake(Struct, frozen=True):
     error: OSError | None = None
     is_closed: bool = False  # it ended the connection without an error; some servers refuse a client so
 
+    @property
+    def has_hung_up(self) -> bool:
+        """Whether the connection ended without an alert of TLS."""
+        return self.is_closed or isinstance(self.error, (*_HUNG_UP, BrokenPipeError))
+
 
 class Probe:
     """Connects to one TLS server, or to PostgreSQL. It sends no data of an application, and trusts nothing that it sees."""

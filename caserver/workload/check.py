@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from caserver.backoff import Backoff
 from caserver.client.effect import Chain, Roots, Tags, path_of
-from caserver.client.leaf import Foreign, Leaf, TrustBundle
+from caserver.client.leaf import Leaf
 from caserver.client.model.leaves import names_of
 from caserver.client.probe import Handshake, UnusableIdentity
 from caserver.environment import Clock, Workers, wait_at_most
@@ -24,6 +24,7 @@ from caserver.pki.certificates import read_all
 from caserver.pki.effect_report import Obstacle
 from caserver.text.fields import Secret
 from caserver.workload.commands import RETRY
+from caserver.workload.given import Given, read_given, write_given
 from caserver.workload.settings import Workload
 
 GRACE = 8.0  # seconds that a program may need to load its files, or to start
@@ -43,14 +44,6 @@ class Prober(Protocol):
     ) -> Handshake:
         """Make one handshake."""
         ...
-
-
-class Given(Struct, frozen=True):
-    """An identity that a program has been given."""
-
-    leaf: Leaf
-    bundle: TrustBundle
-    foreign: Foreign = ()
 
 
 class _Sight(Struct, frozen=True):
@@ -78,6 +71,7 @@ class Check:
         self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
         self._clock, self._workers = clock, workers
         self._given: Given | None = None
+        self._saved: Given | None = None
         self._is_loading, self._changed = True, asyncio.Event()
         self._former: dict[Tags, Given] = {}  # the last identity below each root
         self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
@@ -85,6 +79,12 @@ class Check:
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
         self.obstacle: Obstacle | None = None
+        self.has_looked = False
+
+    @property
+    def is_first_look_due(self) -> bool:
+        """Whether a first result will come."""
+        return self._given is not None and not (self._is_loading or self.has_looked)
 
     def expect(self, given: Given | None, *, is_loading: bool) -> None:
         """Name the identity that the program should have. While a command for it is due, a look would prove nothing."""
@@ -106,8 +106,10 @@ class Check:
 
     async def run(self) -> None:
         """Look after each change, and from time to time, until cancelled."""
+        await self._recall()
         while True:
             self._changed.clear()
+            await self._save()
             if self._given is not None and not self._is_loading:
                 await self._follow(self._given)
                 continue
@@ -116,6 +118,18 @@ class Check:
                 self.obstacle = None
                 self._on_change()
                 await self._changed.wait()
+
+    async def _recall(self) -> None:
+        if (directory := self._workload.directory) is not None:
+            saved, now = await self._workers.run(read_given, directory), self._clock.now().timestamp()
+            newer, self._former = self._former.values(), {}
+            for each in (*(each for each in saved if each.leaf.not_after > now), *newer):
+                self._remember(each)
+
+    async def _save(self) -> None:
+        if (directory := self._workload.directory) is not None and self._given not in (None, self._saved):
+            self._saved = self._given
+            await self._workers.run(write_given, directory, [*self._former.values(), *filter(None, [self._given])])
 
     async def _follow(self, given: Given) -> None:
         """Look until the expectation changes."""
@@ -136,7 +150,7 @@ class Check:
 
     def _note(self, given: Given, seen: _Sight, *, is_loaded: bool) -> None:
         roots, before = frozenset(given.bundle.roots), self.obstacle
-        self.chain = seen.chain or self.chain
+        self.chain, self.has_looked = seen.chain or self.chain, True
         if is_loaded:
             self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
         elif seen.chain:
@@ -183,10 +197,13 @@ class Check:
 
         def accepts(chain: peer_roots.Chain, key: Secret) -> bool:
             pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
-            again = self._probe.shake(name, pem, key, waits=True)
-            if again.error is not None and not again.chain:  # it has not seen our chain
-                raise again.error
-            return again.error is None and not again.is_closed
+            for _ in range(2):  # a program that ends just now hangs up like one that refuses us, but only once
+                again = self._probe.shake(name, pem, key, waits=True)
+                if again.error is not None and not again.chain:  # it has not seen our chain
+                    raise again.error
+                if not again.has_hung_up:
+                    return again.error is None
+            return False
 
         try:
             first = self._probe.shake(name, leaf.chain_pem, leaf.key)

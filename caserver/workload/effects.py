@@ -20,6 +20,7 @@ from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.effect_report import Obstacle
 from caserver.workload.commands import PAUSE, Commands, Progress
 from caserver.workload.delivery import Delivery
+from caserver.workload.given import Given
 from caserver.workload.settings import Workload
 from caserver.workload.sockets import Sockets
 from caserver.workload.streams import Stream
@@ -91,6 +92,20 @@ class Effects:
                 publish(self._identities.version, self.derive())
                 left, changed = self._look_at - self._clock.monotonic(), self._changed.wait()
                 await (changed if left == inf else wait_at_most(self._clock, left, changed))
+        finally:
+            self._keep_checks(())
+
+    async def look_once(self) -> Mapping[str, Effect]:
+        """Return the effects of a single run, after each check. A program that does not answer may start with the files later."""
+        try:
+            self._keep_checks(self._delivery.workloads)
+            self.derive()
+            while any(check.is_first_look_due for check, _ in self._checks.values()):
+                self._changed.clear()
+                await self._changed.wait()
+                self.derive()
+            self._keep_checks([each for each, (check, _) in self._checks.items() if check.chain is not None])
+            return self.derive()
         finally:
             self._keep_checks(())
 
@@ -170,8 +185,6 @@ class Effects:
         uses.obstacles.append(Obstacle.COMMAND_FAILED if progress and progress.has_failed else None)
 
     def _add_check(self, uses: _Uses, workload: Workload, progress: Progress | None) -> None:
-        from caserver.workload.check import Given  # noqa: PLC0415 - as in ``_keep_checks``
-
         check, held = self._checks[workload][0], self._delivery.held(workload)
         given = Given(held.leaf, held.bundle, held.foreign) if held.leaf and held.bundle else None
         check.expect(given, is_loading=progress is not None)

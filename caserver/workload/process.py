@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from caserver.backoff import Backoff
 from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.effect import is_failure
+from caserver.client.effect import Effect, is_failure
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities, Leaf
 from caserver.client.machine import machine_mark
@@ -36,7 +36,7 @@ from caserver.client.servers import Credentials, Servers, is_outage
 from caserver.environment import DetachedWorkers, Workers, first, wait_at_most, within
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify, release_reloads
-from caserver.pki.effect_report import TAG_LENGTH
+from caserver.pki.effect_report import TAG_LENGTH, Obstacle
 from caserver.telemetry.metrics import (
     WORKLOAD_COMMANDS,
     WORKLOAD_EXPIRY,
@@ -310,18 +310,20 @@ class Agent:
                 _log.error("services have no new certificate yet", services=missing, waited_seconds=waited)
             await self._save_state()
             succeeded = await self._commands.run_once()  # also for roots alone
-            await self._report_once()
+            effects = await self._effects.look_once()
+            succeeded &= all(each.obstacle != Obstacle.NOT_LOADED for each in effects.values())
+            await self._report_once(effects)
             lacks_bundles = self._feed is not None and self._feed.bundles_problem
             return EXIT_FAILED if missing or lacks_bundles or self._is_unsaved or not succeeded else 0
         finally:
             delivering.cancel()
             await self._close()
 
-    async def _report_once(self) -> None:
+    async def _report_once(self, found: Mapping[str, Effect]) -> None:
         """Tell the servers what was written. Nobody follows the next change, so it does not count as confirmed."""
         effects = {
             name: replace(each, confirmed=False, obstacle=each.obstacle if is_failure(each.obstacle) else None)
-            for name, each in self._effects.derive().items()
+            for name, each in found.items()
         }
         self._reporter.update(self.identities.version, effects)
         await self._workers.run(self._reporter.finish, _LEAVE_WITHIN)

@@ -9,6 +9,7 @@ import shutil
 import signal
 import sys
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -18,8 +19,9 @@ from caserver.environment import DetachedWorkers, SystemClock
 from caserver.net.unix_socket import UnixSocket
 from caserver.pki.effect_report import Obstacle
 from caserver.workload.attestation import ServedSocket, of_everyone
-from caserver.workload.check import GRACE, Check, Given
+from caserver.workload.check import GRACE, Check
 from caserver.workload.files import write_files
+from caserver.workload.given import Given
 from caserver.workload.grpc_server import serve
 from caserver.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
@@ -93,6 +95,12 @@ class HurriedClock(SystemClock):
         return super().timeout(0.05)
 
 
+def after(host, service, *steps):
+    for each in steps:
+        each()
+    return Given(host.identities.leaves[service], host.identities.bundle)
+
+
 @pytest.mark.parametrize("program", PROGRAMS)
 async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(program):
     start, service, port, needed = PROGRAMS[program]
@@ -123,19 +131,19 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
         address = LOOPBACK, machine.port(port)
         owner = pwd.getpwnam("postgres").pw_uid if program == "postgresql" else None
         workload = Workload(service, owner, directory=machine.files(service), check=address)
-        before = Given(host.identities.leaves[service], host.identities.bundle)
-        load(before.leaf, before.bundle)
+        load((before := after(host, service)).leaf, before.bundle)
         server = await serve(at_socket, ServedSocket(UnixSocket(machine.files("workload.sock")), of_everyone(service)))
         await asyncio.to_thread(start, machine)
         sources = {"clock": HurriedClock(), "workers": DetachedWorkers()}
-        check = Check(workload, Probe(address), repeat=lambda _: None, on_change=changed.set, **sources)
-        task = asyncio.create_task(check.run())
+        started = partial(Check, workload, Probe(address), repeat=lambda _: None, on_change=changed.set, **sources)
+        task = asyncio.create_task((check := started()).run())
         try:
             await verdict(before, None)
             for steps in ([host.add_root, host.renew], [host.shorten], [host.withdraw]):
-                for each in steps:
-                    each()
-                given = Given(host.identities.leaves[service], host.identities.bundle)
+                given = after(host, service, *steps)
+                await verdict(given, Obstacle.NOT_LOADED)
+                task.cancel()  # a restart of the agent repairs nothing
+                task = asyncio.create_task((check := started()).run())
                 await verdict(given, Obstacle.NOT_LOADED)
                 if given.leaf != before.leaf and given.bundle != before.bundle:  # it takes only the leaf
                     load(given.leaf, before.bundle)
@@ -143,8 +151,7 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
                         await verdict(given, Obstacle.NOT_LOADED)
                 load(given.leaf, given.bundle)
                 await verdict(given, None)
-                assert (check.chain, check.roots) == (given.leaf.chain, frozenset(given.bundle.roots))
-                assert check.shows_roots
+                assert (check.chain, check.roots, check.shows_roots) == (given.leaf.chain, {*given.bundle.roots}, True)
                 before = given
         finally:
             task.cancel()

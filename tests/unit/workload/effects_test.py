@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import ssl
 import time
 from contextlib import asynccontextmanager
 from math import inf
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.client.client import ClientSettings
 from caserver.client.probe import Handshake
 from caserver.client.spiffe_messages import SECURITY_HEADER, DiscoveryRequest
 from caserver.environment import InlineWorkers
+from caserver.pki.certificates import read_all
 from caserver.pki.effect_report import Obstacle, tag_of_root
 from caserver.workload.attestation import Caller, of_everyone
 from caserver.workload.check import GRACE
@@ -65,7 +68,7 @@ class Rig:
         return Handshake(self.leaf.chain_pem, names if self.names_roots else b"")
 
     @asynccontextmanager
-    async def agent(self, **settings):
+    async def agent(self, *, once=False, **settings):
         self.workload = Workload("web", **{"directory": self.directory, **settings})
         changed, sources = asyncio.Event(), {"clock": self.clock, "workers": InlineWorkers()}
         self.newest = Newest(lambda identities: self.effects.note(identities))  # noqa: PLW0108
@@ -76,7 +79,8 @@ class Rig:
         self.sockets = Sockets(self.newest, lambda: None, changed.set, **sources)
         self.effects = Effects(delivery, commands, self.sockets, changed, probe=lambda _: self, **sources)
         delivery.workloads = (self.workload,)
-        work = delivery.run(), commands.run(), self.effects.run(lambda _, found: setattr(self, "effect", found["web"]))
+        work = [delivery.run(), commands.run()]
+        work += [] if once else [self.effects.run(lambda _, found: setattr(self, "effect", found["web"]))]
         self.newest.update(self.host.identities)
         tasks = [*map(asyncio.create_task, work)]
         await self.after(10)
@@ -265,6 +269,23 @@ async def test_check_finds_a_reload_that_loads_nothing_and_repeats_it(rig, step,
         assert await rig.after(35) == (*[("AB", "BA"), ("AB", "B"), ("B", "B")][step], True, None)
 
 
+@pytest.mark.parametrize(
+    ("trouble", "expected"),
+    [("", ("AB", "BA", None)), ("ignores", ("", "", Obstacle.NOT_LOADED)), ("is_down", ("AB", "BA", None))],
+)
+async def test_a_single_run_finds_a_program_that_loads_nothing_but_needs_no_running_one(rig, trouble, expected):
+    async with rig.agent(command=RELOAD):
+        setattr(rig, trouble, True)
+        await rig.after(10, rig.rotate)
+    async with rig.agent(command=RELOAD, check=CHECK, once=True):
+        looking = asyncio.create_task(rig.effects.look_once())
+        await settle()
+        await rig.clock.advance(GRACE + 2)
+        rig.effect = (await looking)["web"]
+        roots, path, _, obstacle = await rig.after(0)
+    assert (roots, path, obstacle) == expected
+
+
 async def test_check_restarts_a_program_only_a_few_times(rig):
     async with rig.agent(command=RELOAD, roots_command=RESTART, check=CHECK):
         rig.ignores, rig.ran = True, []
@@ -292,6 +313,41 @@ async def test_check_finds_a_program_that_stops_later_but_not_a_short_restart(ri
             rig.is_down = is_down
             assert await rig.after(seconds) == ("A", "A", True, obstacle)
     assert len(rig.ran) == 1
+
+
+class Verifier:
+    """A program that names no roots, and keeps the first one. It can be killed while it serves a leaf of that root."""
+
+    def __init__(self, rig):
+        self._rig, self._first, self.dies, self.is_dead = rig, rig.host.identities.leaves["web"], False, False
+
+    def shake(self, _name, chain_pem, _key, **_):
+        if self.is_dead:
+            return Handshake(error=ConnectionRefusedError("refused"))
+        known = [each.chain[0] for each in (self._first, self._rig.leaf)]
+        shown = read_all(chain_pem)[0].public_bytes(Encoding.DER)
+        self.is_dead = self.dies and shown == known[0]
+        error = None if shown in known else ssl.SSLError("unknown CA")
+        return Handshake(self._rig.leaf.chain_pem, b"request", error, is_closed=self.is_dead)
+
+
+async def test_a_program_that_ends_during_a_look_has_refused_nothing(rig):
+    program = Verifier(rig)
+    rig.shake = program.shake
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        assert await rig.after(20, rig.host.withdraw) == ("AB", "B", True, Obstacle.NOT_LOADED)
+        program.dies = True
+        assert await rig.after(30) == ("AB", "B", True, Obstacle.CHECK_FAILED)
+
+
+@pytest.mark.parametrize("text", ["", "[1]", '[{"leaf": null}]'])
+async def test_check_starts_without_damaged_former_identities(rig, text):
+    rig.directory.mkdir()
+    (rig.directory / ".caserver-checked").write_text(text)
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert await rig.after(0) == ("A", "A", True, None)
+    assert (rig.directory / ".caserver-checked").stat().st_mode & 0o077 == 0
 
 
 async def test_a_bundle_endpoint_is_named(rig):
