@@ -11,10 +11,11 @@ state_dir = "/var/lib/caserver-workload"
 socket       = "/run/caserver/workload.sock"
 metrics_addr = "127.0.0.1:8510"
 
-# Files, and a command after each change
+# Files, a command after each change, and an address that shows whether the program has loaded them
 workload "web" {
   directory = "/run/caserver/web"
   exec      = ["systemctl", "reload", "nginx"]
+  check     = "127.0.0.1:8443"
 }
 
 # Everything from the socket, for processes of this user
