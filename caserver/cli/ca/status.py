@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import select
 import shutil
 import sys
 from collections.abc import Callable, Mapping
@@ -70,9 +71,7 @@ def _is_refusal(failure: CommandFailed) -> bool:
 
 def pause(seconds: float) -> None:
     """Block the command for so long."""
-    import asyncio  # noqa: PLC0415 - loads slowly, and few commands wait
-
-    asyncio.run(asyncio.sleep(seconds))
+    select.select((), (), (), seconds)
 
 
 def _redraw(shown: str, text: str) -> str:
