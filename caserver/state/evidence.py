@@ -70,7 +70,6 @@ class Evidence(Struct):
     moving_reporters: int = 0  # those of them that will confirm
     awaited: int = 0  # behind, and able to confirm or to be confirmed
     undelivered: list[str] = field(default_factory=list)  # trust domains of partners that need a new file
-    ended: list[str] = field(default_factory=list)  # holders that lack a later step until their process runs again
     cut_off: list[str] = field(default_factory=list)  # holders that an earlier withdrawal has left behind
     has_reports: bool = False
     has_unseen: bool = False  # some holder may follow the change without showing it
@@ -151,7 +150,7 @@ class _Scale:
         if isinstance(leaf := holding.leaf, PodReceipt):
             return self._finding(holding, Reason.POD, due_at=leaf.renewed_by if leaf.refresh_at else 0)
         is_in_time = self._is_in_time(RevocationStep.ROTATE) or timing.age < RENEW_WINDOW_MIN + GRACE
-        is_in_time &= self._goal.step is not RevocationStep.WITHDRAW
+        is_in_time &= self._goal.step is not RevocationStep.WITHDRAW and root not in self._goal.barred
         evidence.moving += is_in_time
         evidence.awaited += not holding.has_receipt  # it may be an agent that has not reached the servers yet
         late = Reason.NO_NEW_LEAF if holding.has_receipt else Reason.SILENT
@@ -178,8 +177,6 @@ class _Scale:
         if awaited:
             evidence.awaited += 1
             return self._behind(holding, *max(awaited, key=lambda each: each[0].obstacle_at(now) in FAILURES))
-        if lagging:
-            evidence.ended.append(f"{holding.service} on {holding.name}")
         if is_unseen:
             evidence.unable += 1
         elif all(each.confirmed and not each.is_last for each in reports):
@@ -190,8 +187,9 @@ class _Scale:
         return self._finding(holding, failure, is_behind=False) if failure else None
 
     def _is_excused(self, report: Reported, lacking: RevocationStep) -> bool:
-        """Return whether a single run has written the new root and leaf. A change cannot wait for a run for each step."""
-        return self._is_change and report.is_last and lacking is not RevocationStep.ROTATE and not report.obstacle
+        """Return whether a single run has written the new root and leaf. Only the end of a change waits for a further run."""
+        is_under_way = self._is_change and self._goal.step is not RevocationStep.WITHDRAW
+        return is_under_way and report.is_last and lacking is not RevocationStep.ROTATE and not report.obstacle
 
     def _cut_off(self, holding: Holding) -> None:
         """Count a holder that has only withdrawn roots. Its peers refuse it already, so no change waits for it."""
@@ -200,6 +198,7 @@ class _Scale:
 
     def _behind(self, holding: Holding, report: Reported, lacking: RevocationStep) -> Finding:
         obstacle, is_in_time = report.obstacle_at(self._timing.now), self._is_in_time(lacking) and not report.is_last
+        is_in_time &= self._goal.barred.isdisjoint(report.roots)  # a withdrawal has not waited for it
         restarts_in_time = obstacle == Obstacle.RESTART_DUE and self._is_in_time(lacking, report.due_at)
         if is_in_time and (obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} or restarts_in_time):
             self.evidence.moving += 1

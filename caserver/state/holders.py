@@ -118,7 +118,10 @@ class Census(Struct):
         unknown = ((service, root_id) for service, leaves in self.unknown.items() for root_id in leaves)
         causes = {self.clones.get(each, "") for each in unknown if not root_ids or each[1] in root_ids}
         if hosts := sorted(causes - {""}):
-            reasons.append(f"several machines at one address use the key of host {', '.join(hosts[:_NAMED_MAX])}")
+            reasons.append(
+                f"several machines at one address use the key of host {', '.join(hosts[:_NAMED_MAX])}; "
+                "give each of them a new join string, then delete that host"
+            )
         if "" in causes:
             reasons.append(
                 "some leaves have no record of their holders, as after a server failure; the log names only the senders "
@@ -162,6 +165,7 @@ class _Count:
     def __init__(self, census: Census, state: CAState, now: int) -> None:
         self._census, self._state, self._now = census, state, now
         self._active: str = state.active_root.id if state.active_root else ""
+        self._former = {root.id for root in state.roots if not root.active}
         self._renamed = successors(state.acl)
         self._holders: dict[str, tuple[str, str]] = {}  # results of ``_merged``
         self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
@@ -378,7 +382,7 @@ class _Count:
     def _key(self, leaf: Receipt) -> _Key:
         """Return service and holder of a leaf. Machines that share key and address cannot be told apart."""
         holder, clones = self._merged(leaf.holder)
-        if clones and leaf.root_id != self._active and leaf.not_after > self._now:
+        if clones and leaf.root_id in self._former and leaf.not_after > self._now:
             self._census.unknown.setdefault(leaf.service, {})[leaf.root_id] = leaf.batch
             self._census.clones[leaf.service, leaf.root_id] = clones
         return leaf.service, holder

@@ -35,7 +35,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", f"correct the configuration of Envoy; {_LOG}"),
     Obstacle.NOT_LOADED: (
         "the program has not loaded its new files",
-        "read the log of the program, and correct its configuration or the command exec; or restart it",
+        "read the log of the program, and correct its configuration or the command exec; or restart the program",
     ),
     Obstacle.CHECK_FAILED: (
         "the program does not answer at the address in check",
@@ -52,7 +52,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.SILENT: (
         "it has not confirmed the change",
         (
-            "start its agent, and check that it reaches the servers; delete a host that is gone; "
+            "start its agent or program, and check that it reaches the servers; delete a host that is gone; "
             "for an agent with a token that has moved or was replaced, use -force, and set holder in its file"
         ),
     ),

@@ -20,10 +20,11 @@ from caserver.state.holders import Holding
 from caserver.state.lineage import lineage
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState
-from caserver.state.reasons import Reason
+from caserver.state.reasons import FAILURES, Reason
 from caserver.state.reported import GRACE, Goal, Reported
 
 TRUSTS_WITHDRAWN = "it still trusts a withdrawn root"
+MAY_TRUST_WITHDRAWN = "it may still trust a withdrawn root"
 LACKS_ROOT = "it lacks the active root, and refuses new leaves that carry no cross-signed certificate"
 LEAF_REFUSED = "its leaf is under a root that has left the trust bundle"
 LEAF_EXPIRES = "its leaf will expire"
@@ -78,6 +79,9 @@ class _Outlook:
         if not goal.barred.isdisjoint(report.roots):
             yield Risk(now, TRUSTS_WITHDRAWN)
             return
+        if not report.roots and report.obstacle in FAILURES and self._may_have_withdrawn_leaves:
+            yield Risk(now, MAY_TRUST_WITHDRAWN)
+            return
         if report.roots and goal.active not in report.roots:
             yield Risk(max(self._reached_until.get(each, now) for each in report.roots), LACKS_ROOT)
         issuer = self._roots.get(report.path[0]) if report.path else None
@@ -88,6 +92,12 @@ class _Outlook:
             yield Risk(max(now, min(report.not_after, issuer.rotated_out_at + issuer.leaf_ttl_max)), LEAF_EXPIRES)
         elif not report.obstacle_at(now) or not report.roots:  # otherwise it goes on loading new leaves
             yield Risk(report.not_after, LEAF_EXPIRES)
+
+    @property
+    def _may_have_withdrawn_leaves(self) -> bool:
+        """Whether leaves of a withdrawn root may still be valid: they are older than the active root."""
+        active = self._state.active_root
+        return bool(self._goal.barred and active and self._now < active.activated_at + active.leaf_ttl_max)
 
     @cached_property
     def _reached_until(self) -> dict[str, int]:

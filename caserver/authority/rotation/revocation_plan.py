@@ -18,7 +18,6 @@ from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
 from caserver.state.partner_views import READERS, revocation_warnings
 from caserver.state.removals import removals_of
-from caserver.state.reported import RevocationStep
 from caserver.state.revocation import is_unfinished, latest_deletions, revoked_roots
 from caserver.state.settings import short_duration
 from caserver.text.quoting import first_few
@@ -163,8 +162,6 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
         found.append(
             f"these holders were cut off before, and may accept these stolen leaves, too: {first_few(evidence.cut_off)}"
         )
-    if evidence.ended and verdict.step is RevocationStep.WITHDRAW:
-        found.append(f"these holders accept the stolen leaves until they run again: {first_few(evidence.ended)}")
     return found
 
 

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
+_ASKING = 5  # seconds by which a later answer of the server is ahead of the first one
 
 
 def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -267,7 +268,8 @@ def _lines(check: Check, now: datetime) -> str:
     verdict = "WARN" if check.is_warning else "FAIL" if check.remedy else "OK"
     text = f"{verdict:6}{check.name:13}{_one_line(check.result)}"
     if check.fails_at is not None:
-        text += " (broken now)" if check.fails_at <= now else f" (breaks in {left(check.fails_at.isoformat(), now)})"
+        is_broken = (check.fails_at - now).total_seconds() <= _ASKING
+        text += " (broken now)" if is_broken else f" (breaks in {left(check.fails_at.isoformat(), now)})"
     return text + (f"\n{'':19}-> {_one_line(check.remedy)}\n" if check.remedy else "\n")
 
 

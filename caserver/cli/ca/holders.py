@@ -75,7 +75,7 @@ class Wait:
         if self._quiet >= _SHOWN_EVERY and not (_has_plans(report) and line == self._shown):
             self._quiet, self._shown = 0.0, line
             self._tell(line)
-        for each in escaped([each for each in holders if each.get("IsFailing") or _is_planned(each)]):
+        for each in escaped([each for each in holders if _needs_operator(each) or _is_planned(each)]):
             text = f"{each['Service']} on {each['Holder']}: {each['Problem']}"
             if text not in self._told and len(self._told) < _TOLD_MAX:
                 self._told.add(text)
@@ -110,6 +110,10 @@ def _until_next_look(report: Report) -> float:
 
 def _has_plans(report: Report) -> bool:
     return bool(report.get("PodSeconds") or report.get("DueSeconds"))
+
+
+def _needs_operator(holder: Report) -> bool:
+    return bool(holder.get("IsFailing")) or holder.get("Reason") in {"Silent", "Ended", "NoNewLeaf"}
 
 
 def _is_planned(holder: Report) -> bool:

@@ -280,9 +280,44 @@ async def test_a_single_run_counts_as_written_and_is_named_at_the_end(fleet):
     await once.report(is_last=True)
     report, seconds = await timed(fleet, {})
 
-    assert (report["RootIDs"], report["Written"], seconds) == ([], 1, 14)
-    assert "accept the stolen leaves until they run again: web on host web-2" in " ".join(report["Warnings"])
-    assert named(await fleet.survey(), "Holders") == [("host web-2", "Ended")]
+    assert (report["Step"], bool(report["RootIDs"]), seconds >= 14) == ("withdraw", True, True)
+    assert named(report) == named(await fleet.survey(), "Holders") == [("host web-2", "Ended")]
+    assert any(line.startswith("Waiting for web on host web-2: its process has ended") for line in fleet.told)
+
+    once.confirms = False
+    await once.follow()
+    await once.report(is_last=True)
+    report = await fleet.revoke({})
+
+    assert (report["RootIDs"], report["Written"]) == ([], 1)
+
+
+@pytest.mark.parametrize("reports", [True, False])
+async def test_a_holder_that_force_has_just_cut_off_is_not_moving(fleet, reports):
+    await fleet.agent("web-1")
+    stopped = await (fleet.agent if reports else fleet.host)("web-2")
+    stopped.is_running = False
+    await fleet.revoke({"host": "web-1"}, force=True)
+
+    survey = await fleet.survey()
+
+    assert (survey["Moving"], [each["Reason"] for each in survey["Holders"]]) == (
+        0,
+        ["Silent" if reports else "NoNewLeaf"],
+    )
+
+
+@pytest.mark.parametrize(("days", "risk"), [(0, "it may still trust a withdrawn root"), (4, "its leaf will expire")])
+async def test_a_failing_program_with_unknown_roots_may_accept_the_thief(fleet, days, risk):
+    await fleet.agent("web-1")
+    web = await fleet.reporting(await fleet.token())
+    await fleet.revoke({"host": "web-1"})
+    fleet.world.clock.jump(days * 86400)
+    read(await web.renew())
+
+    await web.report(Roots=[], Obstacle="NotLoaded", ExpiresAt=2**40)
+
+    assert [each["Risk"] for each in (await fleet.survey())["Holders"]] == [risk]
 
 
 async def test_a_released_name_is_no_holder(fleet):
