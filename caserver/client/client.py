@@ -40,6 +40,7 @@ READ_TIMEOUT = 60.0
 ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
 _HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
+_KEEPING = (_HTTP_OK, 429)  # answers after which the connection stays; a handshake would add to an overload
 _OUT_OF_DATE = {9: "is not yet valid", 10: "has expired"}  # by code of OpenSSL, whose own words vary with its version
 _RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
@@ -345,7 +346,7 @@ class Client:
             answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
             if into is not None and response.status == _HTTP_OK:
                 copy(response, into)
-            is_reusable = response.status == _HTTP_OK and response.isclosed()
+            is_reusable = response.status in _KEEPING and response.isclosed()
         except FileFailed as exc:
             raise exc.error from None
         except (OSError, HTTPException, _FilesChanged) as exc:

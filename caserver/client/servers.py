@@ -35,7 +35,7 @@ from caserver.client.client import (
 from caserver.client.connection import Kept
 from caserver.client.join_string import is_server
 from caserver.client.runtime import SYSTEM, Runtime
-from caserver.client.waits import Waits
+from caserver.client.waits import Limits, Waits
 from caserver.net.signs_of_life import DIGEST
 from caserver.text.fields import Secret
 from caserver.text.quoting import without_password
@@ -49,7 +49,6 @@ _INDEX = "X-Consul-Index"
 _LATE = 10.0  # by which the answer to a blocking query, or a sign of life, may be late
 _SOON = 1.5  # a call waits for the connection of a blocking query that ends within this time
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
-_CONNECTION_WAIT = 2.0  # for a connection that should be free by now
 _AHEAD = 30.0  # of the clock of a server, from which it may be wrong
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
@@ -279,17 +278,18 @@ class Servers:
                 repeat(date)
             signs += 1
 
+        limits = self._limits()
         with self._call_ended:  # a second connection costs a handshake, just when the servers are slow
-            was_idle = self._call_ended.wait_for(self._is_idle, _CONNECTION_WAIT)
+            was_idle = self._call_ended.wait_for(self._is_idle, limits.busy)
         at, began = self._checked, clock.monotonic()
         if at is not None:
             wait = self._waits.plan(began, digest)
             try:
                 # Roots need no token, but servers prefer clients with one.
-                client = self._client(at, self._token, wait.silence + _LATE)
+                client = self._client(at, self._token, max(wait.silence + _LATE, limits.answer))
                 client._on_sign = on_sign if wait.digest else None  # noqa: SLF001 - not offered to programs
                 with self._call_ended:  # a call may have begun since
-                    self._call_ended.wait_for(self._is_idle, _CONNECTION_WAIT if was_idle else 0.0)
+                    self._call_ended.wait_for(self._is_idle, limits.busy if was_idle else 0.0)
                     self._query = client, clock.monotonic() + wait.seconds if repeat else inf
                     self._calling[client] = at
                 answer = self._roots_of(client, at, {"index": index, **wait.parameters})
@@ -345,15 +345,16 @@ class Servers:
     ) -> Answer:
         """Send a request to one server, and after a failure to the next; ClientError of the last one if all fail.
 
-        Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds. Unless
+        Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds; see also ``waits.IN_CHANGE``. Unless
         ``is_awaited``, this call and the blocking queries do not wait for the connection of each other.
         Unless ``may_move``, a failure ends only this call, and the server stays in use.
         """
         token = None if anonymous else self.log_in()
+        at_least = self._limits().answer if is_awaited else 0.0
         for _ in self.addresses:
             at = self._usable()
             try:
-                client = self._client(at, token, timeout or self._timeout)
+                client = self._client(at, token, max(timeout or self._timeout, at_least))
                 if is_awaited:
                     self._await_query(client, at)
                 else:
@@ -384,8 +385,11 @@ class Servers:
         with self._call_ended:
             query, ends_at = self._query
             if (left := ends_at - self.runtime.clock.monotonic()) <= _SOON:
-                self._call_ended.wait_for(lambda: query not in self._calling, max(left + _CONNECTION_WAIT, 0.0))
+                self._call_ended.wait_for(lambda: query not in self._calling, max(left + self._limits().busy, 0.0))
             self._calling[client] = at
+
+    def _limits(self) -> Limits:
+        return self._waits.limits(self.runtime.clock.monotonic())
 
     def _is_idle(self) -> bool:
         """Whether no call is in progress whose connection a blocking query could use next."""
@@ -491,7 +495,7 @@ class Servers:
         body: bytes | None,
     ) -> Answer:
         self._calling[client] = at
-        self._kept.calls_max = self._waits.calls_max(self.runtime.clock.monotonic())
+        self._kept.calls_max = self._limits().calls
         try:
             if self._closed:
                 raise ClientError("the client is closed")

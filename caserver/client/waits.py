@@ -17,8 +17,20 @@ PENDING_MAX = 30.0  # after which a pending change is no longer expected to end 
 POLLING = 3600.0  # without signs of life, after they have not arrived
 _CHANGE_LASTS = 600.0  # in which a fleet follows a change of the roots
 CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
-_CALLS_MAX_IN_CHANGE = 5 * CALLS_MAX  # a handshake would come just when the servers are busy
 _PROOF = 2  # signs that show that the way is open; some proxies pass only the first one
+
+
+class Limits(NamedTuple):
+    """When a client gives up a connection, or opens a second one. Times are seconds."""
+
+    calls: int  # on one connection
+    busy: float  # for which a call and a query wait for the connection of each other
+    answer: float  # that every call and query gets at least
+
+
+USUAL = Limits(CALLS_MAX, 2.0, 0.0)
+# A whole fleet calls after a change of the roots. If slow answers caused handshakes, the answers would get slower still.
+IN_CHANGE = Limits(5 * CALLS_MAX, 10.0, 30.0)
 
 
 class Wait(NamedTuple):
@@ -75,6 +87,6 @@ class Waits:
         if wait.digest and (is_proxy_timeout or (signs < _PROOF and after > wait.silence - 1)):
             self._polls_until = now + POLLING
 
-    def calls_max(self, now: float) -> int:
-        """Return after how many calls a connection is replaced."""
-        return _CALLS_MAX_IN_CHANGE if now < self._changed_at + _CHANGE_LASTS else CALLS_MAX
+    def limits(self, now: float) -> Limits:
+        """Return the limits in force."""
+        return IN_CHANGE if now < self._changed_at + _CHANGE_LASTS else USUAL

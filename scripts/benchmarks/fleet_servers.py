@@ -12,6 +12,7 @@ import time
 from collections import Counter, deque
 from contextlib import suppress
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from math import inf
 from urllib.parse import urlencode
 
@@ -71,6 +72,10 @@ class Servers:
         self._is_idle, self._query_ends_at = asyncio.Event(), inf
         self.token, self.waits = "", waits.Waits()
 
+    @property
+    def _limits(self) -> waits.Limits:
+        return waits.USUAL if self._shared.is_former else self.waits.limits(time.monotonic())
+
     def keep(self, connection: Connection | None = None) -> None:
         """Keep this connection for the next call, and close the former one."""
         if self._kept is not None:
@@ -83,10 +88,9 @@ class Servers:
             each.calls = 1 + int(share * waits.CALLS_MAX)
 
     def _connection(self, at: Address, *, shares: bool) -> Connection:
-        most = waits.CALLS_MAX if self._shared.is_former else self.waits.calls_max(time.monotonic())
         if not shares or self._kept is None:
             return Connection(at, self._shared.sockets)
-        if self._kept.at != at or self._kept.calls >= most:
+        if self._kept.at != at or self._kept.calls >= self._limits.calls:
             self.keep()
         found, self._kept = self._kept or Connection(at, self._shared.sockets), None
         return found
@@ -113,6 +117,7 @@ class Servers:
             refused = exc if isinstance(exc, Refused) else Refused(problem)
             shared.failures[str(refused)] += 1
             refused.signs = connection.signs
+            is_done = refused.status == HTTPStatus.TOO_MANY_REQUESTS and not shared.is_former
             raise refused from None
         finally:
             del self._calling[connection]
@@ -161,14 +166,15 @@ class Servers:
 
     async def roots_after(self, last: dict[str, str]) -> Answer:
         """Send a blocking query after an answer with these headers. If the server fails, return the roots of any other."""
-        await self._await_connection(servers._CONNECTION_WAIT)
+        await self._await_connection(self._limits.busy)
         if self._is_checked:
             at, began, is_former = self._turn[0], time.monotonic(), self._shared.is_former
             wait = _POLL if is_former else self.waits.plan(began, last.get(signs_of_life.DIGEST.lower(), ""))
             query = urlencode(sorted({"index": last[INDEX], "servers": self._list_index, **wait.parameters}.items()))
             self._query_ends_at = inf if is_former else began + wait.seconds
+            seconds = max(wait.silence + servers._LATE, self._limits.answer)
             try:
-                return await self._send(at, "GET", f"{ROOTS}?{query}", wait.silence + servers._LATE, token=self.token)
+                return await self._send(at, "GET", f"{ROOTS}?{query}", seconds, token=self.token)
             except Refused as exc:
                 now = time.monotonic()
                 if self._turn[0] == at:
@@ -185,9 +191,10 @@ class Servers:
                 await self.roots()
             at = self._turn[0]
             if (left := self._query_ends_at - time.monotonic()) <= servers._SOON:
-                await self._await_connection(left + servers._CONNECTION_WAIT)
+                await self._await_connection(left + self._limits.busy)
+            seconds = max(within or self._timeout, self._limits.answer)
             try:
-                return await self._send(at, method, path, within or self._timeout, body=body, token=token)
+                return await self._send(at, method, path, seconds, body=body, token=token)
             except Refused as exc:
                 if within or not exc.is_outage or exc.retry_after is not None:
                     raise

@@ -2,7 +2,7 @@
 
 import socket
 import ssl
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 
 import pytest
@@ -96,6 +96,30 @@ def test_an_expected_call_waits_for_the_connection_of_the_query(site):
 
     assert b"wait=1.4s" in request
     assert site.connection.recv(4096).startswith(b"PUT /order")
+
+
+def test_a_call_that_is_refused_in_an_overload_keeps_its_connection(site):
+    refused = site.pool.submit(site.servers.call, "PUT", "/order")
+    site.connection.recv(4096)
+    site.connection.sendall(b"HTTP/1.1 429 Too Many Requests\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n")
+    assert refused.exception(20).status == 429
+
+    site.pool.submit(site.servers.call, "PUT", "/again")
+
+    assert site.connection.recv(4096).startswith(b"PUT /again")
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_after_a_change_of_the_roots_a_slow_answer_costs_no_connection(site, has_changed):
+    query, _ = site.query()
+    site.connection.sendall(ANSWER.replace(b"Index: 7", b"Index: 8") if has_changed else ANSWER)
+    query.result(20)
+
+    calling = site.pool.submit(site.servers.call, "PUT", "/report", timeout=0.05)
+    site.connection.recv(4096)
+    is_waiting = bool(wait([calling], 0.5 if has_changed else 20).not_done)  # no event shows that the call waits
+
+    assert is_waiting == has_changed
 
 
 def test_an_unexpected_call_opens_a_connection(site):

@@ -63,7 +63,7 @@ def test_a_client_polls_for_an_hour_if_signs_may_not_arrive(after, signs, is_pro
 def test_a_connection_is_not_replaced_while_the_fleet_follows_a_change():
     waits = Waits()
     waits.answered(0, "7")
-    assert waits.calls_max(1) == 40
+    assert waits.limits(1).calls == 40
 
     waits.answered(100, "8")
-    assert [waits.calls_max(now) for now in (100, 699, 701)] == [200, 200, 40]
+    assert [waits.limits(now).calls for now in (100, 699, 701)] == [200, 200, 40]
