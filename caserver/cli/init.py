@@ -88,7 +88,8 @@ audit   {{ file = "${{dir}}/audit.log" }}
 # Hourly backups. Copy them to another machine, and keep the cluster secret in a third place.
 snapshot {{ dir = "${{dir}}/backups" }}
 """
-_SIGNING_LIMIT = 500  # leaves per second; with the default of 50, a revocation of 10,000 hosts takes four minutes
+# Leaves per second. With the default of 50, a revocation of 10,000 hosts takes four minutes; with more, it overloads small servers.
+_SIGNING_LIMIT = 300
 _CONNECT = """\
 # ca_config counts only at the first start. Later, use `caserver connect ca update`.
 connect {{
