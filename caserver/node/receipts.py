@@ -83,7 +83,8 @@ class Receipts:
         self._process = entropy.bytes(8).hex()
         self._known: dict[tuple[int, str], tuple[int, Receipt]] = {}  # serial, holder -> number, receipt; by number
         self._order: list[tuple[int, Receipt]] = []  # the values of ``_known``, and some replaced ones
-        self._number = 0  # of the latest receipt
+        self._number = 0  # of the latest receipt or report
+        self._added = 0  # receipts and tallies so far
         self._latest = 0.0  # time of any receipt; later ones get a later time, even if the clocks of servers differ
         self._sweep_above = min(PAGE, most)
         self._floor = 0  # as in ``ReceiptPage``
@@ -213,7 +214,7 @@ class Receipts:
     def window(self, state: CAState) -> float:
         """Return the seconds over which leaves are replaced. Cheap: while the roots stay, it may lag a little."""
         occasion = state.roots_index, state.restored_index, epoch_seconds(self._clock) // HOUR
-        changes, (counted_for, counted_at, leaves) = self._number + state.index, self._counted
+        changes, (counted_for, counted_at, leaves) = self._added + state.index, self._counted
         size = len(self._known) + len(state.acl.tokens) + len(state.acl.hosts)
         if occasion != counted_for or (changes - counted_at) * _RECOUNT > size:
             self._counted = occasion, changes, (leaves := self.reissued(state))
@@ -291,7 +292,7 @@ class Receipts:
 
     def _tally(self, tally: Tally) -> None:
         if self._tallies.add(tally, self._number + 1):
-            self._number += 1
+            self._number, self._added = self._number + 1, self._added + 1
 
     def _next_time(self) -> float:
         return max(self._clock.now().timestamp(), self._latest + _TICK)
@@ -299,7 +300,7 @@ class Receipts:
     def _add(self, receipt: Receipt) -> None:
         receipt = self._pods.add(receipt) if isinstance(receipt, PodReceipt) else receipt
         key = receipt.serial, receipt.holder
-        self._number += 1
+        self._number, self._added = self._number + 1, self._added + 1
         self._known.pop(key, None)
         self._known[key] = numbered = self._number, receipt
         self._order.append(numbered)

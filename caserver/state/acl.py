@@ -164,7 +164,10 @@ class ACLState(Value, frozen=True):
 
     def host(self, host_id: str) -> Host | None:
         """Return the host with this ID."""
-        return next(iter(self.hosts_in(self.group(HOST_METHOD, host_id))), None)
+        for key in self.lookup.subjects.get((HOST_METHOD, host_id), ()):  # a census calls this for each holder
+            if isinstance(key, bytes):
+                return self.hosts[key]
+        return None
 
     def hosts_named(self, name: str) -> list[Host]:
         """Return the hosts and join tokens with this name, in any case."""

@@ -30,7 +30,8 @@ from caserver.state.removals import removals_of
 from caserver.state.reported import Goal, LostReport, Reported
 from caserver.text.quoting import first_few
 
-_AT_ONCE = 2000  # receipts or batches; a few milliseconds of work
+# A few milliseconds of work. A leaf needs several turns of the leader's event loop, so longer steps would starve the fleet.
+_AT_ONCE = 200  # receipts, batches, reports or holders
 _NAMED_MAX = 3  # hosts in a reason
 
 AFTER_RESTORE = (

@@ -40,8 +40,9 @@ def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int
         if each.not_after <= now or isinstance(each, PodReceipt):  # pods renew at their own times
             continue
         if each.is_held and not each.cache:
-            if each.root_id in listed and not is_deleted(state, each, deleted_tokens):
-                held.add((each.holder, each.service))
+            key = each.holder, each.service
+            if key not in held and each.root_id in listed and not is_deleted(state, each, deleted_tokens):
+                held.add(key)
         elif each.cache and not each.holder and each.first_at != SPARE:
             cached[each.service] += 1
     # A server that was killed leaves the receipts of its cache behind.

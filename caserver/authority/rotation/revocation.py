@@ -91,6 +91,7 @@ class Revocations:
         self._turn = asyncio.Lock()  # two callers must not both find that the root needs a rotation
         self._ended: Revocation | None = None  # below level 4, only the leader remembers an end
         self._step_seen: tuple[object, float] = None, 0.0  # the present step, and since when (monotonic)
+        self._leaves: tuple[object, int] = None, 0  # see ``_window``
 
     async def run(self) -> None:
         """End an open revocation when its holders have confirmed it, also if nobody continues it; until cancelled."""
@@ -241,7 +242,7 @@ class Revocations:
         )
         if not going:
             return report
-        timing = Timing.of(state, now, urgent_window(state, self._reissued(state)), waited=self._waited())
+        timing = Timing.of(state, now, self._window(state), waited=self._waited())
         census, has_reports = await self._census(state, always=True), takes_reports(state, self._log.leadership)
         # A server of an earlier release cannot pass on that a file was delivered.
         partners = [each.trust_domain for each in partners_of(state)]
@@ -261,6 +262,13 @@ class Revocations:
             unknown=verdict.unknown,
             confirmations=_confirmations(verdict, now) if has_reports else UNSET,
         )
+
+    def _window(self, state: CAState) -> float:
+        """Return the reissue window. A count of all receipts is too slow for each look, so it lasts for a step."""
+        occasion = state.roots_index, state.revocation
+        if self._leaves[0] != occasion:
+            self._leaves = occasion, self._reissued(state)
+        return urgent_window(state, self._leaves[1])
 
     def _waited(self) -> float:
         """Return the seconds that holders have had for the present step under this leader."""

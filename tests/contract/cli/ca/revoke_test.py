@@ -151,6 +151,16 @@ def test_a_large_fleet_is_counted_less_often_and_the_end_of_its_window_is_not_mi
     assert pauses == [6, 4, 2, 1, 1, 1]
 
 
+@pytest.mark.parametrize(("confirmed", "pause"), [(4, 0.25), (9999, 2.5)])
+def test_the_last_holder_of_a_large_fleet_does_not_cause_a_count_after_each_count(confirmed, pause):
+    counts = {"Confirmed": confirmed, "Written": 0, "Unable": 0, "Moving": 1, "HoldersBehind": 1}
+    answers, pauses = iter([READY | counts | {"MayWithdraw": False}, READY, READY, DONE]), []
+
+    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
+
+    assert pauses == [pause]
+
+
 def test_the_progress_counts_holders_and_seconds():
     waiting = READY | BEHIND | {"MayWithdraw": False, "ReissueSeconds": 12}
     answers, lines = iter([waiting, waiting, READY, READY, DONE]), []
