@@ -35,7 +35,7 @@ from caserver.client.client import (
 from caserver.client.connection import Kept
 from caserver.client.join_string import is_server
 from caserver.client.runtime import SYSTEM, Runtime
-from caserver.client.waits import Limits, Waits
+from caserver.client.waits import PROBE, USUAL, WAIT, Limits, Waits
 from caserver.net.signs_of_life import DIGEST
 from caserver.text.fields import Secret
 from caserver.text.quoting import without_password
@@ -283,13 +283,15 @@ class Servers:
             was_idle = self._call_ended.wait_for(self._is_idle, limits.busy)
         at, began = self._checked, clock.monotonic()
         if at is not None:
-            wait = self._waits.plan(began, digest)
+            # If a call is stuck, this query only finds out whether the server hangs.
+            wait = self._waits.plan(began, digest) if was_idle else PROBE
+            timeout = max(wait.silence + _LATE, limits.answer) if was_idle else WAIT + _LATE - limits.busy
             try:
                 # Roots need no token, but servers prefer clients with one.
-                client = self._client(at, self._token, max(wait.silence + _LATE, limits.answer))
+                client = self._client(at, self._token, timeout)
                 client._on_sign = on_sign if wait.digest else None  # noqa: SLF001 - not offered to programs
                 with self._call_ended:  # a call may have begun since
-                    self._call_ended.wait_for(self._is_idle, limits.busy if was_idle else 0.0)
+                    self._call_ended.wait_for(self._is_idle, USUAL.busy if was_idle else 0.0)
                     self._query = client, clock.monotonic() + wait.seconds if repeat else inf
                     self._calling[client] = at
                 answer = self._roots_of(client, at, {"index": index, **wait.parameters})

@@ -47,6 +47,9 @@ class Wait(NamedTuple):
         return {"wait": f"{self.silence:g}s", **signs}
 
 
+PROBE = Wait(SHORT, SHORT, "")
+
+
 class Waits:
     """The memory of one client. Only the thread of its queries plans."""
 

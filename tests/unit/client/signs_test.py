@@ -122,6 +122,14 @@ def test_after_a_change_of_the_roots_a_slow_answer_costs_no_connection(site, has
     assert is_waiting == has_changed
 
 
+def test_beside_a_call_that_is_stuck_a_query_only_looks_whether_the_server_hangs(site):
+    site.pool.submit(site.servers.call, "PUT", "/report")
+    site.connection.recv(4096)
+    site.pool.submit(site.servers.roots_after, site.last, site.repeated.append)
+
+    assert site.accept().recv(4096).startswith(b"GET /v1/connect/ca/roots?index=7&wait=1s ")
+
+
 def test_an_unexpected_call_opens_a_connection(site):
     site.query()
     site.pool.submit(site.servers.call, "PUT", "/report")
