@@ -95,9 +95,10 @@ class _Outlook:
 
     @property
     def _may_have_withdrawn_leaves(self) -> bool:
-        """Whether leaves of a withdrawn root may still be valid: they are older than the active root."""
-        active = self._state.active_root
-        return bool(self._goal.barred and active and self._now < active.activated_at + active.leaf_ttl_max)
+        """Whether leaves of a withdrawn root may still be valid: they are older than the roots that have stayed."""
+        return bool(self._goal.barred) and all(
+            self._now < each.activated_at + each.leaf_ttl_max for each in self._state.roots
+        )
 
     @cached_property
     def _reached_until(self) -> dict[str, int]:

@@ -313,6 +313,7 @@ async def test_a_failing_program_with_unknown_roots_may_accept_the_thief(fleet, 
     web = await fleet.reporting(await fleet.token())
     await fleet.revoke({"host": "web-1"})
     fleet.world.clock.jump(days * 86400)
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
     read(await web.renew())
 
     await web.report(Roots=[], Obstacle="NotLoaded", ExpiresAt=2**40)
