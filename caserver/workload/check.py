@@ -6,6 +6,7 @@ import asyncio
 import ipaddress
 from collections.abc import Callable, Sequence
 from math import inf
+from pathlib import Path
 from typing import Protocol
 
 import structlog
@@ -66,10 +67,11 @@ class Check:
         on_change: Callable[[], object],
         clock: Clock,
         workers: Workers,
+        file: Path,
     ) -> None:
-        """``repeat`` runs one of the commands of the workload again."""
+        """``repeat`` runs one of the commands of the workload again. ``file`` keeps the former identities."""
         self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
-        self._clock, self._workers = clock, workers
+        self._clock, self._workers, self._file = clock, workers, file
         self._given: Given | None = None
         self._saved: Given | None = None
         self._is_loading, self._changed = True, asyncio.Event()
@@ -120,16 +122,15 @@ class Check:
                 await self._changed.wait()
 
     async def _recall(self) -> None:
-        if (directory := self._workload.directory) is not None:
-            saved, now = await self._workers.run(read_given, directory), self._clock.now().timestamp()
-            newer, self._former = self._former.values(), {}
-            for each in (*(each for each in saved if each.leaf.not_after > now), *newer):
-                self._remember(each)
+        saved, now = await self._workers.run(read_given, self._file), self._clock.now().timestamp()
+        newer, self._former = self._former.values(), {}
+        for each in (*(each for each in saved if each.leaf.not_after > now), *newer):
+            self._remember(each)
 
     async def _save(self) -> None:
-        if (directory := self._workload.directory) is not None and self._given not in (None, self._saved):
+        if self._given is not None and self._given != self._saved:
             self._saved = self._given
-            await self._workers.run(write_given, directory, [*self._former.values(), *filter(None, [self._given])])
+            await self._workers.run(write_given, self._file, [*self._former.values(), self._given])
 
     async def _follow(self, given: Given) -> None:
         """Look until the expectation changes."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.client.effect import Chain, Effect, History, Roots, first_of, is_failure
@@ -20,7 +21,7 @@ from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.effect_report import Obstacle
 from caserver.workload.commands import PAUSE, Commands, Progress
 from caserver.workload.delivery import Delivery
-from caserver.workload.given import Given
+from caserver.workload.given import Given, given_file
 from caserver.workload.settings import Workload
 from caserver.workload.sockets import Sockets
 from caserver.workload.streams import Stream
@@ -56,10 +57,11 @@ class Effects:
         probe: Callable[[tuple[str, int]], Prober],
         clock: Clock,
         workers: Workers,
+        state_path: Callable[[], Path],
     ) -> None:
         """The three parts set ``changed``."""
         self._delivery, self._commands, self._sockets, self._changed = delivery, commands, sockets, changed
-        self._probe, self._clock, self._workers = probe, clock, workers
+        self._probe, self._clock, self._workers, self._state_path = probe, clock, workers, state_path
         self._identities = Identities()
         self._histories: dict[str, History] = {}
         self._checks: dict[Workload, tuple[Check, asyncio.Task[None]]] = {}
@@ -96,9 +98,12 @@ class Effects:
             self._keep_checks(())
 
     async def look_once(self) -> Mapping[str, Effect]:
-        """Return the effects of a single run, after each check. A program that does not answer may start with the files later."""
+        """Return the effects of a single run, after a check of each program that it has told to load its files.
+
+        A program that does not answer may start with the files later.
+        """
         try:
-            self._keep_checks(self._delivery.workloads)
+            self._keep_checks([each for each in self._delivery.workloads if each.command or each.roots_command])
             self.derive()
             while any(check.is_first_look_due for check, _ in self._checks.values()):
                 self._changed.clear()
@@ -207,5 +212,6 @@ class Effects:
                     on_change=self._changed.set,
                     clock=self._clock,
                     workers=self._workers,
+                    file=given_file(self._state_path().parent, each.service),
                 )
                 self._checks[each] = check, asyncio.create_task(check.run())

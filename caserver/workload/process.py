@@ -223,7 +223,14 @@ class Agent:
         )
         self._sockets = Sockets(self._newest, lambda: self.tokens, changed.set, clock=clock, workers=workers)
         self._effects: Effects = Effects(
-            self._delivery, self._commands, self._sockets, changed, probe=machine.probe, clock=clock, workers=workers
+            self._delivery,
+            self._commands,
+            self._sockets,
+            changed,
+            probe=machine.probe,
+            clock=clock,
+            workers=workers,
+            state_path=lambda: self._settings.state_path,
         )
         self._metrics: tuple[tuple[str, int], Listening] | None = None
         self._tokens: Tokens | None = None  # from the first socket on
@@ -310,8 +317,11 @@ class Agent:
                 _log.error("services have no new certificate yet", services=missing, waited_seconds=waited)
             await self._save_state()
             succeeded = await self._commands.run_once()  # also for roots alone
+            delivering.cancel()  # the check is about these files
             effects = await self._effects.look_once()
-            succeeded &= all(each.obstacle != Obstacle.NOT_LOADED for each in effects.values())
+            if succeeded and not _are_loaded(effects):  # the check has ordered the commands again
+                succeeded, effects = await self._commands.run_once(), await self._effects.look_once()
+            succeeded &= _are_loaded(effects)
             await self._report_once(effects)
             lacks_bundles = self._feed is not None and self._feed.bundles_problem
             return EXIT_FAILED if missing or lacks_bundles or self._is_unsaved or not succeeded else 0
@@ -525,6 +535,10 @@ class Agent:
         await self._sockets.serve(None)
         await self._serve_metrics(None)
         await self._serve_workloads(())
+
+
+def _are_loaded(effects: Mapping[str, Effect]) -> bool:
+    return all(each.obstacle != Obstacle.NOT_LOADED for each in effects.values())
 
 
 def _reporter_name(settings: Settings) -> str:

@@ -21,13 +21,13 @@ class Rig:
     def __init__(self, ca, address):
         self.ca, self._address, self.ran, self.problem = ca, address, [], ""
 
-    async def _execute(self, command):
+    async def execute(self, command):
         self.ran.append(command)
         return self.problem
 
     def made(self, workloads):
         settings = read_settings([], client=ClientSettings(self._address), workloads=workloads)
-        return Agent(lambda: settings, {}, Machine(execute=self._execute, configure_logs=lambda _: None)), settings
+        return Agent(lambda: settings, {}, Machine(execute=self.execute, configure_logs=lambda _: None)), settings
 
     @asynccontextmanager
     async def running(self, **workloads):

@@ -26,6 +26,7 @@ from caserver.workload.delivery import CHECK as CHECK_EVERY
 from caserver.workload.delivery import Delivery
 from caserver.workload.effects import SLOW, Effects
 from caserver.workload.files import read_files
+from caserver.workload.given import given_file
 from caserver.workload.process import Newest
 from caserver.workload.sds import stream_secrets
 from caserver.workload.settings import Workload, read_settings
@@ -77,7 +78,15 @@ class Rig:
             self.newest, commands, next_leaf_in=lambda _: self.leaf_in, on_change=changed.set, **sources
         )
         self.sockets = Sockets(self.newest, lambda: None, changed.set, **sources)
-        self.effects = Effects(delivery, commands, self.sockets, changed, probe=lambda _: self, **sources)
+        self.effects = Effects(
+            delivery,
+            commands,
+            self.sockets,
+            changed,
+            probe=lambda _: self,
+            state_path=lambda: self.directory / "state",
+            **sources,
+        )
         delivery.workloads = (self.workload,)
         work = [delivery.run(), commands.run()]
         work += [] if once else [self.effects.run(lambda _, found: setattr(self, "effect", found["web"]))]
@@ -341,13 +350,28 @@ async def test_a_program_that_ends_during_a_look_has_refused_nothing(rig):
         assert await rig.after(30) == ("AB", "B", True, Obstacle.CHECK_FAILED)
 
 
+async def test_a_restart_of_the_agent_does_not_repair_a_program_at_a_socket(rig):
+    program = Verifier(rig)
+
+    def shake(*arguments, **keywords):
+        rig.leaf = rig.host.identities.leaves["web"]
+        return program.shake(*arguments, **keywords)
+
+    rig.shake = shake
+    async with rig.agent(directory=None, check=CHECK):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        await rig.after(20, rig.host.withdraw)
+    async with rig.agent(directory=None, check=CHECK):
+        assert (await rig.after(60))[3] == Obstacle.NOT_LOADED
+
+
 @pytest.mark.parametrize("text", ["", "[1]", '[{"leaf": null}]'])
 async def test_check_starts_without_damaged_former_identities(rig, text):
     rig.directory.mkdir()
-    (rig.directory / ".caserver-checked").write_text(text)
+    (file := given_file(rig.directory, "web")).write_text(text)
     async with rig.agent(command=RELOAD, check=CHECK):
         assert await rig.after(0) == ("A", "A", True, None)
-    assert (rig.directory / ".caserver-checked").stat().st_mode & 0o077 == 0
+    assert file.stat().st_mode & 0o077 == 0
 
 
 async def test_a_bundle_endpoint_is_named(rig):

@@ -1,0 +1,93 @@
+"""``-once`` with ``check``, and a real TLS server."""
+
+import asyncio
+import socket
+import ssl
+import threading
+from contextlib import suppress
+
+import pytest
+
+from caserver.pki.effect_report import Obstacle
+from tests.contract.workload.reports_test import Rig, files
+from tests.testkit.doubles.fake_ca import FakeCA, serving
+
+
+class Program:
+    """Requires client certificates. Only a restart that works lets it read the roots."""
+
+    def __init__(self, directory, listener):
+        self._directory, self._listener, self.was_called = directory, listener, threading.Event()
+        self.address, self.restart_works = f"127.0.0.1:{listener.getsockname()[1]}", True
+        self.load(roots=True)
+
+    def load(self, *, roots):
+        if roots:
+            self._roots = (self._directory / "roots.pem").read_text()
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(self._directory / "combined.pem")
+        tls.load_verify_locations(cadata=self._roots)
+        tls.verify_mode, self._tls = ssl.CERT_REQUIRED, tls
+
+    async def execute(self, command):
+        self.load(roots=self.restart_works and command == ("echo",))
+        return ""
+
+    def serve(self):
+        with suppress(OSError):  # the listener is shut down
+            while True:
+                plain = self._listener.accept()[0]
+                with suppress(OSError), plain, self._tls.wrap_socket(plain, server_side=True) as connection:
+                    connection.recv(1)
+                self.was_called.set()
+
+
+@pytest.fixture
+def rig():
+    ca = FakeCA()
+    ca.window = 0.1
+    ca.take_reports()
+    with serving(ca) as address:
+        yield Rig(ca, address)
+
+
+@pytest.fixture
+async def program(rig, tmp_path):
+    assert await once(rig, **files(tmp_path)) == 0
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        found = Program(tmp_path, listener)
+        (thread := threading.Thread(target=found.serve)).start()
+        yield found
+        listener.shutdown(socket.SHUT_RDWR)
+        thread.join()
+
+
+async def once(rig, **web):
+    agent, settings = rig.made({"web": web})
+    return await agent.run_once(settings)
+
+
+async def test_a_program_that_loads_nothing_fails_the_run_although_the_roots_change_meanwhile(rig, program, tmp_path):
+    rig.ca.rotate()
+    rig.ca.shorten()
+    run = asyncio.create_task(once(rig, **files(tmp_path), check=program.address))
+    await asyncio.to_thread(program.was_called.wait, 20)
+    rig.ca.withdraw()
+
+    assert (await run, rig.ca.reports[-1].services[0].obstacle) == (1, Obstacle.NOT_LOADED)
+
+
+async def test_a_restart_that_has_loaded_no_roots_is_repeated(rig, program, tmp_path):
+    web = {**files(tmp_path), "exec_roots": "echo"}
+    rig.execute, program.restart_works = program.execute, False
+    rig.ca.rotate()
+    assert await once(rig, **web) == 0
+    program.restart_works = True
+
+    assert await once(rig, **web, check=program.address) == 0
+    assert program.was_called.is_set()
+
+
+async def test_files_without_a_command_are_not_checked(rig, program, tmp_path):
+    assert await once(rig, directory=str(tmp_path), check=program.address) == 0
+    assert not program.was_called.is_set()
