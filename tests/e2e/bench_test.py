@@ -47,21 +47,11 @@ def test_a_rotation_reaches_every_waiting_client() -> None:
     assert "100 clients" in bench("waiters", "--clients=100")
 
 
-def test_every_host_of_a_fleet_gets_a_leaf_after_a_rotation_and_a_revocation() -> None:
-    printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0")
-
-    assert [line[:12].strip() for line in printed.splitlines() if line[:1].islower()] == [
-        "no hosts",
-        "cold start",
-        "at rest",
-        "rotation",
-        "revocation",
-    ]
-
-
-def test_a_fleet_is_compared_with_the_former_release() -> None:
+def test_every_host_of_a_fleet_gets_its_leaves_with_this_release_and_the_former_one() -> None:
     printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0", "--former")
 
+    phases = [line[:12].strip() for line in printed.partition("Means of")[0].splitlines() if line[:1].islower()]
+    assert phases == ["no hosts", "cold start", "at rest", "rotation", "revocation"] * 2
     ours, theirs = (line.split() for line in printed.splitlines() if line.startswith("rotation  "))
     assert (ours[-1], theirs[-1]) == ("5", "0")  # reports
     assert "0.3.0, 5 hosts; csr_max_per_second = 350" in printed
