@@ -50,6 +50,7 @@ class Site:
         process = self.start(number)
         assert self.admin(*shlex.split(self.capsys.readouterr().out.splitlines()[-1])[1:]) == 0
         self.servers[number] = process
+        wait_for("the API of the new server", lambda: self.admin("connect", "ca", "roots") == 0 or None)
 
     def remove(self, number):
         process = self.servers.pop(number)

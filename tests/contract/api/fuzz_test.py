@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from caserver.api.routes.table import ROUTES
 from tests.testkit.processes.cluster import Cluster
 from tests.testkit.seeds import seeded
@@ -12,6 +14,7 @@ from tests.testkit.traffic.fuzz import fuzz
 EXAMPLES = 15
 
 
+@pytest.mark.timeout(900)  # it computes for over a minute, and a busy machine needs many
 def test_answers_match_the_openapi_document(tmp_path: Path) -> None:
     with Cluster(tmp_path, ("n1",), dev=True).start_ready() as cluster:
         summary = fuzz(cluster.nodes[0].url, examples=EXAMPLES, number=seeded(0))
