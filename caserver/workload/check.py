@@ -81,12 +81,12 @@ class Check:
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
         self.obstacle: Obstacle | None = None
-        self.has_looked = False
 
     @property
     def is_first_look_due(self) -> bool:
         """Whether a first result will come."""
-        return self._given is not None and not (self._is_loading or self.has_looked)
+        has_result = self.chain is not None or self.obstacle is not None
+        return self._given is not None and not (self._is_loading or has_result)
 
     def expect(self, given: Given | None, *, is_loading: bool) -> None:
         """Name the identity that the program should have. While a command for it is due, a look would prove nothing."""
@@ -151,7 +151,7 @@ class Check:
 
     def _note(self, given: Given, seen: _Sight, *, is_loaded: bool) -> None:
         roots, before = frozenset(given.bundle.roots), self.obstacle
-        self.chain, self.has_looked = seen.chain or self.chain, True
+        self.chain = seen.chain or self.chain
         if is_loaded:
             self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
         elif seen.chain:

@@ -217,12 +217,13 @@ def _result_text(report: Report) -> str:
     is_confirmed = report.get("Confirmed") and not any(report[each] for each in _UNCONFIRMED)
     when = "" if is_confirmed else " as soon as they have loaded the new trust bundle"
     head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves{when}."
-    if report["Behind"] or report["Unknown"]:
+    has_cut_off = report["Behind"] or report["Unknown"]
+    if has_cut_off:
         head = f"Revoked: {_stolen(report)}. But some holders are cut off, and may still accept the stolen leaves."
     if report["ValidUntil"]:
         head = f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
     exposed = "Repair the holders that are cut off, or stop their services: they may still have the old roots."
-    reminder = [exposed] if report["Behind"] or report["Unknown"] else []
+    reminder = [exposed] if has_cut_off else []
     reminder += ["The warnings above say what is left to do."] if report["Warnings"] else []
     return "\n\n".join([f"\n{head}", *counts(report), *_holders(report, "Holder that is cut off"), *reminder])
 
