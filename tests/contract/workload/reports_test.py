@@ -46,7 +46,7 @@ class Rig:
 @pytest.fixture
 def rig():
     ca = FakeCA()
-    ca.window = 3
+    ca.window = 0.1
     ca.take_reports()
     with serving(ca) as address:
         yield Rig(ca, address)

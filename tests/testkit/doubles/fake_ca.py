@@ -15,7 +15,7 @@ from datetime import timedelta
 from email.utils import format_datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
 from msgspec.structs import replace
@@ -227,8 +227,9 @@ def serving(ca: FakeCA, tls: ssl.SSLContext | None = None) -> Iterator[str]:
                 if refusal := ca.refusals.get(parts.path):
                     self._send(refusal.status, refusal.text.encode(), refusal.headers)
                 elif parts.path == ROOTS:
-                    index = int(parse_qs(parts.query).get("index", ["0"])[0])
-                    ca.changed.wait_for(lambda: stopping.is_set() or ca.index > index)
+                    query = {"index": "0", "wait": "300s", **dict(parse_qsl(parts.query))}
+                    index, seconds = int(query["index"]), float(query["wait"].removesuffix("s"))
+                    ca.changed.wait_for(lambda: stopping.is_set() or ca.index > index, seconds)
                     self.close_connection |= stopping.is_set()
                     if not stopping.is_set():
                         self._send(200, json.dumps(ca.roots_document()).encode())
