@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 from caserver.cli import places
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.status import pause
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.machine import execute
 from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.output import complain, say
+from caserver.cli.waiting import pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.client.files import replacing
 from caserver.text.fields import go_duration

@@ -261,7 +261,7 @@ def links(state: CAState, leadership: Leadership) -> tuple[tuple[str, bool], ...
 
 def urgent_facts(state: CAState, leadership: Leadership) -> tuple[object, ...]:
     """Select what the status of the CA reports at once."""
-    return leadership.leader, state.roots_index, state.denied
+    return leadership.leader, state.roots_index, state.denied, state.revocation
 
 
 def status_facts(state: CAState, leadership: Leadership) -> tuple[object, ...]:

@@ -35,6 +35,7 @@ from caserver.state.live_services import ServiceLeaves
 from caserver.state.model import CARoot, CAState, LeafBatch
 from caserver.state.progress import Progress, progress
 from caserver.state.reasons import WORDS
+from caserver.state.revocation import is_unfinished
 from caserver.text.fields import go_duration
 
 PAUSE = 1.0  # seconds between two answers to a blocking query while only leaves change
@@ -193,6 +194,7 @@ class CAStatus(Document, frozen=True):
     denied_services: tuple[str, ...]
     roots: tuple[RootStatus, ...]
     csr_waits: Annotated[bool, Meta(description="Whether a CSR waits for its chain.")]
+    revoking: Annotated[bool, Meta(description="Whether a revocation is unfinished.")]
     rotation: RotationStatus | None
     indexes: Indexes
     backups: BackupStatus
@@ -316,6 +318,7 @@ def _status(node: NodeView, view: _View) -> CAStatus:
         leaves=sum(root.live_leaves - unsigned[root.id] for root in state.roots),
         truncated=_is_truncated(state),
         csr_waits=bool(state.pending_key),
+        revoking=is_unfinished(state),
         denied_services=tuple(sorted(state.denied)),
         roots=tuple(RootStatus.of(state, root, listed.get(root.id), now, unsigned[root.id]) for root in roots),
         rotation=None if found is None else RotationStatus.of(state, found, survey, leadership, now),

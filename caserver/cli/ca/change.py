@@ -13,9 +13,9 @@ from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.follow import follow, holders_of, is_done
 from caserver.cli.ca.holders import say_now
-from caserver.cli.ca.status import pause
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
+from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.text import untrusted_json
 from caserver.text.fields import fold, nearest

@@ -7,9 +7,9 @@ from http import HTTPStatus
 
 from caserver.cli.api import API
 from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently
-from caserver.cli.ca.status import pause
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import escaped
+from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
 
 _GOES_ON = "The rotation goes on; see: caserver connect ca status"

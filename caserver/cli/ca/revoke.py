@@ -9,9 +9,9 @@ from math import ceil, inf
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, say_now
-from caserver.cli.ca.status import pause
 from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say
+from caserver.cli.waiting import pause
 from caserver.text.fields import go_duration
 
 SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import select
 import shutil
 import sys
 from collections.abc import Callable, Mapping
@@ -15,6 +14,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import listed
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table
+from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
 from caserver.text.fields import ROOT_ID_SHOWN
 
@@ -69,11 +69,6 @@ def _is_refusal(failure: CommandFailed) -> bool:
     return isinstance(cause, UnexpectedResponse) and cause.status < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
-def pause(seconds: float) -> None:
-    """Block the command for so long."""
-    select.select((), (), (), seconds)
-
-
 def _redraw(shown: str, text: str) -> str:
     """Replace the text that was shown last; return the new one."""
     width, height = shutil.get_terminal_size()
@@ -96,6 +91,8 @@ def status_line(document: Any) -> str:
         )
         if rotation.get("Unknown", _NOT_COUNTED):
             parts.append("some holders are unknown")
+    if document.get("Revoking"):
+        parts.append("a revocation is unfinished")
     for member, kind, title in (("Failing", "IsFailing", "failing"), ("AtRisk", "IsAtRisk", "at risk")):
         if total := document.get(member):
             first = next(each for each in document["Problems"] if each[kind])
@@ -119,6 +116,8 @@ def status_text(document: Any, now: datetime | None) -> str:
         lines.append(f"Intermediate  {left(ends, now)} left")
     if document.get("CSRWaits"):
         lines.append("CSR           waits for: caserver connect ca install-chain FILE")
+    if document.get("Revoking"):
+        lines.append("Revocation    is unfinished; unless it is running, run: caserver connect ca revoke -continue")
     rows = [["Root", "Active", "Issuer", "Left", "Live leaves"]]
     for root in document["Roots"]:
         active, ends = "true" if root["Active"] else "false", left(root["NotAfter"], now)

@@ -336,3 +336,16 @@ async def test_below_the_root_of_a_company_doctor_promises_no_time(fleet, run):
     await go_below_a_company(fleet)
 
     assert "OK revocation revoke would stop new leaves but keep this root" in await run("connect ca doctor")
+
+
+async def test_status_names_a_revocation_until_the_last_holder_has_confirmed_it(fleet, run):
+    await fleet.agent("web-1")
+    db = await fleet.agent("db-1", "db")
+    db.obstacle = "CommandFailed"
+    await fleet.revoke({"host": "web-1"})
+    assert "Revocation is unfinished; unless it is running, run: " in await run("connect ca status")
+    assert "a revocation is unfinished" in status_line(read(await get(fleet.world, STATUS)))
+
+    db.obstacle = ""
+    await fleet.revoke({})
+    assert "unfinished" not in await run("connect ca status")
