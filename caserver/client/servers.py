@@ -35,7 +35,7 @@ from caserver.client.client import (
 from caserver.client.connection import Kept
 from caserver.client.join_string import is_server
 from caserver.client.runtime import SYSTEM, Runtime
-from caserver.client.waits import PROBE, USUAL, WAIT, Limits, Waits
+from caserver.client.waits import USUAL, Limits, Waits
 from caserver.net.signs_of_life import DIGEST
 from caserver.text.fields import Secret
 from caserver.text.quoting import without_password
@@ -45,8 +45,7 @@ _UNKNOWN = "ACL not found"  # answer to an unknown or expired token
 _LACKS = re.compile(r"""lacks permission '([^']*)'(?: on "([^"]*)")?""")  # not the answer for a denied service
 _ROOTS, _LOGOUT = "/v1/connect/ca/roots", "/v1/acl/logout"
 _INDEX = "X-Consul-Index"
-# Seconds. A silent server is left after ``waits.WAIT`` + _LATE.
-_LATE = 10.0  # by which the answer to a blocking query, or a sign of life, may be late
+# Seconds.
 _SOON = 1.5  # a call waits for the connection of a blocking query that ends within this time
 _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, too
 _AHEAD = 30.0  # of the clock of a server, from which it may be wrong
@@ -278,17 +277,14 @@ class Servers:
                 repeat(date)
             signs += 1
 
-        limits = self._limits()
         with self._call_ended:  # a second connection costs a handshake, just when the servers are slow
-            was_idle = self._call_ended.wait_for(self._is_idle, limits.busy)
+            was_idle = self._call_ended.wait_for(self._is_idle, self._limits().busy)
         at, began = self._checked, clock.monotonic()
         if at is not None:
-            # If a call is stuck, this query only finds out whether the server hangs.
-            wait = self._waits.plan(began, digest) if was_idle else PROBE
-            timeout = max(wait.silence + _LATE, limits.answer) if was_idle else WAIT + _LATE - limits.busy
+            wait = self._waits.plan(began, digest) if was_idle else self._waits.probe(began)
             try:
                 # Roots need no token, but servers prefer clients with one.
-                client = self._client(at, self._token, timeout)
+                client = self._client(at, self._token, wait.timeout)
                 client._on_sign = on_sign if wait.digest else None  # noqa: SLF001 - not offered to programs
                 with self._call_ended:  # a call may have begun since
                     self._call_ended.wait_for(self._is_idle, USUAL.busy if was_idle else 0.0)

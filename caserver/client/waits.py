@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 # Seconds. Common proxies end a silent request after 60.
 WAIT, _WAIT_MIN = 25, 3  # of a poll, and between two signs of life
+LATE = 10.0  # by which an answer or a sign of life may be late; a silent server is left after WAIT + LATE
 LONGEST = 600.0  # of a query with signs of life
 SHORT = 1.0  # of a query while a change is pending
 PENDING_MAX = 30.0  # after which a pending change is no longer expected to end soon; a command may hang
@@ -39,15 +40,13 @@ class Wait(NamedTuple):
     seconds: float  # until its end, if nothing changes
     silence: float  # seconds until the server answers or sends a sign of life
     digest: str  # of the last answer; empty for a poll
+    timeout: float  # seconds of silence after which the server counts as lost
 
     @property
     def parameters(self) -> dict[str, str]:
         """The same for the URL. A server that sends no signs reads only ``wait``."""
         signs = {"digest": self.digest, "longest": f"{self.seconds:g}s"} if self.digest else {}
         return {"wait": f"{self.silence:g}s", **signs}
-
-
-PROBE = Wait(SHORT, SHORT, "")
 
 
 class Waits:
@@ -72,10 +71,15 @@ class Waits:
     def plan(self, now: float, digest: str) -> Wait:
         """Plan a query. With the ``digest`` of the last answer, it may ask for signs of life."""
         seconds = ceil(min(self.until_call(now) or SHORT, LONGEST) * 100) / 100
-        if digest and seconds > self._wait and now >= self._polls_until:
-            return Wait(seconds, self._wait, digest)
-        seconds = min(seconds, self._wait)
-        return Wait(seconds, seconds, "")
+        silence = min(seconds, self._wait)
+        timeout = max(silence + LATE, self.limits(now).answer)
+        if digest and seconds > silence and now >= self._polls_until:
+            return Wait(seconds, silence, digest, timeout)
+        return Wait(silence, silence, "", timeout)
+
+    def probe(self, now: float) -> Wait:
+        """Plan a query that has waited in vain for the connection of a call. It only finds out whether the server hangs."""
+        return Wait(SHORT, SHORT, "", WAIT + LATE - self.limits(now).busy)
 
     def answered(self, now: float, index: str) -> None:
         """Note the index of the roots in an answer."""

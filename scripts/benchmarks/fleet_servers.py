@@ -25,7 +25,7 @@ from scripts.benchmarks.targets import ROOTS
 # ruff: noqa: SLF001 - the timeouts are those of the real agent
 
 INDEX = "x-consul-index"
-_POLL = waits.Wait(waits.WAIT, waits.WAIT, "")
+_POLL = waits.Wait(waits.WAIT, waits.WAIT, "", waits.WAIT + waits.LATE)
 
 
 @dataclass(slots=True)
@@ -170,13 +170,12 @@ class Servers:
         if self._is_checked:
             at, began, is_former = self._turn[0], time.monotonic(), self._shared.is_former
             wait = _POLL if is_former else self.waits.plan(began, last.get(signs_of_life.DIGEST.lower(), ""))
-            seconds = max(wait.silence + servers._LATE, self._limits.answer)
             if not is_former and at in self._calling.values():
-                wait, seconds = waits.PROBE, waits.WAIT + servers._LATE - self._limits.busy
+                wait = self.waits.probe(began)
             query = urlencode(sorted({"index": last[INDEX], "servers": self._list_index, **wait.parameters}.items()))
             self._query_ends_at = inf if is_former else began + wait.seconds
             try:
-                return await self._send(at, "GET", f"{ROOTS}?{query}", seconds, token=self.token)
+                return await self._send(at, "GET", f"{ROOTS}?{query}", wait.timeout, token=self.token)
             except Refused as exc:
                 now = time.monotonic()
                 if self._turn[0] == at:

@@ -67,3 +67,21 @@ def test_a_connection_is_not_replaced_while_the_fleet_follows_a_change():
 
     waits.answered(100, "8")
     assert [waits.limits(now).calls for now in (100, 699, 701)] == [200, 200, 40]
+
+
+def test_a_silent_server_is_left_within_35_seconds_and_a_slow_one_gets_30_during_a_change():
+    idle, busy = expecting(), expecting(0)
+    assert [idle.plan(0, "d").timeout, busy.plan(0, "d").timeout, idle.limits(0).busy + idle.probe(0).timeout] == [
+        35,
+        11,
+        35,
+    ]
+
+    for index in "78":
+        idle.answered(0, index)
+        busy.answered(0, index)
+    assert [idle.plan(0, "d").timeout, busy.plan(0, "d").timeout, idle.limits(0).busy + idle.probe(0).timeout] == [
+        35,
+        30,
+        35,
+    ]
