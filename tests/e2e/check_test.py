@@ -113,17 +113,27 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
         write_files(workload, workload.directory, leaf, bundle)
         reload(machine, program)
 
-    async def verdict(given, wanted):
-        async with asyncio.timeout(60):
+    async def reload_again():
+        """Repeat the signal as the agent does, because HAProxy can ignore one."""
+        reload(machine, program)
+        await asyncio.sleep(0.5)  # no event shows the end of a reload
+
+    async def look(given):
+        """Return the obstacle after a look that has shown something. A busy or reloading program may show nothing."""
+        while True:
             check.expect(given, is_loading=True)
             await asyncio.sleep(0)
             changed.clear()
             check.expect(given, is_loading=False)
             await changed.wait()
-            while wanted is None and check.obstacle is not None:  # a reload takes its time
-                changed.clear()
-                await changed.wait()
-        assert check.obstacle == wanted
+            if check.obstacle == Obstacle.NOT_LOADED or (check.obstacle is None and check.shows_roots):
+                return check.obstacle
+
+    async def verdict(given, wanted):
+        async with asyncio.timeout(60):
+            while (found := await look(given)) is not None and wanted is None:
+                await reload_again()
+        assert found == wanted
 
     with ExitStack() as stack:
         texts = {"8080": str(stack.enter_context(application())), "web.internal": LOOPBACK}
@@ -149,6 +159,7 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
                     load(given.leaf, before.bundle)
                     while check.chain != given.leaf.chain:
                         await verdict(given, Obstacle.NOT_LOADED)
+                        await reload_again()
                 load(given.leaf, given.bundle)
                 await verdict(given, None)
                 assert (check.chain, check.roots, check.shows_roots) == (given.leaf.chain, {*given.bundle.roots}, True)

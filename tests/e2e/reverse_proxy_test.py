@@ -165,9 +165,9 @@ def test_a_waiting_client_gets_signs_of_life_or_polls(site: Site) -> None:
     def wait(servers: Servers) -> tuple[int, bool]:
         """Return the number of signs, and whether the query has ended without a failure."""
         first, signs = servers.roots(), []
-        servers.expect(lambda: 53)  # longer than the timeouts of HAProxy and Envoy
+        servers.expect(lambda: 58)  # longer than the timeouts of HAProxy and Envoy
         servers.roots_after(first, signs.append)
-        return len(signs), servers._waits.plan(time.monotonic(), "digest").seconds == 53
+        return len(signs), servers._waits.plan(time.monotonic(), "digest").seconds == 58
 
     with ThreadPoolExecutor(len(addresses)) as pool, ExitStack() as stack:
         settings = ClientSettings(ca_file=site.ca_file)

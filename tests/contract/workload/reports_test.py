@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import shutil
 import socket
+import time
 from contextlib import asynccontextmanager
 
 import pytest
 
 from caserver.client.client import ClientSettings
+from caserver.client.runtime import Runtime
 from caserver.pki.effect_report import Obstacle
 from caserver.telemetry.metrics import WORKLOAD_PROBLEM
 from caserver.workload.process import Agent, Machine
 from caserver.workload.settings import read_settings
 from tests.testkit.doubles.fake_ca import REPORT, FakeCA, serving
+from tests.testkit.doubles.fakes import ManualClock
 
 
 class Rig:
@@ -27,7 +30,8 @@ class Rig:
 
     def made(self, workloads):
         settings = read_settings([], client=ClientSettings(self._address), workloads=workloads)
-        return Agent(lambda: settings, {}, Machine(execute=self.execute, configure_logs=lambda _: None)), settings
+        machine = Machine(Runtime(self.ca.clock), execute=self.execute, configure_logs=lambda _: None)
+        return Agent(lambda: settings, {}, machine), settings
 
     @asynccontextmanager
     async def running(self, **workloads):
@@ -74,6 +78,8 @@ async def test_a_revocation_takes_three_runs_and_three_reports(rig, tmp_path):
 
 
 async def test_a_start_costs_one_report_and_a_restart_keeps_the_name(rig, tmp_path):
+    rig.ca.clock = ManualClock()  # so the report waits for all services, however slow the machine is
+    rig.ca.clock.set_wall(time.time() - rig.ca.clock.now().timestamp())
     workloads = {"web": files(tmp_path / "web"), "db": {"socket": str(tmp_path / "db")}}
     for count, each in enumerate((workloads, {"web": workloads["web"]}, {"web": files(tmp_path / "other")}), 1):
         async with rig.running(**each):

@@ -126,13 +126,15 @@ class FakeCA:
 
     def shorten(self) -> None:
         """Let leaves carry no cross-signed certificate any more."""
-        self.roots[-1].intermediates = []
-        self.wake()
+        with self.changed:
+            self.roots[-1].intermediates = []
+            self.wake()
 
     def withdraw(self) -> None:
         """Remove the former roots."""
-        self.roots = self.roots[-1:]
-        self.shorten()
+        with self.changed:
+            self.roots = self.roots[-1:]
+            self.shorten()
 
     def await_request(self, path: str, count: int = 1) -> None:
         """Wait until ``count`` requests for ``path`` have arrived."""
@@ -229,7 +231,8 @@ def serving(ca: FakeCA, tls: ssl.SSLContext | None = None) -> Iterator[str]:
                 elif parts.path == ROOTS:
                     query = {"index": "0", "wait": "300s", **dict(parse_qsl(parts.query))}
                     index, seconds = int(query["index"]), float(query["wait"].removesuffix("s"))
-                    ca.changed.wait_for(lambda: stopping.is_set() or ca.index > index, seconds)
+                    is_timed = isinstance(ca.clock, SystemClock)  # a manual clock does not run by itself
+                    ca.changed.wait_for(lambda: stopping.is_set() or ca.index > index, seconds if is_timed else None)
                     self.close_connection |= stopping.is_set()
                     if not stopping.is_set():
                         self._send(200, json.dumps(ca.roots_document()).encode())

@@ -87,6 +87,9 @@ def test_a_ca_that_was_removed_from_its_file_is_not_trusted_by_the_next_sign(sit
 
 
 def test_an_expected_call_waits_for_the_connection_of_the_query(site):
+    changed, _ = site.query()
+    site.connection.sendall(ANSWER.replace(b"Index: 7", b"Index: 8"))  # so that the call bears a slow test
+    changed.result(20)
     site.servers.expect(lambda: 1.4)
     _, request = site.query()
     calling = site.pool.submit(site.servers.call, "PUT", "/order")

@@ -295,6 +295,17 @@ async def test_a_single_run_finds_a_program_that_loads_nothing_but_needs_no_runn
     assert (roots, path, obstacle) == expected
 
 
+async def test_a_single_run_also_checks_a_program_that_has_only_exec_roots(rig):
+    async with rig.agent(roots_command=RESTART):
+        rig.ignores = True
+        await rig.after(10, rig.host.add_root)
+    async with rig.agent(roots_command=RESTART, check=CHECK, once=True):
+        looking = asyncio.create_task(rig.effects.look_once())
+        await settle()
+        await rig.clock.advance(GRACE + 2)
+        assert (await looking)["web"].obstacle == Obstacle.NOT_LOADED
+
+
 async def test_check_restarts_a_program_only_a_few_times(rig):
     async with rig.agent(command=RELOAD, roots_command=RESTART, check=CHECK):
         rig.ignores, rig.ran = True, []
