@@ -101,6 +101,18 @@ def after(host, service, *steps):
     return Given(host.identities.leaves[service], host.identities.bundle)
 
 
+async def look(check, changed, given):
+    """Return the obstacle after a look that has shown something. A busy or reloading program may show nothing."""
+    while True:
+        check.expect(given, is_loading=True)
+        await asyncio.sleep(0)
+        changed.clear()
+        check.expect(given, is_loading=False)
+        await changed.wait()
+        if check.obstacle == Obstacle.NOT_LOADED or (check.obstacle is None and check.shows_roots):
+            return check.obstacle
+
+
 @pytest.mark.parametrize("program", PROGRAMS)
 async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(program):
     start, service, port, needed = PROGRAMS[program]
@@ -118,20 +130,9 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
         reload(machine, program)
         await asyncio.sleep(0.5)  # no event shows the end of a reload
 
-    async def look(given):
-        """Return the obstacle after a look that has shown something. A busy or reloading program may show nothing."""
-        while True:
-            check.expect(given, is_loading=True)
-            await asyncio.sleep(0)
-            changed.clear()
-            check.expect(given, is_loading=False)
-            await changed.wait()
-            if check.obstacle == Obstacle.NOT_LOADED or (check.obstacle is None and check.shows_roots):
-                return check.obstacle
-
     async def verdict(given, wanted):
         async with asyncio.timeout(60):
-            while (found := await look(given)) is not None and wanted is None:
+            while (found := await look(check, changed, given)) is not None and wanted is None:
                 await reload_again()
         assert found == wanted
 
