@@ -30,8 +30,8 @@ from caserver.state.model import CAState
 
 WAIT_DEFAULT = 300.0  # seconds that a blocking query waits by default (Consul: DefaultQueryTime)
 WAIT_MAX = 600.0  # seconds (Consul: MaxQueryTime)
-WAIT_STEP = 0.25  # seconds; long waits end at its multiples
-_LONG_WAIT = 16 * WAIT_STEP  # Consul also waits up to a sixteenth longer
+_WAIT_STEPS = (1 / 4, 1 / 8, 1 / 16, 1 / 32)  # seconds; a wait ends at a multiple of the largest one that fits
+_STEPS_MIN = 16  # in a wait; Consul also waits up to a sixteenth longer
 APPLY_DEADLINE = 5.0  # seconds for the local state to reach an index that the leader named
 FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 CONTACT_MAX = 31536000.0  # seconds; the headers show this if the leader was never heard
@@ -183,10 +183,10 @@ def _watched(node: NodeView, options: Options) -> AbstractAsyncContextManager[No
 def wait_time(options: Options, now: float) -> float:
     """Return how many seconds a blocking query waits from ``now`` (monotonic).
 
-    A long wait is extended, so that many queries end together and share one timer and one confirmation.
+    A wait is extended a little, so that many queries end together and share one timer and one confirmation.
     """
     wait = min(options.wait, WAIT_MAX) if options.wait > 0 else WAIT_DEFAULT
-    return wait + -(now + wait) % WAIT_STEP if wait >= _LONG_WAIT else wait
+    return wait + next((-(now + wait) % step for step in _WAIT_STEPS if wait >= _STEPS_MIN * step), 0.0)
 
 
 def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str]:

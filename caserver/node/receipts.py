@@ -44,7 +44,7 @@ from caserver.state.reported import Reported, takes_reports
 RECEIPTS_MAX = 100_000  # then a quarter is evicted
 PAGE = 1000  # receipts in a message
 _PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
-_RECOUNT = 16  # the leaves of a window are counted again after changes of one part in so many
+_RECOUNT = 4  # the leaves of a window are counted again after changes of one part in so many
 _READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
 _TICK = 1e-6  # seconds
 _EXCHANGE = ExchangeReceipts.operation

@@ -188,9 +188,10 @@ async def test_a_blocking_query_ends_after_its_wait() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wait", "ends"), [("4s", [4.25, 4.25, 4.25, 4.5]), ("3s", [3.0625, 3.125, 3.25, 3.3125])], ids=["long", "short"]
+    ("wait", "ends"),
+    [("4s", [4.25, 4.25, 4.25, 4.5]), ("3s", [3.125, 3.125, 3.25, 3.375]), ("250ms", [0.3125, 0.375, 0.5, 0.5625])],
 )
-async def test_long_waits_end_together(wait: str, ends: list[float]) -> None:
+async def test_waits_end_together_and_at_most_a_sixteenth_later(wait: str, ends: list[float]) -> None:
     node, ended = view(SetLog()), []
 
     async def ask(after: float) -> None:
