@@ -83,6 +83,11 @@ class Commands:
         restarts = [each.command for each in self._restarts.values() if each.at <= now or each.command in self._tried]
         return tuple(dict.fromkeys(restarts + [each.command for each in self._reloads]))
 
+    @property
+    def has_restarts(self) -> bool:
+        """Whether a restart has not succeeded yet."""
+        return bool(self._restarts)
+
     def progress(self) -> dict[str, Progress]:
         """Return the services that wait for a command."""
         found = {
