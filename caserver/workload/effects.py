@@ -212,6 +212,6 @@ class Effects:
                     on_change=self._changed.set,
                     clock=self._clock,
                     workers=self._workers,
-                    file=given_file(self._state_path().parent, each.service),
+                    file=given_file(each, self._state_path()),
                 )
                 self._checks[each] = check, asyncio.create_task(check.run())

@@ -1,4 +1,4 @@
-"""The identities that a program has been given, in a file beside the state file.
+"""The identities that a program has been given, in a file that only the agent can read.
 
 Only a leaf of a withdrawn root shows whether some programs still trust that root. Without the file, a restart of the agent
 would turn such a program into a confirmed one.
@@ -17,6 +17,9 @@ from caserver.client.files import read_regular, replacing
 from caserver.client.leaf import Foreign, Leaf, TrustBundle
 from caserver.text.fields import Secret
 from caserver.workload.files import opened
+from caserver.workload.settings import Settings, Workload
+
+_CHECKED = ".checked-"
 
 
 class Given(msgspec.Struct, frozen=True):
@@ -27,9 +30,23 @@ class Given(msgspec.Struct, frozen=True):
     foreign: Foreign = ()
 
 
-def given_file(directory: Path, service: str) -> Path:
-    """Return the file of a service. Its name may be too long for a file."""
-    return directory / f".caserver-checked-{hashlib.sha256(service.encode()).hexdigest()[:16]}"
+def given_file(workload: Workload, state_path: Path) -> Path:
+    """Return the file of a service: where its key already is, or beside a state file that the settings name."""
+    name = hashlib.sha256(workload.service.encode()).hexdigest()[:16]  # the service's own may be too long for a file
+    if workload.directory is not None:
+        return workload.directory / f".caserver-checked-{name}"
+    return state_path.with_name(f"{state_path.name}{_CHECKED}{name}")
+
+
+def delete_unused(settings: Settings) -> None:
+    """Delete the files beside the state file whose services are not checked any more."""
+    if (state_file := settings.state_file) is None:
+        return
+    used = {given_file(each, state_file) for each in settings.workloads if each.check}
+    with suppress(OSError):  # as in ``write_given``
+        for each in {*state_file.parent.iterdir()} - used:
+            if each.name.startswith(state_file.name + _CHECKED):
+                each.unlink()
 
 
 def read_given(path: Path) -> list[Given]:

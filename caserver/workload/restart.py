@@ -14,11 +14,13 @@ from caserver.client.state_file import read_state, write_state
 from caserver.environment import Clock, Workers, within
 from caserver.workload.delivery import HANGS_AFTER
 from caserver.workload.files import is_unchanged, opened, read_files, read_foreign, written_revision
+from caserver.workload.given import delete_unused
 from caserver.workload.settings import Settings, Workload
 
 
 def recall(settings: Settings, running: Identities) -> Identities:
-    """Return the identities to start with; ``running`` are those before a reload."""
+    """Return the identities to start with; ``running`` are those before a reload. Delete keys of removed services."""
+    delete_unused(settings)
     saved = _kept(settings, read_state(settings.state_path))
     return recalled(running, saved, {each.service: _files(each) for each in settings.workloads})
 

@@ -254,6 +254,9 @@ def _check_together(top: Fields, settings: Settings) -> None:
             first = where if path is None else taken.setdefault(path, f"{where}.{key}")
             if path is not None and first != f"{where}.{key}":
                 top.faults.append(Fault(f"{where}.{key}", f"{path} is also {first}", "give each its own path"))
+        if each.check and each.directory is None and settings.state_file is None:
+            problem = "the agent has no private place for the former leaves that it shows to the program"
+            top.faults.append(Fault(f"{where}.check", problem, "set state_file, or directory"))
         if each.bundle_endpoint is not None:
             key = f"{where}.bundle_endpoint"
             if (first := listeners.setdefault(each.bundle_endpoint, key)) != key:

@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 
 from caserver.pki.effect_report import Obstacle
+from caserver.workload.given import read_given
 from tests.contract.workload.reports_test import Rig, files
 from tests.testkit.doubles.fake_ca import FakeCA, serving
 
@@ -91,3 +92,26 @@ async def test_a_restart_that_has_loaded_no_roots_is_repeated(rig, program, tmp_
 async def test_files_without_a_command_are_not_checked(rig, program, tmp_path):
     assert await once(rig, directory=str(tmp_path), check=program.address) == 0
     assert not program.was_called.is_set()
+
+
+async def test_a_run_restarts_a_program_only_once(rig, program, tmp_path):
+    ran = []
+
+    async def execute(command):
+        ran.append(command)
+        return await program.execute(command)
+
+    rig.execute, program.restart_works = execute, False
+    rig.ca.rotate()
+
+    assert await once(rig, **files(tmp_path), exec_roots="echo", check=program.address) == 1
+    assert (ran.count(("echo",)), rig.ca.reports[-1].services[0].obstacle) == (1, Obstacle.NOT_LOADED)
+
+
+async def test_former_identities_stay_in_the_directory_of_their_service(rig, program, tmp_path):
+    other, rig.execute = tmp_path / "other", program.execute
+    agent, settings = rig.made({"db": files(other), "web": {**files(tmp_path), "check": program.address}})
+
+    assert await agent.run_once(settings) == 0
+    assert (settings.state_path.parent, [*other.glob("*checked*")]) == (other, [])
+    assert {each.leaf.service for each in read_given(*tmp_path.glob("*checked*"))} == {"web"}

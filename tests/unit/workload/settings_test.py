@@ -264,3 +264,11 @@ def test_check_names_host_and_port(text, host):
 def test_check_refuses_what_cannot_be_reached(address):
     with pytest.raises(InvalidConfig, match=r'workload.web.check: ".*write it as "127.0.0.1:8443"'):
         with_check(address)
+
+
+def test_check_without_files_needs_a_private_place_for_keys():
+    workloads = {"db": {"directory": "/run/db"}, "web": {"socket": "/run/web.sock", "check": "127.0.0.1:8443"}}
+    with pytest.raises(InvalidConfig, match=r"workload.web.check: .*set state_file"):
+        read_settings([], client=ClientSettings(), workloads=workloads)
+
+    assert read_settings([], client=ClientSettings(), workloads=workloads, flags={"state_file": "/var/lib/state"})
