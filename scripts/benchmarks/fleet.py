@@ -54,7 +54,7 @@ from tests.testkit.processes.cluster import LOOPBACK, MANAGEMENT, Cluster, free_
 
 PER_PROCESS = 5000  # hosts of the largest size; each has one connection, and up to six after a failure
 SAMPLE = 50  # leaves of each process and phase
-PHASE_MAX = 900.0  # seconds
+STALL_MAX = 300.0  # seconds in which no host of a process gets its leaf
 CORES = sorted(os.sched_getaffinity(0))
 _TICK = 0.01  # seconds; the least processor time that can be measured
 Common = tuple[list[Address], str, float, bool, int]  # servers, trust domain, --window, is 0.3.0, --at-once
@@ -80,11 +80,11 @@ async def collect(received: asyncio.Queue[tuple[str, bytes]], count: int, shared
     """Wait for ``count`` leaves, and return a sample of them."""
     leaves = list[tuple[str, bytes]]()
     try:
-        async with asyncio.timeout(PHASE_MAX):
-            while len(leaves) < count:
+        while len(leaves) < count:
+            async with asyncio.timeout(STALL_MAX):
                 leaves.append(await received.get())
     except TimeoutError:
-        missing = f"{count - len(leaves)} of {count} hosts have no leaf after {PHASE_MAX:g} s"
+        missing = f"{count - len(leaves)} of {count} hosts have no leaf, and none got one for {STALL_MAX:g} s"
         raise Failed(f"{missing}: {dict(shared.failures)}") from None
     return leaves[:: 1 + count // SAMPLE]
 
@@ -228,6 +228,8 @@ def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
             return phases
         time.sleep(_SETTLING)
         show("at rest", fleet.measure(rest, new_leaves=False))
+        if options.idle_only:
+            return phases
         window = min(float(leader.get(ROOTS).headers["x-caserver-reissue-window"]), options.window)
         rotated = fleet.measure(lambda: leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json(), new_leaves=True)
         show("rotation", rotated, window)
@@ -249,6 +251,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="measure the sizes in turn N times")
     parser.add_argument("--former", action="store_true", help="compare with release 0.3.0, in alternation")
     parser.add_argument("--cold-only", action="store_true", help="measure only the cold start")
+    parser.add_argument("--idle-only", action="store_true", help="end before the rotation")
     parser.add_argument("--one-core", action="store_true", help="give the three servers one core, the hosts the others")
     usage = "renew within this many seconds after the rotation; by default the servers decide"
     parser.add_argument("--window", type=float, default=float("inf"), help=usage)
@@ -297,6 +300,7 @@ def costs(run: Run, hosts: int) -> Iterator[tuple[str, float, str]]:
         minutes = rest.seconds / 60
         yield "idle host: ms of processor time in a minute", added["at rest"] / minutes, "ratio at most 0.25"
         yield "idle host: bytes in a minute", rest.counts["bytes"] / hosts / minutes, "at most 1,000"
+    if "rotation" in run:
         yield "rotation: ms of processor time for a host", added["rotation"], "ratio at most 0.7"
         yield "rotation: new connections", run["rotation"].counts["handshakes"], "0"
         yield "revocation: ms of processor time for a host", added["revocation"], ""
