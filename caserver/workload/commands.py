@@ -75,6 +75,7 @@ class Commands:
         self._tried: dict[Command, Backoff] = {}  # those that run or have failed
         self._free: dict[Command, float] = {}  # monotonic; when a command may run again
         self._added = asyncio.Event()
+        self.restarted_once: set[Command] = set()  # the restarts that ``run_once`` has run
 
     @property
     def waiting(self) -> tuple[Command, ...]:
@@ -82,11 +83,6 @@ class Commands:
         now = self._clock.monotonic()
         restarts = [each.command for each in self._restarts.values() if each.at <= now or each.command in self._tried]
         return tuple(dict.fromkeys(restarts + [each.command for each in self._reloads]))
-
-    @property
-    def has_restarts(self) -> bool:
-        """Whether a restart has not succeeded yet."""
-        return bool(self._restarts)
 
     def progress(self) -> dict[str, Progress]:
         """Return the services that wait for a command."""
@@ -136,6 +132,7 @@ class Commands:
         """Run the commands when they are due, but repeat none that fails; return whether all succeeded."""
         failed: list[Command] = []
         while command := await self._next(without=failed):
+            self.restarted_once |= {each.command for each in self._restarts.values() if each.command == command}
             if not await self.run_one(command):
                 failed.append(command)
         return not failed

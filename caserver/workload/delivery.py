@@ -130,6 +130,8 @@ class Delivery:
         """Run a command of a service again, because its program has not loaded the files. A restart keeps its time."""
         if workload.service in self._commands.progress():  # newer files have just ordered one
             return
+        if command in self._commands.restarted_once:  # a single run would wait for a second whole spread
+            return
         if command == workload.roots_command:
             own = fingerprint(b"".join(self.written(workload).chain or ()))  # differs between hosts
             wait = _until_restart(workload, own, self._clock.now().timestamp())

@@ -316,12 +316,10 @@ class Agent:
                 waited = round(self._clock.monotonic() - began)
                 _log.error("services have no new certificate yet", services=missing, waited_seconds=waited)
             await self._save_state()
-            had_restarts = self._commands.has_restarts
             succeeded = await self._commands.run_once()  # also for roots alone
             delivering.cancel()  # the check is about these files
             effects = await self._effects.look_once()
-            # The check has ordered the commands again. A second restart would wait for a whole spread: the next run does it.
-            if succeeded and not _are_loaded(effects) and not (had_restarts and self._commands.has_restarts):
+            if succeeded and not _are_loaded(effects):  # the check has ordered the commands again
                 succeeded, effects = await self._commands.run_once(), await self._effects.look_once()
             succeeded &= _are_loaded(effects)
             await self._report_once(effects)

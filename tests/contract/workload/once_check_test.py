@@ -115,3 +115,15 @@ async def test_former_identities_stay_in_the_directory_of_their_service(rig, pro
     assert await agent.run_once(settings) == 0
     assert (settings.state_path.parent, [*other.glob("*checked*")]) == (other, [])
     assert {each.leaf.service for each in read_given(*tmp_path.glob("*checked*"))} == {"web"}
+
+
+async def test_the_restart_of_another_service_does_not_prevent_a_repetition(rig, program, tmp_path):
+    web = {**files(tmp_path), "exec_roots": "echo"}
+    rig.execute, program.restart_works = program.execute, False
+    rig.ca.rotate()
+    assert await once(rig, **web) == 0
+    program.restart_works = True
+    db = {"directory": str(tmp_path / "db"), "exec_roots": "echo db"}
+    agent, settings = rig.made({"web": {**web, "check": program.address}, "db": db})
+
+    assert await agent.run_once(settings) == 0
