@@ -57,11 +57,11 @@ class Effects:
         probe: Callable[[tuple[str, int]], Prober],
         clock: Clock,
         workers: Workers,
-        state_path: Callable[[], Path],
+        state_file: Callable[[], Path | None],
     ) -> None:
         """The three parts set ``changed``."""
         self._delivery, self._commands, self._sockets, self._changed = delivery, commands, sockets, changed
-        self._probe, self._clock, self._workers, self._state_path = probe, clock, workers, state_path
+        self._probe, self._clock, self._workers, self._state_file = probe, clock, workers, state_file
         self._identities = Identities()
         self._histories: dict[str, History] = {}
         self._checks: dict[Workload, tuple[Check, asyncio.Task[None]]] = {}
@@ -212,6 +212,6 @@ class Effects:
                     on_change=self._changed.set,
                     clock=self._clock,
                     workers=self._workers,
-                    file=given_file(each, self._state_path()),
+                    file=given_file(each, self._state_file()),
                 )
                 self._checks[each] = check, asyncio.create_task(check.run())

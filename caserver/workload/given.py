@@ -30,23 +30,25 @@ class Given(msgspec.Struct, frozen=True):
     foreign: Foreign = ()
 
 
-def given_file(workload: Workload, state_path: Path) -> Path:
-    """Return the file of a service: where its key already is, or beside a state file that the settings name."""
-    name = hashlib.sha256(workload.service.encode()).hexdigest()[:16]  # the service's own may be too long for a file
-    if workload.directory is not None:
-        return workload.directory / f".caserver-checked-{name}"
-    return state_path.with_name(f"{state_path.name}{_CHECKED}{name}")
+def given_file(workload: Workload, state_file: Path | None) -> Path:
+    """Return the file of a service: beside a state file that the settings name, or where its key already is."""
+    name = _CHECKED + hashlib.sha256(workload.service.encode()).hexdigest()[:16]  # the service's own may be too long
+    if state_file is not None:
+        return state_file.with_name(state_file.name + name)
+    if workload.directory is None:
+        raise ValueError("check needs state_file or directory")
+    return workload.directory / f".caserver{name}"
 
 
 def delete_unused(settings: Settings) -> None:
-    """Delete the files beside the state file whose services are not checked any more."""
-    if (state_file := settings.state_file) is None:
-        return
-    used = {given_file(each, state_file) for each in settings.workloads if each.check}
+    """Delete the files of services that are not checked any more."""
+    found = {given_file(each, None) for each in settings.workloads if each.directory}
     with suppress(OSError):  # as in ``write_given``
-        for each in {*state_file.parent.iterdir()} - used:
-            if each.name.startswith(state_file.name + _CHECKED):
-                each.unlink()
+        if (state_file := settings.state_file) is not None:
+            found |= {each for each in state_file.parent.iterdir() if each.name.startswith(state_file.name + _CHECKED)}
+    for each in found - {given_file(each, state_file) for each in settings.workloads if each.check}:
+        with suppress(OSError):
+            each.unlink()
 
 
 def read_given(path: Path) -> list[Given]:

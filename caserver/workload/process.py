@@ -230,7 +230,7 @@ class Agent:
             probe=machine.probe,
             clock=clock,
             workers=workers,
-            state_path=lambda: self._settings.state_path,
+            state_file=lambda: self._settings.state_file,
         )
         self._metrics: tuple[tuple[str, int], Listening] | None = None
         self._tokens: Tokens | None = None  # from the first socket on

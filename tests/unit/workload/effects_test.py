@@ -84,7 +84,7 @@ class Rig:
             self.sockets,
             changed,
             probe=lambda _: self,
-            state_path=lambda: self.directory / "state",
+            state_file=lambda: None if self.workload.directory else self.directory / "state",
             **sources,
         )
         delivery.workloads = (self.workload,)
@@ -379,7 +379,7 @@ async def test_a_restart_of_the_agent_does_not_repair_a_program_at_a_socket(rig)
 @pytest.mark.parametrize("text", ["", "[1]", '[{"leaf": null}]'])
 async def test_check_starts_without_damaged_former_identities(rig, text):
     rig.directory.mkdir()
-    (file := given_file(Workload("web", directory=rig.directory), rig.directory / "state")).write_text(text)
+    (file := given_file(Workload("web", directory=rig.directory), None)).write_text(text)
     async with rig.agent(command=RELOAD, check=CHECK):
         assert await rig.after(0) == ("A", "A", True, None)
     assert file.stat().st_mode & 0o077 == 0
