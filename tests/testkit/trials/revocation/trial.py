@@ -83,7 +83,7 @@ class Trial:
         """``rotate -wait`` names the broken hosts, too. After the repair, it ends when all programs have the new root."""
         with self._caused(("failing-reload", "rejected-secret")) as expected:
             self._stalled(self._begin(ROTATE), expected)
-        assert HOLDERS.format(0) in self._result(self._begin(ROTATE))
+        assert HOLDERS.format(int(self._site.has_partner)) in self._result(self._begin(ROTATE))
         served = {name: self._site.exchanges[f"to {name}"]() for name in self._site.servers}
         (root,) = (load_certificate(each["RootCert"]) for each in self._us.read(ROOTS)["Roots"] if each["Active"])
         (name,) = root.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
