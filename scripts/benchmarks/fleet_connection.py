@@ -141,7 +141,7 @@ class Connection:
             body += await self._read()
         if (status := int(first[9:12])) != HTTPStatus.OK:
             retry_after = float(headers.get("retry-after", 0)) or None
-            raise Refused(f"{status} {body.decode().strip()[:70]}", status, retry_after)
+            raise Refused(f"{status} {body.decode().strip()}", status, retry_after)
         return headers, body
 
     def interrupt(self) -> None:

@@ -138,7 +138,8 @@ class Host:
                 return await self._join_once()
             except Refused as exc:
                 if not (exc.is_outage or exc.status == HTTPStatus.TOO_MANY_REQUESTS):
-                    raise Failed(f"{self.service} cannot join: {exc}") from None
+                    before = dict(self._shared.failures)
+                    raise Failed(f"{self.service} cannot join: {exc}; all failures: {before}") from None
             if time.monotonic() > end:
                 self._shared.failures["the agent ended, and was started again"] += 1
                 end = time.monotonic() + RESTART + process.JOIN_WITHIN

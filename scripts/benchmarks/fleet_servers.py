@@ -25,6 +25,7 @@ from scripts.benchmarks.targets import ROOTS
 # ruff: noqa: SLF001 - the timeouts are those of the real agent
 
 INDEX = "x-consul-index"
+_COUNTED_BY = 74  # characters of a failure; the rest may name the host
 _POLL = waits.Wait(waits.WAIT, waits.WAIT, "", waits.WAIT + waits.LATE)
 
 
@@ -115,7 +116,7 @@ class Servers:
         except (OSError, Refused) as exc:
             problem = f"no {step}: {'timeout' if isinstance(exc, TimeoutError) else 'closed'}"
             refused = exc if isinstance(exc, Refused) else Refused(problem)
-            shared.failures[str(refused)] += 1
+            shared.failures[str(refused)[:_COUNTED_BY]] += 1
             refused.signs = connection.signs
             is_done = refused.status == HTTPStatus.TOO_MANY_REQUESTS and not shared.is_former
             raise refused from None
