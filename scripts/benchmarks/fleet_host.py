@@ -24,7 +24,7 @@ import msgspec
 from cryptography import x509
 
 from caserver.backoff import Backoff
-from caserver.client import feed, login, reports, waits
+from caserver.client import feed, host_proofs, login, reports, waits
 from caserver.client.effect import History
 from caserver.client.leaf import TrustBundle, read_leaf
 from caserver.client.machine import describe_machine
@@ -35,7 +35,7 @@ from caserver.client.model.leaves import Service, failed
 from caserver.environment import PrivateKey, SystemEntropy
 from caserver.pki import effect_report
 from caserver.pki.csr import make_csr
-from caserver.pki.host_proof import make_proof
+from caserver.pki.host_proof import make_proof, wanted_time
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.spiffe import ServiceID
 from caserver.workload import commands, process
@@ -137,7 +137,9 @@ class Host:
             try:
                 return await self._join_once()
             except Refused as exc:
-                if not (exc.is_outage or exc.status == HTTPStatus.TOO_MANY_REQUESTS):
+                if wanted_time(str(exc)) is not None:
+                    end = -inf
+                elif not (exc.is_outage or exc.status == HTTPStatus.TOO_MANY_REQUESTS):
                     before = dict(self._shared.failures)
                     raise Failed(f"{self.service} cannot join: {exc}; all failures: {before}") from None
             if time.monotonic() > end:
@@ -150,10 +152,6 @@ class Host:
         await ca.roots()
         try:
             await self._prove(ca, int(time.time()) - 1, self._join_token)
-        except Refused as exc:
-            if exc.status != HTTPStatus.FORBIDDEN:
-                raise
-            await self._prove(ca, int(time.time()), self._join_token)
         finally:
             ca.keep()
         self._login_at = time.monotonic() + _entropy.uniform(0, LOGIN_EVERY)
@@ -161,9 +159,19 @@ class Host:
         self._answer_at = time.monotonic() + waits.LONGEST - since_login % waits.LONGEST
 
     async def _prove(self, ca: Servers, at: int, join_token: str = "") -> None:
-        self._proved_at, proof = at, make_proof(self._key, at, _MACHINE)  # type: ignore[arg-type]
-        body = json.dumps({"Proof": proof, "JoinToken": join_token}).encode()
-        self._ca.token = json.loads((await ca.call("POST", login.HostLogin.path, body))[1])["SecretID"]
+        """Get a token. A proof whose answer came too late is used, and its refusal names the time for the next one."""
+        for left in reversed(range(host_proofs._ATTEMPTS)):
+            self._proved_at, proof = at, make_proof(self._key, at, _MACHINE)  # type: ignore[arg-type]
+            body = json.dumps({"Proof": proof, "JoinToken": join_token}).encode()
+            try:
+                answer = await ca.call("POST", login.HostLogin.path, body)
+            except Refused as exc:
+                if (wanted := wanted_time(str(exc))) is None or not left:
+                    raise
+                at = wanted
+            else:
+                self._ca.token = json.loads(answer[1])["SecretID"]
+                return
 
     async def _log_in(self) -> None:
         self._login_at = time.monotonic() + login._RETRY[0]
