@@ -39,6 +39,7 @@ from caserver.agent.supervision import Supervisor
 from caserver.api.serving.server import ApiServer
 from caserver.config.agent_config import AgentConfig
 from caserver.config.listener_tls import check_files
+from caserver.config.listeners import BLOCKED_QUERIES
 from caserver.environment import (
     DetachedWorkers,
     SystemClock,
@@ -49,7 +50,7 @@ from caserver.environment import (
     wait_at_most,
 )
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
-from caserver.net.descriptors import Shares, raise_limit
+from caserver.net.descriptors import Shares, files_for, raise_limit
 from caserver.net.service_manager import notify, release_reloads
 from caserver.node.to_leader import NoPeers
 from caserver.providers.registry import config_formats
@@ -147,7 +148,8 @@ class _Agent:
         self._settings = Reloading(
             config, read=self._read, keyring=keyring, clock=clock, workers=workers, check_connect=_initial_configuration
         )
-        shares = Shares.of(raise_limit(), listeners=len(self._settings.endpoints.listeners))
+        listeners, waiting = len(self._settings.endpoints.listeners), config.limits.http_max_blocked_queries
+        shares = Shares.of(raise_limit(), listeners=listeners, waiting=waiting)
         trail = await start_trail(config, stack, self._supervisor, keyring=keyring, clock=clock)
         if trail is not None and restored is not None:
             trail.write("change", operation="RestoreAtStart", **restored)
@@ -195,13 +197,15 @@ class _Agent:
     async def _listen(self, stack: AsyncExitStack, server: Server, *, connections: int) -> None:
         config, endpoints = self._settings.config, self._settings.endpoints
         api = ApiServer(server.node, endpoints.listeners, connections=connections)
-        self._apply(config, endpoints, server, api)
+
+        def apply(config: AgentConfig, endpoints: Endpoints) -> None:
+            self._apply(config, endpoints, server, api)
+            _check_room(config.limits.http_max_blocked_queries, connections, len(endpoints.listeners))
+
+        apply(config, endpoints)
         await api.start()
         stack.push_async_callback(self._close, api)
-        self._settings.start(
-            lambda config, endpoints: self._apply(config, endpoints, server, api),
-            initialized=lambda: server.authority.is_initialized,
-        )
+        self._settings.start(apply, initialized=lambda: server.authority.is_initialized)
         _log.info(
             "agent started", http=", ".join(api.shown), datacenter=config.datacenter, peers=len(config.peers) or 1
         )
@@ -244,6 +248,16 @@ class _Agent:
             await served.close(grace=GRACE_AFTER_FAILURE)
         else:
             await served.close()
+
+
+def _check_room(waiting: int, connections: int, listeners: int) -> None:
+    """Warn if the operator has made room for more clients than a listener takes."""
+    if waiting > max(connections, BLOCKED_QUERIES):
+        files = files_for(waiting, listeners=listeners)
+        _log.warning(
+            f"limits.http_max_blocked_queries is {waiting}, but a listener takes only {connections} connections: "
+            f"restart the server with at least {files} open files (LimitNOFILE, or `ulimit -n`)"
+        )
 
 
 def _initial_configuration(config: AgentConfig) -> CAConfiguration | None:

@@ -19,6 +19,7 @@ from caserver.text.fields import Fields
 
 HTTP_PORT = 8500
 HTTPS_PORT = 8501
+BLOCKED_QUERIES = 5000  # default of ``Limits.http_max_blocked_queries``
 DISABLED = -1  # port number that turns a listener off
 
 _HEADER = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}")
@@ -169,7 +170,7 @@ def read_limits(reader: ConfigReader, given: Mapping[str, object]) -> Limits:
     fields = reader.section("limits", given)
     limits = Limits(
         http_max_conns_per_client=fields.integer("http_max_conns_per_client", 200, low=0),
-        http_max_blocked_queries=fields.integer("http_max_blocked_queries", 5000, low=1),
+        http_max_blocked_queries=fields.integer("http_max_blocked_queries", BLOCKED_QUERIES, low=1),
         http_unauthenticated_per_second=fields.integer("http_unauthenticated_per_second", 100, low=0),
         leaf_cache_max=fields.integer("leaf_cache_max", 10_000, low=1),
     )

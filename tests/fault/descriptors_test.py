@@ -7,6 +7,8 @@ import socket
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from tests.testkit.processes.cluster import LOOPBACK, Cluster, Node
 
 LIMIT = 256  # descriptors of the server
@@ -52,3 +54,13 @@ def test_idle_connections_leave_descriptors_for_the_server_and_other_clients(tmp
         stack.close()
         cluster.wait_ready()
         assert cluster.stop(node) == 0
+
+
+@pytest.mark.parametrize(("waiting", "warns"), [(5000, False), (50_000, True)])
+def test_a_server_names_the_files_that_a_larger_fleet_needs(tmp_path: Path, waiting: int, warns: bool) -> None:
+    cluster = Cluster(tmp_path, ("n1",), settings={"limits": {"http_max_blocked_queries": waiting}})
+    (node,) = cluster
+    node.prefix = ["prlimit", "--nofile=2000"]
+    with cluster.start_ready():
+        assert ("a listener takes only" in node.log) == warns
+        assert ("1000 connections: restart the server with at least 58192 open files" in node.log) == warns

@@ -2,7 +2,7 @@ import resource
 
 import pytest
 
-from caserver.net.descriptors import Shares, raise_limit
+from caserver.net.descriptors import PUBLIC_MAX, Shares, files_for, raise_limit
 
 
 def test_the_limit_is_raised_to_the_maximum() -> None:
@@ -30,3 +30,15 @@ def test_enough_remains_for_the_log_and_its_files(limit: int, listeners: int) ->
 
 def test_a_second_listener_takes_no_connections_from_the_first_if_there_are_enough_files() -> None:
     assert Shares.of(65_536, listeners=2).per_listener == Shares.of(65_536, listeners=1).per_listener > 12_000
+
+
+@pytest.mark.parametrize("waiting", [5001, 12_000, 50_000])
+@pytest.mark.parametrize("listeners", [1, 2, 3])
+def test_with_the_files_that_are_asked_for_all_waiting_clients_and_some_new_ones_fit(waiting, listeners) -> None:
+    limit = files_for(waiting, listeners=listeners)
+
+    assert Shares.of(limit, listeners=listeners, waiting=waiting).per_listener == waiting + 4096
+
+
+def test_many_files_alone_do_not_let_clients_take_more_memory() -> None:
+    assert Shares.of(1 << 20, listeners=1, waiting=5000).per_listener == PUBLIC_MAX
