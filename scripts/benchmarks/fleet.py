@@ -41,7 +41,7 @@ from operator import attrgetter
 from pathlib import Path
 from statistics import fmean
 
-from caserver.net.descriptors import raise_limit
+from caserver.net.descriptors import Shares, raise_limit
 from caserver.workload.commands import PAUSE
 from scripts.benchmarks.commit import processor_seconds, with_children
 from scripts.benchmarks.fleet_cluster import FORMER_NAME, Release, join_tokens, releases, revoke, servers, stolen_host
@@ -182,6 +182,10 @@ def peak(pid: int) -> float:
 def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
     """Measure a fleet of one size, and print each phase."""
     settings, ports, phases = release.settings, free_ports(3), Run()
+    waiting = settings["http_max_blocked_queries"]
+    room = len(ports) * min(waiting, Shares.of(raise_limit(), listeners=2, waiting=waiting).per_listener)
+    if hosts > room:
+        raise Failed(f"only {room:,} hosts can wait; raise `ulimit -Hn`, or --set http_max_blocked_queries=N")
     print(f"\n{release.name.capitalize()}, {hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in settings.items())}")
     counted = ("requests", "handshakes", "logins", "reports")
     print(
