@@ -1,8 +1,8 @@
 """Refuses new leaves while clients want more of them than the cluster can issue.
 
 A burst may wait, for example when a whole mesh starts. If it lasts longer than a second, only a few leaves are in progress
-until the overload has ended, so that each one is issued quickly. Further requests are refused at once. If several callers
-exceed the limit together, each may use an equal share of it.
+until the overload has ended, so that each one is issued quickly. Further requests are refused at once, and learn when to
+return. If several callers exceed the limit together, each may use an equal share of it.
 """
 
 from __future__ import annotations
@@ -15,18 +15,20 @@ from caserver.acl.permissions import Caller
 from caserver.authority.leaves.places import Places
 from caserver.environment import Clock
 from caserver.errors import RateLimited
+from caserver.node.turns import Turns
 from caserver.state.acl import ANONYMOUS_ID
 
 FULL = 64  # leaves in progress at which an overload begins
 PLACES = 24  # leaves in progress during an overload; more would only wait longer
 BURST = 1.0  # seconds for which more may be in progress; after as long a pause, the next burst begins
-RETRY_AFTER = 1.0  # seconds
+_HASTE = 1.5  # turns for each leaf that the server can issue; agents return up to a half later
+_GAP_MAX = 0.1  # seconds between two turns, also while the provider hangs
 _SHARED = (ANONYMOUS_ID, UNKNOWN_ACCESSOR)
 
 
-def overloaded() -> RateLimited:
+def overloaded(retry_after: int) -> RateLimited:
     """Return the error for a refused leaf."""
-    return RateLimited("the server is overloaded, try again later", retry_after=RETRY_AFTER)
+    return RateLimited("the server is overloaded, try again later", retry_after=retry_after)
 
 
 class Overload:
@@ -40,6 +42,8 @@ class Overload:
         self._places = Places()
         # Monotonic: when too many leaves were in progress, first and last in this burst.
         self._since = self._full_at = float("-inf")
+        self._ended = 0  # leaves in this burst
+        self._turns = Turns()
 
     @property
     def lasts(self) -> bool:
@@ -55,6 +59,12 @@ class Overload:
         """Whether a new leaf for this caller is refused now."""
         return self._is_full() and self._places.refuses(caller, PLACES)
 
+    def retry_after(self, caller: str) -> int:
+        """Return the seconds after which a refused caller should return."""
+        now = self._clock.monotonic()
+        gap = min((now - self._since) / (_HASTE * max(self._ended, 1)), _GAP_MAX)
+        return max(1, round(self._turns.wait_of(caller, now, gap)))
+
     def admits(self, caller: str) -> bool:
         """Whether the handler of a request for a new leaf may start; it calls ``enter`` in the next turn of the event loop.
 
@@ -69,12 +79,13 @@ class Overload:
     def enter(self, caller: str) -> None:
         """Count a leaf, or raise RateLimited."""
         if self.refuses(caller):
-            raise overloaded()
+            raise overloaded(self.retry_after(caller))
         self._places.enter(caller)
 
     def leave(self, caller: str) -> None:
         """End a leaf that was counted."""
         self._places.leave(caller)
+        self._ended += 1
 
     def _is_full(self) -> bool:
         """Return whether too many leaves are in progress and have been for too long; note the time if they are."""
@@ -82,6 +93,6 @@ class Overload:
             return False
         now = self._clock.monotonic()
         if now - self._full_at >= BURST or not self._has_leader():  # leaves that wait for an election are no overload
-            self._since = now
+            self._since, self._ended = now, 0
         self._full_at = now
         return now - self._since >= BURST

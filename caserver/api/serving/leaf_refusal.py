@@ -7,10 +7,12 @@ A refusal must cost little, otherwise refusals alone could fill the server. So i
 
 from __future__ import annotations
 
+from functools import cache
+
 from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
-from caserver.api.call import NodeView
+from caserver.api.call import NodeView, Reply
 from caserver.api.http.front import Connection
 from caserver.api.http.incoming import Request
 from caserver.api.serving.plan import Plan
@@ -19,21 +21,25 @@ from caserver.api.serving.routing import EXACT, SUBTREES
 from caserver.node.overload import overloaded
 from caserver.text.fields import Secret
 
-_REPLY = replace(error_reply(overloaded()), is_shared=True)
-_LEAF = Plan.of(SUBTREES["/v1/agent/connect/ca/leaf/"].methods["GET"], refusal=_REPLY)
-_SIGN = Plan.of(EXACT["/v1/connect/ca/sign"].methods["PUT"], refusal=_REPLY)
+_LEAF = SUBTREES["/v1/agent/connect/ca/leaf/"].methods["GET"]
+_SIGN = EXACT["/v1/connect/ca/sign"].methods["PUT"]
 
 
 def refused_leaf(node: NodeView, connection: Connection, request: Request, token: Secret | None) -> Plan | None:
     """Return the refusal of a request during an overload; None if it needs no new leaf, or may have one."""
     method, path = request.method, request.path
     if method == _SIGN.method and path == _SIGN.path:
-        refusal = _SIGN
+        route = _SIGN
     elif method == _LEAF.method and path.startswith(_LEAF.path) and "%" not in path:
-        refusal = _LEAF
+        route = _LEAF
         if path[len(_LEAF.path) :] in node.leaf_cache:
             return None
     else:
         return None
     caller = node.overload.name_of(Caller(token, f"{node.node_name} {connection.remote}"))
-    return None if node.overload.admits(caller) else refusal
+    return None if node.overload.admits(caller) else Plan.of(route, refusal=_reply(node.overload.retry_after(caller)))
+
+
+@cache
+def _reply(retry_after: int) -> Reply:
+    return replace(error_reply(overloaded(retry_after)), is_shared=True)

@@ -27,7 +27,7 @@ _RENEW_FROM, _RENEW_SPREAD = 0.45, 0.1  # shares of a leaf's life
 _UNKNOWN_NAMING = "?"  # no answer has it
 _PAUSE_MIN = 5.0  # seconds between two renewals of a leaf that expires soon because its root does
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition; doubled each time
-_OUTAGE_RETRY = 7.0  # seconds until the last repetition while the servers cannot sign at all
+_SHORT_RETRY = 7.0  # seconds until the last repetition while the servers cannot sign at all, or say when to return
 _JITTER = 0.5  # share of a pause that is random
 
 
@@ -111,7 +111,7 @@ def received(service: Service, leaf: Leaf, stamp: Stamp, now: Now) -> Service:
 
 def failed(service: Service, now: Now, chance: float, retry_after: float | None, *, is_outage: bool) -> Service:
     """Return the service after a failed order, which stays due. ``chance`` is a random number from 0 to 1."""
-    pause, jitter = min(service.pause, _OUTAGE_RETRY if is_outage else inf), _JITTER * chance
+    pause, jitter = min(service.pause, _SHORT_RETRY if is_outage or retry_after else inf), _JITTER * chance
     wait = max(pause * (1 - jitter), (retry_after or 0.0) * (1 + jitter))
     return replace(service, order_from=now.monotonic + wait, order_by=-inf, pause=min(2 * service.pause, _RETRY[1]))
 

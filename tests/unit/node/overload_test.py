@@ -9,6 +9,7 @@ import pytest
 from caserver.acl.permissions import Caller
 from caserver.errors import RateLimited
 from caserver.node.overload import BURST, FULL, PLACES, Overload
+from caserver.node.turns import LONGEST
 from caserver.state.acl import ANONYMOUS_ID
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock
@@ -136,3 +137,74 @@ def test_leaves_that_wait_for_an_election_are_no_overload(clock: ManualClock) ->
     assert not is_refused(overload, "a")
     clock.jump(BURST / 2)
     assert is_refused(overload, "a")
+
+
+def busy(clock: ManualClock, per_second: int) -> Overload:
+    """Return a server without a free place that has issued so many leaves in each of the last two seconds."""
+    overload = Overload(clock, accessor=accessor, has_leader=lambda: True)
+    for _ in range(FULL + 2 * per_second + 1):
+        overload.enter("many")
+    for _ in range(4):
+        clock.jump(BURST / 2)
+        overload.refuses("many")
+        for _ in range(per_second // 2):
+            overload.leave("many")
+    return overload
+
+
+def told(overload: Overload, caller: str) -> float:
+    with pytest.raises(RateLimited) as refusal:
+        overload.enter(caller)
+    return refusal.value.retry_after
+
+
+@pytest.mark.parametrize(("per_second", "last"), [(100, 8), (400, 2)])
+def test_a_refused_fleet_returns_a_little_faster_than_the_server_issues(clock, per_second, last) -> None:
+    overload = busy(clock, per_second)
+
+    waits = [told(overload, f"host {number}") for number in range(1200)]
+
+    assert waits == sorted(waits)
+    assert {*waits} == {*range(1, last + 1)}
+
+
+def test_the_pace_is_that_of_the_present_overload(clock: ManualClock) -> None:
+    overload = busy(clock, 4000)
+    clock.jump(100.0)
+    for _ in range(3):
+        overload.refuses("many")
+        clock.jump(BURST / 2)
+
+    assert [told(overload, f"host {number}") for number in range(40)][-1] == 4
+
+
+def test_a_caller_in_a_loop_does_not_delay_the_others(clock: ManualClock) -> None:
+    overload = busy(clock, 100)
+
+    assert {told(overload, "many") for _ in range(10_000)} == {1}
+    assert told(overload, "few") == 1
+
+
+def test_a_caller_that_returns_early_keeps_its_turn_and_a_late_one_gets_the_last(clock: ManualClock) -> None:
+    overload = busy(clock, 100)
+    for number in range(1500):
+        told(overload, f"host {number}")
+    clock.jump(0.9)
+
+    assert (told(overload, "host 750"), told(overload, "host 0")) == (4, 9)
+
+
+def test_nobody_waits_long_however_many_were_refused(clock: ManualClock) -> None:
+    overload = busy(clock, 100)
+
+    assert max(told(overload, f"host {number}") for number in range(10_000)) == LONGEST
+    for _ in range(int(2 * LONGEST / BURST)):
+        clock.jump(BURST / 2)
+        overload.refuses("many")
+    assert told(overload, "host 9999") == 1
+
+
+def test_a_provider_that_hangs_gives_a_few_callers_no_long_wait(clock: ManualClock) -> None:
+    overload = busy(clock, 0)
+
+    assert {told(overload, f"host {number}") for number in range(10)} == {1}

@@ -69,6 +69,16 @@ async def test_new_leaves_are_refused_until_the_overload_ends() -> None:
     assert world.node.requests[LEAF, "GET", 429] == 4
 
 
+async def test_a_client_behind_a_refused_fleet_is_told_to_return_later() -> None:
+    async with guarded() as world, connected(world) as client:
+        overloaded(world)
+        last = [world.node.overload.retry_after(f"host {number}") for number in range(50)][-1]
+        refused = await client.ask(f"GET {LEAF}a")
+
+    assert (refused.status, refused.headers["Retry-After"]) == (429, str(last))
+    assert last > 1
+
+
 async def test_cached_leaves_and_roots_are_served_during_an_overload() -> None:
     async with guarded() as world, connected(world) as client:
         before = await client.leaves("cached")

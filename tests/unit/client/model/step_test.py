@@ -96,6 +96,12 @@ def test_failures_are_repeated_ever_more_rarely(chance, first, last):
     assert client.sign().take(Failed({"web": chance})).due_in == first
 
 
+def test_a_host_that_was_often_refused_returns_soon_after_the_overload():
+    client = Client()
+
+    assert [client.take(Failed({"web": 0}, 1)).due_in for _ in range(6)] == [1, 2, 4, 7, 7, 7]
+
+
 def test_a_server_decides_when_to_ask_again():
     assert [Client().take(Failed({"web": chance}, 100)).after(0).due_in for chance in (0, 1)] == [100, 150]
 
