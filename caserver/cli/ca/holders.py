@@ -17,8 +17,8 @@ STALLED_AFTER = 45  # seconds without progress after the window; a host whose se
 OUTAGE_MAX = 90  # attempts, a second apart
 _SHOWN_EVERY = 5  # seconds between two lines of progress
 _PAUSE_MIN, _PAUSE_MAX = 0.25, 10.0  # seconds between two requests
-# A server counts all holders for each request, so the pause grows with them. Those that are behind keep it busy, too.
-_BEHIND_PER_SECOND, _HOLDERS_PER_SECOND = 2000, 4000
+# A server counts all holders for each request, so the pause grows with them. Those that need a leaf keep it busy, too.
+_LEAVES_PER_SECOND, _HOLDERS_PER_SECOND = 1000, 4000
 _FEW, _SOON = 100, 3  # holders, and seconds of the window, below which the next confirmation may be the last
 _TOLD_MAX = 10  # holders that are named during a wait
 
@@ -102,7 +102,8 @@ class Wait:
 def _until_next_look(report: Report) -> float:
     behind, window = report["HoldersBehind"], report["ReissueSeconds"]
     holders = behind + sum(report.get(each, 0) for each in ("Confirmed", "Written", "Unable"))
-    seconds = min(1 + behind // _BEHIND_PER_SECOND, window or _SOON)
+    leaves = behind if report.get("Step", "rotate") == "rotate" else 0
+    seconds = min(1 + leaves // _LEAVES_PER_SECOND, window or _PAUSE_MAX)
     if report.get("Moving") and behind < _FEW and window <= _SOON:
         seconds = _PAUSE_MIN
     return float(min(max(seconds, holders / _HOLDERS_PER_SECOND), _PAUSE_MAX))

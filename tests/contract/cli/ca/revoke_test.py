@@ -142,13 +142,22 @@ def test_json_is_alone_in_the_output(server, capsys):
 
 
 def test_a_large_fleet_is_counted_less_often_and_the_end_of_its_window_is_not_missed():
-    left = [(10000, 40), (7000, 25), (2000, 10), (900, 1), (900, 0), (10, 0)]
+    left = [(10000, 40), (7000, 25), (5000, 2), (4000, 0), (900, 0), (10, 0)]
     waiting = [READY | {"MayWithdraw": False, "HoldersBehind": n, "ReissueSeconds": s} for n, s in left]
     answers, pauses = iter([*waiting, READY, READY, DONE]), []
 
     Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
 
-    assert pauses == [6, 4, 2, 1, 1, 1]
+    assert pauses == [10, 8, 2, 5, 1, 1]
+
+
+def test_a_step_that_needs_no_leaves_is_watched_more_closely():
+    waiting = READY | {"MayWithdraw": False, "HoldersBehind": 8000, "Step": "shorten"}
+    answers, pauses = iter([waiting, READY, READY, DONE]), []
+
+    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
+
+    assert pauses == [2]
 
 
 @pytest.mark.parametrize(("confirmed", "pause"), [(4, 0.25), (9999, 2.5)])
