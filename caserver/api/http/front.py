@@ -290,7 +290,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _end(self, *, is_last: bool) -> None:
         self.request, self.task, self._is_blocked = None, None, False
-        self._since = self._loop.time()
+        self._await_client()
         self.entrance.listening.request_ended(self)
         if is_last:
             self._close()
@@ -329,18 +329,20 @@ class Connection(asyncio.BufferedProtocol):
         else:
             with suppress(OSError):
                 self.client = self.remote = client_of(made.get_extra_info("socket"), peer)
-        self._since = self._loop.time()
-        self._watch()
+        self._await_client()
 
     def pause_writing(self) -> None:
         """Wait until the client reads."""
-        self._drained, self._since = self._loop.create_future(), self._loop.time()
+        self._drained = self._loop.create_future()
+        self._await_client()
 
     def resume_writing(self) -> None:
         """Continue: the answer has left."""
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
-        self._drained, self._since = None, 0.0 if self.request is not None else self._loop.time()
+        self._drained, self._since = None, 0.0
+        if self.request is None:
+            self._await_client()
         self._advance()
 
     def connection_lost(self, exc: BaseException | None) -> None:
@@ -354,11 +356,15 @@ class Connection(asyncio.BufferedProtocol):
         if task is not None:
             task.cancel()
 
+    def _await_client(self) -> None:
+        self._since = self._loop.time()
+        self._timer = self._timer or self._loop.call_later(self.front.idle_seconds, self._watch)
+
     def _watch(self) -> None:
-        """Close the connection if the client is late."""
-        idle = self.front.idle_seconds
-        remaining = self._since + idle - self._loop.time() if self._since else idle
-        if remaining > 0:
+        """Close the connection if the client is late. One that waits for this server needs no timer."""
+        if not self._since:
+            self._timer = None
+        elif (remaining := self._since + self.front.idle_seconds - self._loop.time()) > 0:
             self._timer = self._loop.call_later(remaining, self._watch)
         elif self._drained is None and not self.transport.is_closing():
             self.transport.close()
