@@ -30,6 +30,7 @@ from caserver.state.model import CAState
 
 WAIT_DEFAULT = 300.0  # seconds that a blocking query waits by default (Consul: DefaultQueryTime)
 WAIT_MAX = 600.0  # seconds (Consul: MaxQueryTime)
+LONGEST_MAX = 1800.0  # seconds; the same with signs of life
 _WAIT_STEPS = (1 / 4, 1 / 8, 1 / 16, 1 / 32)  # seconds; a wait ends at a multiple of the largest one that fits
 _STEPS_MIN = 16  # in a wait; Consul also waits up to a sixteenth longer
 APPLY_DEADLINE = 5.0  # seconds for the local state to reach an index that the leader named
@@ -123,7 +124,7 @@ def _waiter(node: NodeView, call: Call, is_same: Callable[[], bool] | None) -> W
     options = call.options
     if is_same is None or call.send_sign is None or options.stale or options.consistent:
         return None
-    if not PAUSE_MIN <= options.wait < (longest := min(options.seconds("longest"), WAIT_MAX)):
+    if not PAUSE_MIN <= options.wait < (longest := min(options.seconds("longest"), LONGEST_MAX)):
         return None
     # At a whole second, the end shares the confirmation of the signs, and the logins that follow it share a commit.
     ends_at = math.ceil(node.clock.monotonic() + longest)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 # Seconds. Common proxies end a silent request after 60.
 WAIT, _WAIT_MIN = 25, 3  # of a poll, and between two signs of life
 LATE = 10.0  # by which an answer or a sign of life may be late; a silent server is left after WAIT + LATE
-LONGEST = 600.0  # of a query with signs of life
+LONGEST = 1800.0  # of a query with signs of life; a host logs in as often
 SHORT = 1.0  # of a query while a change is pending
 PENDING_MAX = 30.0  # after which a pending change is no longer expected to end soon; a command may hang
 POLLING = 3600.0  # without signs of life, after they have not arrived

@@ -3,8 +3,8 @@
 It has the requests and times of ``workload/joining.py``, ``client/feed.py``, ``client/login.py``, ``workload/commands.py`` and
 ``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate.
 
-After its first leaf, it behaves as if it had run for days: its next login, its next whole answer and the age of its connection
-have random phases. So a short rest measures the steady state.
+After its first leaf, it behaves as if it had run for days: its next login and the age of its connection have random
+phases. So a short rest measures the steady state.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ import msgspec
 from cryptography import x509
 
 from caserver.backoff import Backoff
-from caserver.client import feed, host_proofs, login, reports, waits
+from caserver.client import feed, host_proofs, login, reports
 from caserver.client.effect import History
 from caserver.client.leaf import TrustBundle, read_leaf
 from caserver.client.machine import describe_machine
@@ -109,13 +109,12 @@ class Host:
         self._has_roots, self._has_order, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._body, self._active, self._reports = b"", "", ""
         self._leaf: _Leaf | None = None
-        # Monotonic times of the next calls. The last one only gives the first long query its phase.
-        self._order_at = self._login_at = self._report_at = self._answer_at = inf
+        # Monotonic times of the next calls.
+        self._order_at = self._login_at = self._report_at = inf
         self._proved_at = 0  # epoch seconds
         self._ca.waits.expect(lambda: self._order_at - time.monotonic())
         self._ca.waits.expect(lambda: self._login_at - time.monotonic())
         self._ca.waits.expect(lambda: self._report_at - time.monotonic())
-        self._ca.waits.expect(lambda: left if (left := self._answer_at - time.monotonic()) > 0 else inf)
 
     async def run(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
         """Put each of the three leaves into ``received``, with its public key. Failed if the host cannot join.
@@ -155,8 +154,6 @@ class Host:
         finally:
             ca.keep()
         self._login_at = time.monotonic() + _entropy.uniform(0, LOGIN_EVERY)
-        since_login = time.monotonic() - (self._login_at - LOGIN_EVERY)
-        self._answer_at = time.monotonic() + waits.LONGEST - since_login % waits.LONGEST
 
     async def _prove(self, ca: Servers, at: int, join_token: str = "") -> None:
         """Get a token. A proof whose answer came too late is used, and its refusal names the time for the next one."""

@@ -60,7 +60,7 @@ def test_each_sign_repeats_the_last_answer_with_a_new_time(site):
     assert [(each.headers["Date"], each.headers["X-Consul-Index"], each.body) for each in site.repeated] == [
         (LATER, "7", b"{}")
     ] * 2
-    assert b"?digest=d&index=7&longest=600s&wait=25s " in request
+    assert b"?digest=d&index=7&longest=1800s&wait=25s " in request
     assert b"Connection: caserver-signs" in request
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from caserver.client.waits import Waits
 
-SIGNS, POLL = {"wait": "25s", "digest": "d", "longest": "600s"}, {"wait": "25s"}
+SIGNS, POLL = {"wait": "25s", "digest": "d", "longest": "1800s"}, {"wait": "25s"}
 
 
 def expecting(*seconds: float) -> Waits:
@@ -57,7 +57,7 @@ def test_a_client_polls_for_an_hour_if_signs_may_not_arrive(after, signs, is_pro
     waits.failed(after, waits.plan(0, "d"), after=after, signs=signs, is_proxy_timeout=is_proxy_timeout)
 
     assert waits.plan(3500, "d").parameters == parameters
-    assert waits.plan(4000, "d").seconds == 600
+    assert waits.plan(4000, "d").seconds == 1800
 
 
 def test_a_connection_is_not_replaced_while_the_fleet_follows_a_change():
