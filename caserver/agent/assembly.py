@@ -154,7 +154,7 @@ def assemble(
     recent = RecentEvents(clock, server=config.node_name)
     audit = Audit(trail, recent=recent, accessor=gate.accessor, keyring=keyring)
     audited_log = audit.of_log(log)
-    writes = ACLWrites(audited_log, gate=gate)
+    writes = ACLWrites(audited_log, gate=gate, clock=clock)
     tokens = Tokens(
         audited_log,
         gate=gate,

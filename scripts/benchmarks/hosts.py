@@ -17,6 +17,7 @@ import structlog
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.agent.process import collect_garbage_rarely
+from caserver.authority.access.acl_writes import GATHER
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost
 from caserver.operations.request import Request
 from caserver.pki.host_proof import make_proof
@@ -44,8 +45,7 @@ async def _measure(size: int) -> list[float]:
 
     async def each(requests: list[Request[Any]]) -> float:
         began = time.process_time()
-        for request in requests:
-            await leader.ask(request)
+        await asyncio.gather(*map(leader.ask, requests), leader.clock.advance(GATHER))
         return (time.process_time() - began) / len(requests)
 
     keys = {str(uuid4()): ec.generate_private_key(ec.SECP256R1()) for _ in range(SAMPLE)}

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.acl.permissions import Caller
 from caserver.authority.access import limits
+from caserver.authority.access.acl_writes import GATHER
 from caserver.environment import epoch_seconds
 from caserver.errors import Conflict, InvalidRequest, RateLimited
 from caserver.node import archive
@@ -237,7 +238,7 @@ async def test_the_life_of_a_host_takes_as_many_steps_in_a_large_fleet_as_in_a_s
             for request in (created, join_token(), login("web")):
                 await leader.ask(request)
             await prove(leader, created)
-            await prove(leader, created, 1)
+            await asyncio.gather(prove(leader, created, 1), leader.clock.advance(GATHER))
             await leader.ask(RemoveHost(created.host_id))
         finally:
             sys.settrace(former)
