@@ -352,6 +352,19 @@ async def test_a_connection_survives_a_small_unread_body() -> None:
     assert answers.count(b"HTTP/1.1 200 ") == 2
 
 
+async def test_the_time_of_a_client_runs_only_after_a_long_wait_has_ended() -> None:
+    async with running() as world:
+        await serve(world, idle_deadline=0.5)
+        reader, writer = await asyncio.open_connection(*world.server.addresses[0])
+        writer.write(request("/v1/connect/ca/roots?index=1000000&wait=1m", method="GET"))
+        await until(lambda: world.node.blocked.count == 1)
+        await asyncio.sleep(0.6)  # the deadline goes by the event loop
+        await world.clock.advance(61)
+
+        assert (await asyncio.wait_for(reader.read(), 20)).startswith(b"HTTP/1.1 200 ")
+        await closed(writer)
+
+
 # -- clients that do not read
 
 
