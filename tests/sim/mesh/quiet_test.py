@@ -24,15 +24,15 @@ def run(story) -> None:
     assert simulate(Plan(1, [Episode([fault], seconds=0)])).violation == ""
 
 
-def test_an_idle_agent_gets_an_answer_every_ten_minutes_and_signs_in_between():
+def test_an_idle_agent_gets_an_answer_every_half_hour_and_signs_in_between():
     def story(world: World) -> None:
         since, before = len(world.trace), world.counts["signs of life"]
-        world._wait(600)
+        world._wait(1800)
         signs = (world.counts["signs of life"] - before) / len(world.hosts)
-        hosts = sorted(host for _, host, _, _ in answers(world, since))
+        hosts = sorted(host for _, host, _, target in answers(world, since) if target != "/v1/acl/join")
 
         assert hosts == sorted(each.name for each in world.hosts)
-        assert 22 <= signs <= 24
+        assert 68 <= signs <= 72
         assert all(host.healthy() == list(host.services) for host in world.hosts)
 
     run(story)
