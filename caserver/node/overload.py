@@ -8,6 +8,7 @@ return. If several callers exceed the limit together, each may use an equal shar
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable
 
 from caserver.acl.gate import UNKNOWN_ACCESSOR
@@ -24,6 +25,7 @@ BURST = 1.0  # seconds for which more may be in progress; after as long a pause,
 _HASTE = 1.5  # turns for each leaf that the server can issue; agents return up to a half later
 _GAP_MAX = 0.1  # seconds between two turns, also while the provider hangs
 _SHARED = (ANONYMOUS_ID, UNKNOWN_ACCESSOR)
+_ADDRESS = "address "  # begins the name of a caller without a valid token
 
 
 def overloaded(retry_after: int) -> RateLimited:
@@ -43,7 +45,8 @@ class Overload:
         # Monotonic: when too many leaves were in progress, first and last in this burst.
         self._since = self._full_at = float("-inf")
         self._ended = 0  # leaves in this burst
-        self._turns = Turns()
+        # In this burst. Addresses have their own, because one machine can have enough of them to take every turn.
+        self._turns = defaultdict[bool, Turns](Turns)
 
     @property
     def lasts(self) -> bool:
@@ -53,7 +56,7 @@ class Overload:
     def name_of(self, caller: Caller) -> str:
         """Return by what a caller is counted: its account, or its address if it has no valid token."""
         accessor = self._accessor(caller)
-        return caller.source.rpartition(":")[0] or caller.source if accessor in _SHARED else accessor
+        return _ADDRESS + (caller.source.rpartition(":")[0] or caller.source) if accessor in _SHARED else accessor
 
     def refuses(self, caller: str) -> bool:
         """Whether a new leaf for this caller is refused now."""
@@ -63,7 +66,7 @@ class Overload:
         """Return the seconds after which a refused caller should return."""
         now = self._clock.monotonic()
         gap = min((now - self._since) / (_HASTE * max(self._ended, 1)), _GAP_MAX)
-        return max(1, round(self._turns.wait_of(caller, now, gap)))
+        return max(1, round(self._turns[caller.startswith(_ADDRESS)].wait_of(caller, now, gap)))
 
     def admits(self, caller: str) -> bool:
         """Whether the handler of a request for a new leaf may start; it calls ``enter`` in the next turn of the event loop.
@@ -94,5 +97,6 @@ class Overload:
         now = self._clock.monotonic()
         if now - self._full_at >= BURST or not self._has_leader():  # leaves that wait for an election are no overload
             self._since, self._ended = now, 0
+            self._turns.clear()
         self._full_at = now
         return now - self._since >= BURST

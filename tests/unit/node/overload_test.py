@@ -115,8 +115,8 @@ def test_the_overload_ends_with_a_pause(clock: ManualClock) -> None:
     ("caller", "name"),
     [
         (Caller(Secret("id"), "n1 10.0.0.1:5000"), "id"),
-        (Caller(source="n1 10.0.0.1:5000"), "n1 10.0.0.1"),
-        (Caller(source="n1 user 1000"), "n1 user 1000"),
+        (Caller(source="n1 10.0.0.1:5000"), "address n1 10.0.0.1"),
+        (Caller(source="n1 user 1000"), "address n1 user 1000"),
     ],
 )
 def test_callers_without_a_token_are_told_apart_by_their_address(clock: ManualClock, caller: Caller, name: str) -> None:
@@ -208,3 +208,23 @@ def test_a_provider_that_hangs_gives_a_few_callers_no_long_wait(clock: ManualClo
     overload = busy(clock, 0)
 
     assert {told(overload, f"host {number}") for number in range(10)} == {1}
+
+
+def test_callers_without_a_token_delay_only_each_other(clock: ManualClock) -> None:
+    overload = busy(clock, 100)
+    strangers = (overload.name_of(Caller(source=f"n1 2001:db8::{number:x}:5000")) for number in range(5000))
+
+    assert max(told(overload, each) for each in strangers) == LONGEST
+    assert told(overload, overload.name_of(Caller(Secret("host"), "n1 10.0.0.1:5000"))) == 1
+
+
+def test_the_turns_of_an_overload_do_not_delay_the_next_one(clock: ManualClock) -> None:
+    overload = busy(clock, 100)
+    for number in range(3000):
+        told(overload, f"host {number}")
+    clock.jump(2 * BURST)
+    for _ in range(2):
+        overload.refuses("many")
+        clock.jump(BURST / 2)
+
+    assert told(overload, "few") == 1
