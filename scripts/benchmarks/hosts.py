@@ -17,7 +17,7 @@ import structlog
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.agent.process import collect_garbage_rarely
-from caserver.authority.access.acl_writes import GATHER
+from caserver.authority.access.gathering import GATHER
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost
 from caserver.operations.request import Request
 from caserver.pki.host_proof import make_proof

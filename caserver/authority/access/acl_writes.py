@@ -6,7 +6,6 @@ write changes the same thing first, apply refuses the command and the leader dec
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -14,23 +13,22 @@ import structlog
 
 from caserver.acl.gate import Gate
 from caserver.acl.permissions import Caller
+from caserver.authority.access.gathering import Gathering, host_that_can_wait
 from caserver.authority.access.limits import admitted
-from caserver.environment import Clock, shielded
+from caserver.environment import Clock
 from caserver.errors import ACLDisabled, CommitUnknown, Conflict, NotInitialized
 from caserver.operations.acl import ModeStored, PolicyWritten, TokenWritten
 from caserver.operations.ca import Removed
 from caserver.operations.login import AuthMethodWritten, BindingRuleWritten, HostWritten
 from caserver.operations.request import Answer, Request
 from caserver.state.acl import ACLState, Policy
-from caserver.state.commands import ACLCommand, SetHost
+from caserver.state.commands import ACLCommand
 from caserver.state.log import Log, submit
 from caserver.state.login import AuthMethod, BindingRule, Host
 from caserver.state.model import CAState
 from caserver.state.results import Applied, Reason
 
 ROUNDS = 3  # decisions on one request while other writes change the same thing
-GATHER = 0.5  # seconds for which the routine logins of a large fleet wait for a common commit
-GATHER_FROM = 2000  # hosts; fewer do not log in once a second
 
 _log = structlog.get_logger("caserver.authority.acl_writes")
 
@@ -52,8 +50,7 @@ class ACLWrites:
     def __init__(self, log: Log, *, gate: Gate, clock: Clock) -> None:
         self._log = log
         self._gate = gate
-        self._clock = clock
-        self._gathering: asyncio.Task[None] | None = None
+        self._gathering = Gathering(clock)
         self._pending = 0  # bytes that the commands on their way add to the state
 
     @property
@@ -90,12 +87,15 @@ class ACLWrites:
                 decision = decide(self._log.state, caller, request)
             if isinstance(decision, Removed):
                 return decision
+            host = host_that_can_wait(state.acl, decision)
+            if earlier := self._gathering.login_of(host):
+                await earlier.wait()
+                continue
             added = admitted(self._log.state.acl, decision, self._pending)
             self._pending += added
             try:
-                if _can_wait(state.acl, decision):
-                    await self._gather()
-                result = await submit(self._log, decision)
+                async with self._gathering.commit(host):
+                    result = await submit(self._log, decision)
             except CommitUnknown:
                 await self._log.barrier()
                 if caller.request_id not in self._log.state.requests:
@@ -107,19 +107,6 @@ class ACLWrites:
                 return _answer_of(self._log.state, caller, request)
             _log.debug("ACL write decided again", reason=result.reason, detail=result.detail)
         raise Conflict("other requests changed the same token or policy several times; read it and try again")
-
-    async def _gather(self) -> None:
-        """Wait for other commands. A commit costs three servers more than several logins do."""
-        if self._gathering is None or self._gathering.done():
-            self._gathering = asyncio.create_task(self._clock.sleep(GATHER))
-        await shielded(self._gathering)
-
-
-def _can_wait(acl: ACLState, command: ACLCommand) -> bool:
-    """Return whether a command is the routine login of a host in a large fleet."""
-    if len(acl.hosts) < GATHER_FROM or not isinstance(command, SetHost) or command.token is None:
-        return False
-    return command.former == command.host.credential
 
 
 def _answer_of(state: CAState, caller: Caller, request: Request[Any]) -> Answer:

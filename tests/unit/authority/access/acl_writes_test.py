@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.authority.access.acl_writes import GATHER, GATHER_FROM
+from caserver.authority.access.gathering import GATHER, GATHER_FROM
 from caserver.environment import epoch_seconds
 from caserver.errors import PermissionDenied
 from caserver.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
@@ -27,7 +27,11 @@ class Host:
 
     def log_in(self):
         self.at += 1
-        request = Join(Secret(make_proof(self.key, self.at)), self.join_token, str(uuid4()), Secret(str(uuid4())))
+        self.proof = Secret(make_proof(self.key, self.at))
+        return self.repeat_proof()
+
+    def repeat_proof(self):
+        request = Join(self.proof, self.join_token, str(uuid4()), Secret(str(uuid4())))
         return asyncio.create_task(self.leader.ask(request))
 
 
@@ -74,10 +78,37 @@ async def test_changes_of_an_operator_do_not_wait_and_count_for_a_login_that_doe
     first, second = deleted.log_in(), changed.log_in()
     await leader.clock.advance(0)
 
-    await leader.ask(RemoveHost(deleted.id))
-    await leader.ask(UpdateHost(changed.id, name=None, services=("db",), description=None))
+    changes = RemoveHost(deleted.id), UpdateHost(changed.id, name=None, services=("db",), description=None)
+    writes = asyncio.gather(*map(leader.ask, changes))
+    await leader.clock.advance(0)
+    assert writes.done()
     await leader.clock.advance(2 * GATHER)
 
     with pytest.raises(PermissionDenied):
         first.result()
     assert [each.service for each in second.result().token.service_identities] == ["db"]
+
+
+async def test_copies_of_a_proof_that_waits_do_not_reach_the_log():
+    leader, one, _ = await hosts_in_fleet(GATHER_FROM)
+    index, first = leader.log.state.index, one.log_in()
+    await leader.clock.advance(GATHER / 2)
+
+    copies = asyncio.gather(*(one.repeat_proof() for _ in range(20)), return_exceptions=True)
+    await leader.clock.advance(4 * GATHER)
+
+    assert first.result().token.subject == one.id
+    assert ({*map(type, copies.result())}, leader.log.state.index) == ({PermissionDenied}, index + 1)
+
+
+@pytest.mark.parametrize("first_leaves", [False, True])
+async def test_a_further_login_of_a_host_follows_the_one_that_waits(first_leaves):
+    leader, one, _ = await hosts_in_fleet(GATHER_FROM)
+    first, second = one.log_in(), one.log_in()
+    await leader.clock.advance(0)
+
+    if first_leaves:
+        first.cancel()
+    await leader.clock.advance(2 * GATHER)
+
+    assert second.result().token.subject == one.id
