@@ -50,7 +50,7 @@ from caserver.environment import (
     wait_at_most,
 )
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
-from caserver.net.descriptors import Shares, files_for, raise_limit
+from caserver.net.descriptors import NOT_WAITING, Shares, files_for, raise_limit
 from caserver.net.service_manager import notify, release_reloads
 from caserver.node.to_leader import NoPeers
 from caserver.providers.registry import config_formats
@@ -252,11 +252,12 @@ class _Agent:
 
 def _check_room(waiting: int, connections: int, listeners: int) -> None:
     """Warn if the operator has made room for more clients than a listener takes."""
-    if waiting > max(connections, BLOCKED_QUERIES):
+    if waiting > BLOCKED_QUERIES and waiting + NOT_WAITING > connections:
         files = files_for(waiting, listeners=listeners)
         _log.warning(
-            f"limits.http_max_blocked_queries is {waiting}, but a listener takes only {connections} connections: "
-            f"restart the server with at least {files} open files (LimitNOFILE, or `ulimit -n`)"
+            f"limits.http_max_blocked_queries is {waiting}, and other clients need {NOT_WAITING}, but a listener takes "
+            f"only {connections} connections: restart the server with at least {files} open files "
+            "(LimitNOFILE, or `ulimit -n`)"
         )
 
 

@@ -12,7 +12,7 @@ import structlog
 from msgspec import Struct
 
 PUBLIC_MAX = 16384  # connections of one public listener by default; a waiting one needs about 40 KB over HTTPS
-_NOT_WAITING = 4096  # connections that it takes beside those of blocking queries
+NOT_WAITING = 4096  # connections that it takes beside those of blocking queries
 PEERS_MAX = 1024  # connections from all other servers together
 OTHERS_MAX = 4096  # descriptors that the peers, the log and its files can need
 LOW_LIMIT = 512  # below it, few clients can connect
@@ -34,7 +34,7 @@ class Shares(Struct, frozen=True):
 
         ``waiting`` is the number of blocking queries that the operator allows.
         """
-        clients, most = max(limit // 2, limit - OTHERS_MAX), max(PUBLIC_MAX, waiting + _NOT_WAITING)
+        clients, most = max(limit // 2, limit - OTHERS_MAX), max(PUBLIC_MAX, waiting + NOT_WAITING)
         return cls(
             per_listener=max(1, min(clients // max(1, listeners), most)),
             for_peers=max(_PEERS_MIN, min(limit // 8, PEERS_MAX)),
@@ -43,7 +43,7 @@ class Shares(Struct, frozen=True):
 
 def files_for(waiting: int, *, listeners: int) -> int:
     """Return the limit of open files with which each listener has room for so many blocking queries."""
-    return listeners * (waiting + _NOT_WAITING) + OTHERS_MAX
+    return listeners * (waiting + NOT_WAITING) + OTHERS_MAX
 
 
 def raise_limit() -> int:

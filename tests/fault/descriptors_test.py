@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import resource
 import socket
 from contextlib import ExitStack
 from pathlib import Path
@@ -56,11 +57,21 @@ def test_idle_connections_leave_descriptors_for_the_server_and_other_clients(tmp
         assert cluster.stop(node) == 0
 
 
-@pytest.mark.parametrize(("waiting", "warns"), [(5000, False), (50_000, True)])
-def test_a_server_names_the_files_that_a_larger_fleet_needs(tmp_path: Path, waiting: int, warns: bool) -> None:
+@pytest.mark.parametrize(
+    ("waiting", "files", "warning"),
+    [
+        (5000, 2000, ""),
+        (50_000, 2000, "1000 connections: restart the server with at least 58192 open files"),
+        (9000, 14_000, "9904 connections: restart the server with at least 17192 open files"),
+        (9000, 17_192, ""),
+    ],
+)
+def test_a_server_names_the_files_that_a_larger_fleet_needs(tmp_path: Path, waiting, files, warning) -> None:
+    if files > resource.getrlimit(resource.RLIMIT_NOFILE)[1]:
+        pytest.skip("the hard limit of open files is lower")
     cluster = Cluster(tmp_path, ("n1",), settings={"limits": {"http_max_blocked_queries": waiting}})
     (node,) = cluster
-    node.prefix = ["prlimit", "--nofile=2000"]
+    node.prefix = ["prlimit", f"--nofile={files}"]
     with cluster.start_ready():
-        assert ("a listener takes only" in node.log) == warns
-        assert ("1000 connections: restart the server with at least 58192 open files" in node.log) == warns
+        assert ("a listener takes only" in node.log) == bool(warning)
+        assert warning in node.log
