@@ -35,7 +35,7 @@ SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much betwe
 _NAMES_SHOWN = 5
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
-_GET_LEAF = "caserver connect ca leaf -cert-out=web.crt -key-out=web.key"
+_GET_LEAF = "caserver connect ca leaf -cert-out=leaf.crt -key-out=leaf.key"
 _BY_HAND = "If a workload agent manages it, read the agent's log. Otherwise run:"  # which gives no names of a host
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 # Errors of OpenSSL for an answer without TLS; the name depends on its version.

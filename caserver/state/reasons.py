@@ -26,10 +26,10 @@ _LOG = "the log of its agent has the error"
 
 # The problem and the remedy.
 WORDS: Mapping[str, tuple[str, str]] = {
-    Obstacle.WRITE_FAILED: ("its agent cannot write the files", f"make room on the disk, or repair it; {_LOG}"),
+    Obstacle.WRITE_FAILED: ("its agent cannot write the files", f"check the free space and the permissions; {_LOG}"),
     Obstacle.COMMAND_FAILED: (
         "its command exec or exec_roots fails",
-        "run that command on the host, and correct what it reports; the agent repeats it by itself",
+        f"correct the command or the program, and the agent repeats it by itself; {_LOG}",
     ),
     Obstacle.SOCKET_FAILED: ("its agent cannot open the socket", f"repair the directory of the socket; {_LOG}"),
     Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", f"correct the configuration of Envoy; {_LOG}"),

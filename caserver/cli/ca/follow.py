@@ -13,6 +13,7 @@ from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
 
 _GOES_ON = "The rotation goes on; see: caserver connect ca status"
+_FOLLOW = "Do not rotate again: repaired holders move by themselves. To follow them, run:\n  caserver connect ca status -watch"
 
 
 def holders_of(api: API) -> Report:
@@ -43,7 +44,8 @@ def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Calla
     head = (
         "No holder is behind." if is_done(report) else "Not finished: the new root is active, but holders are behind."
     )
-    tell("\n\n".join([f"\n{head}", *counts(shown), *behind, *unknown]))
+    after = [] if is_done(report) else [_FOLLOW]
+    tell("\n\n".join([f"\n{head}", *counts(shown), *behind, *unknown, *after]))
     return report
 
 

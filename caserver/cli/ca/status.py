@@ -23,6 +23,7 @@ _FAILURE = "Error querying the status of the CA"
 _REDRAW = "10s"  # longest wait for news, because the remaining times change
 _RETRY = 1.0  # seconds
 _BAR = 50  # characters
+_MOVING = ("", "Moving", "Loading", "NoNewLeaf", "Pod")  # reasons of holders whose next leaf ends the wait
 _NOT_COUNTED = "the release of this server does not count holders"
 
 
@@ -172,6 +173,8 @@ def _rotation_text(rotation: Any, now: datetime | None) -> str:
         lines.append(f"{moved} of {services} services are known to have moved.")
     elif moved == services:
         lines.append(f"All {services} services have moved.")
+    elif any(each.get("Reason", "Moving") not in _MOVING for each in rotation.get("Behind", ())):
+        lines.append(f"{moved} of {services} services have moved. For the remedies, run: caserver connect ca doctor")
     else:
         lines.append(
             f"{moved} of {services} services have moved, the last is expected in {left(rotation['MovedAt'], now)}."

@@ -150,7 +150,7 @@ def test_a_command_quotes_the_name_of_a_foreign_service() -> None:
 
     _, validity, *_ = check_certificate(hostile, ROTATED, NOW + timedelta(days=4))
 
-    assert validity.remedy.endswith("-key-out=web.key 'web; reboot'")
+    assert validity.remedy.endswith("-key-out=leaf.key 'web; reboot'")
 
 
 @pytest.mark.parametrize(

@@ -162,3 +162,12 @@ def test_leaves_are_a_table_with_a_hint_to_the_next_page(server: Scripted, capsy
         "1 of 5 services; see the next ones with -offset=4\n"
         "The list is incomplete: the ledger is full, and the leaves that expire first were removed from it.\n"
     )
+
+
+@pytest.mark.parametrize(("reason", "is_expected"), [("Moving", True), ("Silent", False), ("CommandFailed", False)])
+def test_a_holder_that_needs_a_repair_is_not_expected_at_a_time(server, capsys, reason, is_expected):
+    behind = [{"Service": "web", "Holder": "host web-1", "Reason": reason, "LastContact": None}]
+    server.answers(status(Rotation=ROTATION | {"Behind": behind}))
+
+    assert run(server, "status") == 0
+    assert ("the last is expected" in capsys.readouterr().out) == is_expected
