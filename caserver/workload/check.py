@@ -67,11 +67,15 @@ class Check:
         on_change: Callable[[], object],
         clock: Clock,
         workers: Workers,
-        file: Path,
+        files: Sequence[Path],
+        before: Check | None = None,
     ) -> None:
-        """``repeat`` runs one of the commands of the workload again. ``file`` keeps the former identities."""
+        """``repeat`` runs one of the commands of the workload again.
+
+        ``files`` keep the former identities. So does ``before``, the check of this service under the former settings.
+        """
         self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
-        self._clock, self._workers, self._file = clock, workers, file
+        self._clock, self._workers, self._files = clock, workers, files
         self._given: Given | None = None
         self._saved: Given | None = None
         self._is_loading, self._changed = True, asyncio.Event()
@@ -81,6 +85,13 @@ class Check:
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
         self.obstacle: Obstacle | None = None
+        for each in before.identities if before else ():
+            self._remember(each)
+
+    @property
+    def identities(self) -> list[Given]:
+        """The former identities, and then the present one."""
+        return [*self._former.values(), *filter(None, [self._given])]
 
     @property
     def is_first_look_due(self) -> bool:
@@ -122,7 +133,7 @@ class Check:
                 await self._changed.wait()
 
     async def _recall(self) -> None:
-        saved, now = await self._workers.run(read_given, self._file), self._clock.now().timestamp()
+        saved, now = await self._workers.run(read_given, self._files), self._clock.now().timestamp()
         newer, self._former = self._former.values(), {}
         for each in (*(each for each in saved if each.leaf.not_after > now), *newer):
             self._remember(each)
@@ -130,7 +141,7 @@ class Check:
     async def _save(self) -> None:
         if self._given is not None and self._given != self._saved:
             self._saved = self._given
-            await self._workers.run(write_given, self._file, [*self._former.values(), self._given])
+            await self._workers.run(write_given, self._files, self.identities)
 
     async def _follow(self, given: Given) -> None:
         """Look until the expectation changes."""

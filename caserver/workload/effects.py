@@ -21,7 +21,7 @@ from caserver.environment import Clock, Workers, wait_at_most
 from caserver.pki.effect_report import Obstacle
 from caserver.workload.commands import PAUSE, Commands, Progress
 from caserver.workload.delivery import Delivery
-from caserver.workload.given import Given, given_file
+from caserver.workload.given import Given, given_files
 from caserver.workload.settings import Workload
 from caserver.workload.sockets import Sockets
 from caserver.workload.streams import Stream
@@ -57,11 +57,12 @@ class Effects:
         probe: Callable[[tuple[str, int]], Prober],
         clock: Clock,
         workers: Workers,
-        state_file: Callable[[], Path | None],
     ) -> None:
         """The three parts set ``changed``."""
         self._delivery, self._commands, self._sockets, self._changed = delivery, commands, sockets, changed
-        self._probe, self._clock, self._workers, self._state_file = probe, clock, workers, state_file
+        self._probe, self._clock, self._workers = probe, clock, workers
+        self.state_file: Path | None = None  # the owner sets it together with the workloads of the delivery
+        self._checks_state_file: Path | None = None
         self._identities = Identities()
         self._histories: dict[str, History] = {}
         self._checks: dict[Workload, tuple[Check, asyncio.Task[None]]] = {}
@@ -198,9 +199,13 @@ class Effects:
         uses.obstacles.append(check.obstacle)
 
     def _keep_checks(self, workloads: Sequence[Workload]) -> None:
+        """Run a check for each of these services that wants one. Other settings need another check."""
         wanted = {each: each.check for each in workloads if each.check}
-        for each in self._checks.keys() - wanted.keys():
-            self._checks.pop(each)[1].cancel()
+        kept = wanted.keys() if self._checks_state_file == self.state_file else set[Workload]()
+        self._checks_state_file, ended = self.state_file, dict[str, "Check"]()
+        for each in self._checks.keys() - kept:
+            ended[each.service], task = self._checks.pop(each)
+            task.cancel()
         for each, address in wanted.items():
             if each not in self._checks:
                 from caserver.workload.check import Check  # noqa: PLC0415 - most agents have none
@@ -212,6 +217,7 @@ class Effects:
                     on_change=self._changed.set,
                     clock=self._clock,
                     workers=self._workers,
-                    file=given_file(each, self._state_file()),
+                    files=given_files(each, self.state_file),
+                    before=ended.get(each.service),
                 )
                 self._checks[each] = check, asyncio.create_task(check.run())

@@ -30,37 +30,42 @@ class Given(msgspec.Struct, frozen=True):
     foreign: Foreign = ()
 
 
-def given_file(workload: Workload, state_file: Path | None) -> Path:
-    """Return the file of a service: beside a state file that the settings name, or where its key already is."""
+def given_files(workload: Workload, state_file: Path | None) -> tuple[Path, ...]:
+    """Return the places for the file of a service, the best one first: beside the state file, and where its key already is."""
     name = _CHECKED + hashlib.sha256(workload.service.encode()).hexdigest()[:16]  # the service's own may be too long
-    if state_file is not None:
-        return state_file.with_name(state_file.name + name)
-    if workload.directory is None:
-        raise ValueError("check needs state_file or directory")
-    return workload.directory / f".caserver{name}"
+    beside = state_file and state_file.with_name(state_file.name + name)
+    return tuple(filter(None, (beside, workload.directory and workload.directory / f".caserver{name}")))
 
 
 def delete_unused(settings: Settings) -> None:
     """Delete the files of services that are not checked any more."""
-    found = {given_file(each, None) for each in settings.workloads if each.directory}
+    found = {path for each in settings.workloads for path in given_files(each, None)}
     with suppress(OSError):  # as in ``write_given``
         if (state_file := settings.state_file) is not None:
             found |= {each for each in state_file.parent.iterdir() if each.name.startswith(state_file.name + _CHECKED)}
-    for each in found - {given_file(each, state_file) for each in settings.workloads if each.check}:
+    for unused in found.difference(*(given_files(each, state_file) for each in settings.workloads if each.check)):
         with suppress(OSError):
+            unused.unlink()
+
+
+def read_given(paths: Sequence[Path]) -> list[Given]:
+    """Return the saved identities, the oldest first. A file that is missing, damaged or of another user has none."""
+    found = list[Given]()
+    for path in paths:
+        with suppress(OSError, ValueError, RecursionError):
+            data = read_regular(path, own=True)
+            found += msgspec.json.decode(data, type=list[Given], dec_hook=lambda _, key: Secret(key))
+    return found
+
+
+def write_given(paths: Sequence[Path], identities: Sequence[Given]) -> None:
+    """Save identities with their keys in the first place, and then delete the other files.
+
+    The agent reports a state file that cannot be written.
+    """
+    path, *others = paths
+    with suppress(OSError):
+        with opened(path.parent) as top, replacing(Path(f"/proc/self/fd/{top}", path.name)) as file:
+            file.write(msgspec.json.encode(identities, enc_hook=Secret.reveal))
+        for each in others:
             each.unlink()
-
-
-def read_given(path: Path) -> list[Given]:
-    """Return the saved identities, the oldest first; none if the file is missing, damaged or of another user."""
-    try:
-        data = read_regular(path, own=True)
-        return msgspec.json.decode(data, type=list[Given], dec_hook=lambda _, key: Secret(key))
-    except (OSError, ValueError, RecursionError):
-        return []
-
-
-def write_given(path: Path, identities: Sequence[Given]) -> None:
-    """Save identities with their keys. The agent reports a state file that cannot be written."""
-    with suppress(OSError), opened(path.parent) as top, replacing(Path(f"/proc/self/fd/{top}", path.name)) as file:
-        file.write(msgspec.json.encode(identities, enc_hook=Secret.reveal))

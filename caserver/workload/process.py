@@ -223,14 +223,7 @@ class Agent:
         )
         self._sockets = Sockets(self._newest, lambda: self.tokens, changed.set, clock=clock, workers=workers)
         self._effects: Effects = Effects(
-            self._delivery,
-            self._commands,
-            self._sockets,
-            changed,
-            probe=machine.probe,
-            clock=clock,
-            workers=workers,
-            state_file=lambda: self._settings.state_file,
+            self._delivery, self._commands, self._sockets, changed, probe=machine.probe, clock=clock, workers=workers
         )
         self._metrics: tuple[tuple[str, int], Listening] | None = None
         self._tokens: Tokens | None = None  # from the first socket on
@@ -306,7 +299,8 @@ class Agent:
     async def run_once(self, settings: Settings) -> int:
         """Write the files of all services and run each command once; return 1 if anything failed, which is logged."""
         found = recall(settings, Identities())
-        self._delivery.workloads, self._delivery.outdated = settings.workloads, tuple(found.leaves.values())
+        self._delivery.workloads, self._effects.state_file = settings.workloads, settings.state_file
+        self._delivery.outdated = tuple(found.leaves.values())
         self._start_feed(settings, found, once=True)
         delivering = asyncio.create_task(self._delivery.run())
         try:
@@ -436,7 +430,7 @@ class Agent:
         if self._feed is not None:
             self._feed.close()
             before = self._feed.identities  # may be newer than those that the event loop has seen
-        self._delivery.workloads = settings.workloads
+        self._delivery.workloads, self._effects.state_file = settings.workloads, settings.state_file
         self._commands.keep({command for each in settings.workloads for command in (each.command, each.roots_command)})
         self._sockets.owners.clear()
         self._sockets.owners.update(settings.owners)

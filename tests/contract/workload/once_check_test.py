@@ -114,7 +114,7 @@ async def test_former_identities_stay_in_the_directory_of_their_service(rig, pro
 
     assert await agent.run_once(settings) == 0
     assert (settings.state_path.parent, [*other.glob("*checked*")]) == (other, [])
-    assert {each.leaf.service for each in read_given(*tmp_path.glob("*checked*"))} == {"web"}
+    assert {each.leaf.service for each in read_given([*tmp_path.glob("*checked*")])} == {"web"}
 
 
 async def test_the_restart_of_another_service_does_not_prevent_a_repetition(rig, program, tmp_path):
@@ -127,3 +127,17 @@ async def test_the_restart_of_another_service_does_not_prevent_a_repetition(rig,
     agent, settings = rig.made({"web": {**web, "check": program.address}, "db": db})
 
     assert await agent.run_once(settings) == 0
+
+
+async def test_a_run_repeats_a_reload_that_has_loaded_nothing(rig, program, tmp_path):
+    ran = []
+
+    async def execute(command):
+        ran.append(command)
+        program.load(roots=len(ran) > 1)
+        return ""
+
+    rig.execute = execute
+    rig.ca.rotate()
+
+    assert (await once(rig, **files(tmp_path), check=program.address), len(ran)) == (0, 2)

@@ -26,7 +26,7 @@ from caserver.workload.delivery import CHECK as CHECK_EVERY
 from caserver.workload.delivery import Delivery
 from caserver.workload.effects import SLOW, Effects
 from caserver.workload.files import read_files
-from caserver.workload.given import given_file
+from caserver.workload.given import given_files
 from caserver.workload.process import Newest
 from caserver.workload.sds import stream_secrets
 from caserver.workload.settings import Workload, read_settings
@@ -69,7 +69,7 @@ class Rig:
         return Handshake(self.leaf.chain_pem, names if self.names_roots else b"")
 
     @asynccontextmanager
-    async def agent(self, *, once=False, **settings):
+    async def agent(self, *, once=False, state_file=None, **settings):
         self.workload = Workload("web", **{"directory": self.directory, **settings})
         changed, sources = asyncio.Event(), {"clock": self.clock, "workers": InlineWorkers()}
         self.newest = Newest(lambda identities: self.effects.note(identities))  # noqa: PLW0108
@@ -78,15 +78,8 @@ class Rig:
             self.newest, commands, next_leaf_in=lambda _: self.leaf_in, on_change=changed.set, **sources
         )
         self.sockets = Sockets(self.newest, lambda: None, changed.set, **sources)
-        self.effects = Effects(
-            delivery,
-            commands,
-            self.sockets,
-            changed,
-            probe=lambda _: self,
-            state_file=lambda: None if self.workload.directory else self.directory / "state",
-            **sources,
-        )
+        self.effects = Effects(delivery, commands, self.sockets, changed, probe=lambda _: self, **sources)
+        self.effects.state_file = state_file if self.workload.directory else self.directory / "state"
         delivery.workloads = (self.workload,)
         work = [delivery.run(), commands.run()]
         work += [] if once else [self.effects.run(lambda _, found: setattr(self, "effect", found["web"]))]
@@ -379,10 +372,28 @@ async def test_a_restart_of_the_agent_does_not_repair_a_program_at_a_socket(rig)
 @pytest.mark.parametrize("text", ["", "[1]", '[{"leaf": null}]'])
 async def test_check_starts_without_damaged_former_identities(rig, text):
     rig.directory.mkdir()
-    (file := given_file(Workload("web", directory=rig.directory), None)).write_text(text)
+    (file := given_files(Workload("web", directory=rig.directory), None)[0]).write_text(text)
     async with rig.agent(command=RELOAD, check=CHECK):
         assert await rig.after(0) == ("A", "A", True, None)
     assert file.stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "restarts"),
+    [(None, "state", True), (None, "state", False), ("state", "other", False), ("state", None, False)],
+)
+async def test_another_state_file_does_not_repair_a_program(rig, tmp_path, before, after, restarts):
+    rig.shake, settings = Verifier(rig).shake, {"command": RELOAD, "check": CHECK}
+    async with rig.agent(state_file=before and tmp_path / before, **settings):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        await rig.after(20, rig.host.withdraw)
+        if not restarts:
+            rig.effects.state_file = after and tmp_path / after
+            assert (await rig.after(60, rig.host.renew))[3] == Obstacle.NOT_LOADED
+    for _ in range(2):
+        async with rig.agent(state_file=after and tmp_path / after, **settings):
+            assert (await rig.after(60))[3] == Obstacle.NOT_LOADED
+    assert len([*rig.directory.glob("*checked*")]) == (after is None)
 
 
 async def test_a_bundle_endpoint_is_named(rig):

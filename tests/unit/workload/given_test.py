@@ -2,7 +2,7 @@
 
 from caserver.client.client import ClientSettings
 from caserver.client.leaf import Identities
-from caserver.workload.given import given_file
+from caserver.workload.given import given_files
 from caserver.workload.restart import recall
 from caserver.workload.settings import Workload, read_settings
 
@@ -15,7 +15,7 @@ def agent(state_file, **checks):
 def test_a_start_deletes_the_keys_of_removed_services_but_not_those_of_another_agent(tmp_path):
     state = tmp_path / "state[1]"
     before, other = agent(state, web="127.0.0.1:1", db="127.0.0.1:2"), agent(tmp_path / "state1", db="127.0.0.1:3")
-    files = [given_file(each, one.state_file) for one in (before, other) for each in one.workloads]
+    files = [given_files(each, one.state_file)[0] for one in (before, other) for each in one.workloads]
     for each in files:
         each.touch()
 
@@ -30,7 +30,7 @@ def test_a_start_deletes_the_keys_in_a_directory_when_its_check_is_gone(tmp_path
         read_settings([], client=ClientSettings(), workloads={"web": each})
         for each in ({**web, "check": "127.0.0.1:1"}, web)
     )
-    (file := given_file(checked.workloads[0], None)).touch()
+    (file := given_files(checked.workloads[0], None)[0]).touch()
 
     recall(checked, Identities())
     assert file.exists()
@@ -41,4 +41,14 @@ def test_a_start_deletes_the_keys_in_a_directory_when_its_check_is_gone(tmp_path
 def test_beside_a_state_file_the_keys_outlast_a_change_of_the_directory(tmp_path):
     places = (None, tmp_path / "old", tmp_path / "new")
 
-    assert len({given_file(Workload("web", directory=each), tmp_path / "state") for each in places}) == 1
+    assert len({given_files(Workload("web", directory=each), tmp_path / "state")[0] for each in places}) == 1
+
+
+def test_a_start_with_a_new_state_file_keeps_the_keys_in_the_directory(tmp_path):
+    web = {"web": {"directory": str(tmp_path), "check": "127.0.0.1:1"}}
+    settings = read_settings([], client=ClientSettings(), workloads=web, flags={"state_file": str(tmp_path / "state")})
+    (file := given_files(settings.workloads[0], None)[0]).touch()
+
+    recall(settings, Identities())
+
+    assert file.exists()
