@@ -30,6 +30,7 @@ class Effect(Struct, frozen=True):
     obstacle: Obstacle | None = None
     restart_at: float | None = None  # monotonic
     serves_bundle: bool = False
+    unchecked: bool = False
     is_pending: bool = False  # a newer identity is on its way to them
 
 

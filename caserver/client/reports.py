@@ -282,4 +282,5 @@ def _written(service: str, state: _State, now: float) -> ServiceReport:
         obstacle=effect.obstacle or "",
         due_in=min(max(ceil(left), 0), DUE_MAX),
         serves_bundle=effect.serves_bundle,
+        unchecked=effect.unchecked,
     )

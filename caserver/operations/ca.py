@@ -252,6 +252,7 @@ class Confirmations(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     step: RevocationStep  # the last one that is done
     confirmed: int
+    unchecked: int
     written: int
     unable: int
     moving: int

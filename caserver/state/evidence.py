@@ -63,6 +63,7 @@ class Evidence(Struct):
     """The holders of all services, by what is known of them. A holder counts once for each of its services."""
 
     confirmed: int = 0  # a program has the goal in effect
+    unchecked: int = 0  # those of them for which only the exit code of a command shows that
     written: int = 0  # the goal is in files
     unable: int = 0  # they cannot report, and nothing shows that they are behind
     findings: list[Finding] = field(default_factory=list)  # callers take turns, so that none displaces the others
@@ -181,6 +182,7 @@ class _Scale:
             evidence.unable += 1
         elif all(each.confirmed and not each.is_last for each in reports):
             evidence.confirmed += 1
+            evidence.unchecked += any(each.unchecked for each in reports)
         else:
             evidence.written += 1
         failure = next((each.obstacle for each in reports if each.obstacle_at(now) in FAILURES), "")

@@ -56,6 +56,7 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     is_void: bool = False  # the holder has ended, or now gets its leaves without reporting
     is_transient: bool = False
     moved_at: int = 0  # epoch seconds; when the process changed to this ``issuer``; 0 if nobody saw that
+    unchecked: bool = False
 
     @property
     def issuer(self) -> str:

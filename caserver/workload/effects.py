@@ -42,6 +42,7 @@ class _Uses:
     bundles: list[Roots | None] = field(default_factory=list)
     obstacles: list[Obstacle | None] = field(default_factory=list)
     confirmed: bool = True
+    unchecked: bool = False
 
 
 class Effects:
@@ -159,6 +160,7 @@ class Effects:
         return Effect(
             *history.oldest(uses.chains, uses.bundles),
             confirmed=uses.confirmed,
+            unchecked=uses.unchecked,
             obstacle=obstacle,
             restart_at=restart_at if obstacle == Obstacle.RESTART_DUE else None,
             serves_bundle=workload.bundle_endpoint is not None,
@@ -187,6 +189,7 @@ class Effects:
         check = self._checks[workload][0] if workload in self._checks else None
         has_leaf = check is not None or bool(workload.command) or (has_command and loaded.chain == written.chain)
         uses.confirmed = has_leaf and (has_command or (check is not None and check.shows_roots))
+        uses.unchecked = has_command and not workload.check
         uses.obstacles.append(Obstacle.WRITE_FAILED if self._delivery.held(workload).error else None)
         uses.obstacles.append(Obstacle.COMMAND_FAILED if progress and progress.has_failed else None)
 

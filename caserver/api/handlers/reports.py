@@ -54,6 +54,7 @@ async def put_report(node: NodeView, call: Call) -> Reply:
             seen_at=now,
             at=0.0,
             is_transient=report.is_transient,
+            unchecked=each.unchecked,
         )
         for each, is_allowed in zip(report.services, allowed, strict=True)
         if is_allowed

@@ -43,6 +43,7 @@ class RevocationStatus(Document, frozen=True):
     pod_advice: Annotated[tuple[str, ...], Meta(description="Lines with that time, and the workloads to restart.")]
     step: Annotated[RevocationStep | UnsetType, Meta(description="The last one that is done. " + _ABSENT)] = UNSET
     confirmed: Confirmed | UnsetType = UNSET
+    unchecked: Annotated[Count | UnsetType, Meta(description="Those of them with a command, but no check.")] = UNSET
     written: Written | UnsetType = UNSET
     unable: Unable | UnsetType = UNSET
     moving: Moving | UnsetType = UNSET

@@ -300,6 +300,7 @@ def _confirmations(verdict: Verdict, now: int) -> Confirmations:
     return Confirmations(
         step=verdict.step,
         confirmed=evidence.confirmed,
+        unchecked=evidence.unchecked,
         written=evidence.written,
         unable=evidence.unable,
         moving=evidence.moving,

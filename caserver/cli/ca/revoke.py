@@ -21,7 +21,16 @@ _NAMES = ("host", "service", "accessor-id")
 _UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
 _GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
-_UNCONFIRMED = ("Written", "Unable", "HoldersBehind", "Unknown")
+_UNCONFIRMED = ("Unchecked", "Written", "Unable", "HoldersBehind", "Unknown")
+_CUT_OFF = (
+    "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
+    "Until then, their connections with honest peers may fail."
+)
+_UNCHECKED = (
+    "For {} of the confirmed holders, only the exit code of a command says so, but a reload can succeed and load nothing.\n"
+    "With the setting check, an agent looks at its program. To do that yourself, run:\n"
+    "  caserver connect ca doctor -tls=HOST:PORT"
+)
 _ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
 
 Send = Callable[[Mapping[str, str]], Report]
@@ -214,7 +223,7 @@ def _result_text(report: Report) -> str:
         return "\n\n".join(
             [f"\n{head}", *counts(report), *_holders(report, "Holder that is behind"), _next_steps(report)]
         )
-    is_confirmed = report.get("Confirmed") and not any(report[each] for each in _UNCONFIRMED)
+    is_confirmed = report.get("Confirmed") and not any(report.get(each) for each in _UNCONFIRMED)
     when = "" if is_confirmed else " as soon as they have loaded the new trust bundle"
     head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves{when}."
     has_cut_off = report["Behind"] or report["Unknown"]
@@ -222,8 +231,8 @@ def _result_text(report: Report) -> str:
         head = f"Revoked: {_stolen(report)}. But some holders are cut off, and may still accept the stolen leaves."
     if report["ValidUntil"]:
         head = f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
-    exposed = "Repair the holders that are cut off, or stop their services: they may still have the old roots."
-    reminder = [exposed] if has_cut_off else []
+    reminder = [_CUT_OFF] if has_cut_off else []
+    reminder += [_UNCHECKED.format(report["Unchecked"])] if report.get("Unchecked") else []
     reminder += ["The warnings above say what is left to do."] if report["Warnings"] else []
     return "\n\n".join([f"\n{head}", *counts(report), *_holders(report, "Holder that is cut off"), *reminder])
 

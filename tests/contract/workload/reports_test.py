@@ -66,7 +66,7 @@ def problems(agent):
 
 async def test_a_revocation_takes_three_runs_and_three_reports(rig, tmp_path):
     async with rig.running(web=files(tmp_path)):
-        await rig.reported(confirmed=True, path=rig.ca.tags())
+        await rig.reported(confirmed=True, unchecked=True, path=rig.ca.tags())
         rig.ca.rotate()
         await rig.reported(path=rig.ca.tags())
         rig.ca.shorten()

@@ -396,6 +396,20 @@ async def test_another_state_file_does_not_repair_a_program(rig, tmp_path, befor
     assert len([*rig.directory.glob("*checked*")]) == (after is None)
 
 
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"command": RELOAD}, True),
+        ({"roots_command": RESTART}, True),
+        ({"command": RELOAD, "check": CHECK}, False),
+        ({"directory": None}, False),
+    ],
+)
+async def test_a_command_without_check_is_only_believed(rig, settings, expected):
+    async with rig.agent(**settings):
+        assert (rig.effect.confirmed, rig.effect.unchecked) == (True, expected)
+
+
 async def test_a_bundle_endpoint_is_named(rig):
     async with rig.agent(directory=None, bundle_endpoint=CHECK):
         assert rig.effect.serves_bundle

@@ -83,6 +83,17 @@ async def test_confirmed_holders_need_no_timer(leader):
         assert (seconds, web.accepts(thief.leaf), await fleet.codes()) == (3 * 0.25, False, [])
 
 
+async def test_a_revocation_counts_the_confirmations_that_rest_on_an_exit_code(fleet):
+    await fleet.agent("web-1", extra={"Unchecked": True})
+    await fleet.agent("web-2", extra={"Unchecked": True})
+    await fleet.agent("web-3", extra={"Unchecked": True}, confirms=False)
+    await fleet.agent("web-4")
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert (report["Confirmed"], report["Unchecked"], report["Written"]) == (2, 1, 1)
+
+
 @pytest.mark.parametrize(("confirms", "settle", "waits"), [(False, None, 14), (True, 20, 40), (False, 0, 0)])
 async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confirms, settle, waits):
     await fleet.agent("web-1")

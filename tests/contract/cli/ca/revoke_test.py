@@ -315,3 +315,14 @@ def test_only_confirmations_prove_that_services_refuse_the_thief(server, capsys,
     assert revoke(server, "-host=web-1") == 0
 
     assert ("as soon as they have loaded" in capsys.readouterr().out) == bool(other)
+
+
+@pytest.mark.parametrize("unchecked", [0, 2])
+def test_the_result_says_how_many_programs_nobody_has_looked_at(server, capsys, unchecked):
+    server.answers(json.dumps(DONE | {"Confirmed": 3, "Unchecked": unchecked, "Written": 0, "Unable": 0}))
+
+    assert revoke(server, "-continue") == 0
+
+    shown = capsys.readouterr().out
+    assert ("For 2 of the confirmed holders" in shown, "doctor -tls" in shown) == (bool(unchecked),) * 2
+    assert ("Services refuse the stolen leaves." in shown) == (not unchecked)
