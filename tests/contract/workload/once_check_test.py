@@ -141,3 +141,19 @@ async def test_a_run_repeats_a_reload_that_has_loaded_nothing(rig, program, tmp_
     rig.ca.rotate()
 
     assert (await once(rig, **files(tmp_path), check=program.address), len(ran)) == (0, 2)
+
+
+@pytest.mark.parametrize("is_once", [True, False])
+async def test_an_agent_keeps_former_identities_beside_its_state_file(rig, program, tmp_path, is_once):
+    (private := tmp_path / "private").mkdir()
+    rig.execute = program.execute
+    web = {**files(tmp_path), "check": program.address}
+    agent, settings = rig.made({"web": web}, state_file=str(private / "state"))
+
+    run = asyncio.create_task(agent.run_once(settings) if is_once else agent.run(settings))
+    if not is_once:
+        await asyncio.to_thread(program.was_called.wait, 20)  # the check saves them before it looks
+        agent.stop()
+
+    assert await run == 0
+    assert [each.parent for each in tmp_path.rglob("*checked*")] == [private]

@@ -28,8 +28,8 @@ class Rig:
         self.ran.append(command)
         return self.problem
 
-    def made(self, workloads):
-        settings = read_settings([], client=ClientSettings(self._address), workloads=workloads)
+    def made(self, workloads, **flags):
+        settings = read_settings([], client=ClientSettings(self._address), workloads=workloads, flags=flags)
         machine = Machine(Runtime(self.ca.clock), execute=self.execute, configure_logs=lambda _: None)
         return Agent(lambda: settings, {}, machine), settings
 

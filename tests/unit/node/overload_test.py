@@ -218,13 +218,18 @@ def test_callers_without_a_token_delay_only_each_other(clock: ManualClock) -> No
     assert told(overload, overload.name_of(Caller(Secret("host"), "n1 10.0.0.1:5000"))) == 1
 
 
-def test_the_turns_of_an_overload_do_not_delay_the_next_one(clock: ManualClock) -> None:
+@pytest.mark.parametrize("has_token", [True, False])
+def test_the_turns_of_an_overload_do_not_delay_the_next_one(clock: ManualClock, has_token: bool) -> None:
     overload = busy(clock, 100)
-    for number in range(3000):
-        told(overload, f"host {number}")
+    few, *others = (
+        overload.name_of(Caller(Secret(f"host {number}") if has_token else None, f"n1 2001:db8::{number:x}:5000"))
+        for number in range(3000)
+    )
+    for each in others:
+        told(overload, each)
     clock.jump(2 * BURST)
     for _ in range(2):
         overload.refuses("many")
         clock.jump(BURST / 2)
 
-    assert told(overload, "few") == 1
+    assert told(overload, few) == 1

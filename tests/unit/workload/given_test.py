@@ -2,7 +2,7 @@
 
 from caserver.client.client import ClientSettings
 from caserver.client.leaf import Identities
-from caserver.workload.given import given_files
+from caserver.workload.given import given_files, write_given
 from caserver.workload.restart import recall
 from caserver.workload.settings import Workload, read_settings
 
@@ -52,3 +52,13 @@ def test_a_start_with_a_new_state_file_keeps_the_keys_in_the_directory(tmp_path)
     recall(settings, Identities())
 
     assert file.exists()
+
+
+def test_the_keys_stay_in_the_directory_while_the_better_place_cannot_be_written(tmp_path):
+    (blocked := tmp_path / "no directory").touch()
+    paths = given_files(Workload("web", directory=tmp_path), blocked / "state")
+    paths[1].touch()
+
+    write_given(paths, [])
+
+    assert paths[1].exists()

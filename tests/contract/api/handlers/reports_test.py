@@ -94,6 +94,16 @@ async def test_a_revocation_counts_the_confirmations_that_rest_on_an_exit_code(f
     assert (report["Confirmed"], report["Unchecked"], report["Written"]) == (2, 1, 1)
 
 
+async def test_a_process_with_a_check_does_not_hide_another_one_without(fleet):
+    await fleet.agent("web-1")
+    other = await fleet.sibling(await fleet.agent("web-2"), "1")
+    other.extra = {"Unchecked": True}
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert (report["Confirmed"], report["Unchecked"]) == (1, 1)
+
+
 @pytest.mark.parametrize(("confirms", "settle", "waits"), [(False, None, 14), (True, 20, 40), (False, 0, 0)])
 async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confirms, settle, waits):
     await fleet.agent("web-1")
@@ -479,6 +489,7 @@ async def test_a_rotation_is_followed_in_the_same_way(fleet, obstacle):
     report = await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
 
     assert (is_done(report), named(report, "Holders")) == (not obstacle, [("host web-1", obstacle)] * bool(obstacle))
+    assert ("Do not rotate again" in fleet.told[-1]) == bool(obstacle)
     assert ("CommandFailed: its command" in fleet.told[-1], "1 confirmed" in fleet.told[-1]) == (
         bool(obstacle),
         not obstacle,
