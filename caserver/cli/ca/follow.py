@@ -13,7 +13,7 @@ from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
 
 _GOES_ON = "The rotation goes on; see: caserver connect ca status"
-_FOLLOW = "Do not rotate again: repaired holders move by themselves. To follow them, run:\n  caserver connect ca status -watch"
+_FOLLOW = "Apply the remedies; no further rotation is needed. To follow the holders, run:\n  caserver connect ca status -watch"
 
 
 def holders_of(api: API) -> Report:

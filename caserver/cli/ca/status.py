@@ -174,7 +174,7 @@ def _rotation_text(rotation: Any, now: datetime | None) -> str:
     elif moved == services:
         lines.append(f"All {services} services have moved.")
     elif any(each.get("Reason", "Moving") not in _MOVING for each in rotation.get("Behind", ())):
-        lines.append(f"{moved} of {services} services have moved. For the remedies, run: caserver connect ca doctor")
+        lines.append(f"{moved} of {services} services have moved.")
     else:
         lines.append(
             f"{moved} of {services} services have moved, the last is expected in {left(rotation['MovedAt'], now)}."

@@ -489,7 +489,7 @@ async def test_a_rotation_is_followed_in_the_same_way(fleet, obstacle):
     report = await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
 
     assert (is_done(report), named(report, "Holders")) == (not obstacle, [("host web-1", obstacle)] * bool(obstacle))
-    assert ("Do not rotate again" in fleet.told[-1]) == bool(obstacle)
+    assert ("status -watch" in fleet.told[-1]) == bool(obstacle)
     assert ("CommandFailed: its command" in fleet.told[-1], "1 confirmed" in fleet.told[-1]) == (
         bool(obstacle),
         not obstacle,
