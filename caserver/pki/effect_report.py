@@ -63,7 +63,7 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     obstacle: Annotated[str, Meta(max_length=32, description="A code; empty if nothing is in the way.")] = ""
     due_in: Annotated[int, Meta(ge=0, le=DUE_MAX, description="With RestartDue: the seconds until then.")] = 0
     serves_bundle: Annotated[bool, Meta(description="Other trust domains can read the roots at this service.")] = False
-    unchecked: Annotated[bool, Meta(description="Only the exit code of a command confirms them.")] = False
+    unchecked: Annotated[bool, Meta(description="No look at the program has ruled out former roots.")] = False
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):

@@ -107,8 +107,13 @@ def verifies_with(
     if not accepts(direct, key):
         others = (each for each in (own, *earlier) if each[0][-1].issuer != direct[-1].issuer)
         return False if any(accepts(*each) for each in others) else None
-    stale = ((_up_to(gone, each), its_key) for each, its_key in earlier)
-    return not any(accepts(each, its_key) for each, its_key in stale if each and not _up_to(roots, each))
+    return not any(accepts(*each) for each in only_below(gone, roots, earlier))
+
+
+def only_below(gone: Chain, roots: Chain, leaves: Sequence[Credential]) -> list[Credential]:
+    """Return the leaves that a server accepts only if it has a root of ``gone``, with their chains up to that root."""
+    found = ((_up_to(gone, each), key) for each, key in leaves)
+    return [(each, key) for each, key in found if each and not _up_to(roots, each)]
 
 
 def _up_to(roots: Chain, chain: Chain) -> Chain:

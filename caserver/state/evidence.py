@@ -63,7 +63,7 @@ class Evidence(Struct):
     """The holders of all services, by what is known of them. A holder counts once for each of its services."""
 
     confirmed: int = 0  # a program has the goal in effect
-    unchecked: int = 0  # those of them for which only the exit code of a command shows that
+    unchecked: int = 0  # those of them with files, whose program may have loaded nothing
     written: int = 0  # the goal is in files
     unable: int = 0  # they cannot report, and nothing shows that they are behind
     findings: list[Finding] = field(default_factory=list)  # callers take turns, so that none displaces the others

@@ -53,6 +53,7 @@ class _Sight(Struct, frozen=True):
     chain: Chain = ()  # empty without a handshake
     has_roots: bool | None = None  # None if the program does not show them
     error: str = ""
+    is_proof: bool = False  # the look would have found a withdrawn root
 
 
 class Check:
@@ -84,6 +85,7 @@ class Check:
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
+        self.rules_out_former = False  # it names its roots, or has refused a leaf of a former one
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else ():
             self._remember(each)
@@ -165,6 +167,7 @@ class Check:
         self.chain = seen.chain or self.chain
         if is_loaded:
             self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
+            self.rules_out_former = self.shows_roots and seen.is_proof
         elif seen.chain:
             self.obstacle = Obstacle.NOT_LOADED
             if seen.has_roots:
@@ -225,14 +228,15 @@ class Check:
             chain = tuple(each.public_bytes(Encoding.DER) for each in served)
             others = _loaded([der for each in given.foreign for der in each.roots])
             has_roots = peer_roots.names_roots(first.request, roots, gone, others)
+            is_proof = has_roots is not None
             if has_roots is None and first.request and chain == leaf.chain:
                 now = self._clock.now().timestamp()
                 earlier = [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]
-                own = _loaded(leaf.chain), leaf.key
+                own, is_proof = (_loaded(leaf.chain), leaf.key), bool(peer_roots.only_below(gone, roots, earlier))
                 has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
         except (OSError, ValueError, UnusableIdentity) as exc:
             return _Sight(error=str(exc))
-        return _Sight(chain, has_roots)
+        return _Sight(chain, has_roots, is_proof=is_proof)
 
 
 def _loaded(certificates: Sequence[bytes]) -> list[x509.Certificate]:

@@ -18,6 +18,7 @@ from caserver.state.model import Stolen
 from caserver.state.reported import RevocationStep, takes_reports
 
 _ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
+_UNCHECKED = "Confirmed holders with files, in whose programs no check has ruled out the old roots."
 _KINDS: dict[str, Literal["host", "token", "service"]] = {"host": "host", "accessor-id": "token", "service": "service"}
 
 
@@ -43,7 +44,7 @@ class RevocationStatus(Document, frozen=True):
     pod_advice: Annotated[tuple[str, ...], Meta(description="Lines with that time, and the workloads to restart.")]
     step: Annotated[RevocationStep | UnsetType, Meta(description="The last one that is done. " + _ABSENT)] = UNSET
     confirmed: Confirmed | UnsetType = UNSET
-    unchecked: Annotated[Count | UnsetType, Meta(description="Those of them with a command, but no check.")] = UNSET
+    unchecked: Annotated[Count | UnsetType, Meta(description=_UNCHECKED)] = UNSET
     written: Written | UnsetType = UNSET
     unable: Unable | UnsetType = UNSET
     moving: Moving | UnsetType = UNSET

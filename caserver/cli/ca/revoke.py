@@ -27,9 +27,9 @@ _CUT_OFF = (
     "Until then, their connections with honest peers may fail."
 )
 _UNCHECKED = (
-    "For {} of the confirmed holders, only the exit code of a command says so, but a reload can succeed and load nothing.\n"
-    "With the setting check, an agent looks at its program. To do that yourself, run:\n"
-    "  caserver connect ca doctor -tls=HOST:PORT"
+    "For {} of the confirmed holders, no check has seen that the program has dropped the old roots.\n"
+    "A reload can succeed and load nothing. To be sure, restart each program that reads files and has no check,\n"
+    "or that does not show its roots. See: caserver help stolen-host"
 )
 _ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
 

@@ -334,6 +334,9 @@ class Verifier:
     def __init__(self, rig):
         self._rig, self._first, self.dies, self.is_dead = rig, rig.host.identities.leaves["web"], False, False
 
+    def restart(self):
+        self._first = self._rig.leaf
+
     def shake(self, _name, chain_pem, _key, **_):
         if self.is_dead:
             return Handshake(error=ConnectionRefusedError("refused"))
@@ -408,6 +411,25 @@ async def test_another_state_file_does_not_repair_a_program(rig, tmp_path, befor
 async def test_a_command_without_check_is_only_believed(rig, settings, expected):
     async with rig.agent(**settings):
         assert (rig.effect.confirmed, rig.effect.unchecked) == (True, expected)
+
+
+async def test_a_check_that_sees_no_roots_leaves_them_unchecked(rig):
+    rig.names_roots = False
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        assert (await rig.after(20, rig.host.withdraw), rig.effect.unchecked) == (("B", "B", True, None), True)
+
+
+@pytest.mark.parametrize("before", ["the same check", "no check", "another state file"])
+async def test_without_names_only_a_leaf_of_the_withdrawn_root_checks_a_program(rig, tmp_path, before):
+    rig.shake = (program := Verifier(rig)).shake
+    state_file = tmp_path / "state" if before == "another state file" else None
+    async with rig.agent(command=RELOAD, check=None if before == "no check" else CHECK, state_file=state_file):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        await rig.after(20, rig.host.withdraw)
+    program.restart()
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert (await rig.after(60), rig.effect.unchecked) == (("B", "B", True, None), before != "the same check")
 
 
 async def test_a_bundle_endpoint_is_named(rig):
