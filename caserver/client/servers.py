@@ -207,6 +207,7 @@ class Servers:
         count, is_due, slow = len(idle), True, set[str]()
         try:
             while len(failures) < count:
+                self._require_open()  # before 3.11.6, Python can crash if a thread starts while the process ends
                 if idle and (is_due or idle[0] not in failures):
                     at = idle.popleft()
                     self.runtime.start_thread(partial(self._ask, at, clients, results.put), "caserver roots")
@@ -371,6 +372,10 @@ class Servers:
                 self._leave(at)
         raise failure
 
+    def _require_open(self) -> None:
+        if self._closed:
+            raise ClientError("the client is closed")
+
     def close(self) -> None:
         """End all calls in progress; they and later ones raise ClientError."""
         self._closed = True
@@ -495,8 +500,7 @@ class Servers:
         self._calling[client] = at
         self._kept.calls_max = self._limits().calls
         try:
-            if self._closed:
-                raise ClientError("the client is closed")
+            self._require_open()
             return client.call(method, path, query=query, body=body)
         finally:
             with self._call_ended:

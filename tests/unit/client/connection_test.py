@@ -10,6 +10,7 @@ import pytest
 
 from caserver.client.authorities import PATH, Authorities
 from caserver.client.client import Client, ClientError, ClientSettings
+from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fake_ca import ROOTS, FakeCA, Refusal, serving
@@ -134,3 +135,22 @@ def test_an_interruption_ends_a_handshake():
                 calling.result()
 
     assert caught.value.__cause__ is None  # after an SSLError, the caller would ask for other CAs
+
+
+def test_a_query_that_ends_with_the_client_starts_no_thread(ca, address, tmp_path):
+    started = []
+
+    def start_thread(work, name):
+        started.append(name)
+        SYSTEM.start_thread(work, name)
+
+    settings = ClientSettings(ca_file=tmp_path / "trusted.pem")
+    servers = Servers([address], settings=settings, runtime=Runtime(start_thread=start_thread))
+    servers.roots()
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(servers.newer_roots, ca.index)
+        ca.await_request("index=")
+        started.clear()
+        servers.close()
+
+        assert (isinstance(waiting.exception(), ClientError), started) == (True, [])
