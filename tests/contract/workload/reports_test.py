@@ -9,6 +9,7 @@ import time
 from contextlib import asynccontextmanager
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
@@ -136,3 +137,26 @@ async def test_a_single_run_just_ends_with_an_older_server(tmp_path):
         agent, settings = Rig(ca, address).made({"web": files(tmp_path)})
         assert await agent.run_once(settings) == 0
     assert not [each for each in ca.asked if "report" in each[1]]
+
+
+async def test_after_a_reload_with_another_state_file_the_former_name_ends(rig, tmp_path):
+    services = {name: files(tmp_path / name) for name in ("web", "db")}
+    first = rig.made(services)[1]
+    later = replace(rig.made({"web": services["web"]})[1], state_file=tmp_path / "state")
+    agent = Agent(lambda: later, {}, Machine(Runtime(rig.ca.clock), execute=rig.execute, configure_logs=lambda _: None))
+    running = asyncio.create_task(agent.run(first))
+    for each in services:
+        await rig.reported(each, confirmed=True, path=rig.ca.tags())
+    count, former = len(rig.ca.reports), rig.ca.reports[0].reporter
+
+    agent.reload()
+    await asyncio.to_thread(rig.ca.await_request, REPORT, count + 2)
+    rig.ca.rotate()
+    await rig.reported(path=rig.ca.tags())
+    agent.stop()
+    await running
+
+    new, ended, *others = rig.ca.reports[count:]
+    assert (ended.reporter, ended.is_last, ended.is_transient) == (former, True, True)
+    assert [each.service for each in ended.services] == ["web"]  # the program of the other one may still run
+    assert not any(each.is_last or each.reporter == former for each in (new, *others))
