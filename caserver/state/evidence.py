@@ -63,9 +63,9 @@ class Evidence(Struct):
     """The holders of all services, by what is known of them. A holder counts once for each of its services."""
 
     confirmed: int = 0  # a program has the goal in effect
-    unchecked: int = 0  # those of them with files, whose program may have loaded nothing
     written: int = 0  # the goal is in files
     unable: int = 0  # they cannot report, and nothing shows that they are behind
+    unchecked: int = 0  # of all three kinds: they have files, and their program may have loaded nothing
     findings: list[Finding] = field(default_factory=list)  # callers take turns, so that none displaces the others
     moving: int = 0  # behind, but without a failure and still in time
     moving_reporters: int = 0  # those of them that will confirm
@@ -178,11 +178,11 @@ class _Scale:
         if awaited:
             evidence.awaited += 1
             return self._behind(holding, *max(awaited, key=lambda each: each[0].obstacle_at(now) in FAILURES))
+        evidence.unchecked += any(each.unchecked for each in reports)
         if is_unseen:
             evidence.unable += 1
         elif all(each.confirmed and not each.is_last for each in reports):
             evidence.confirmed += 1
-            evidence.unchecked += any(each.unchecked for each in reports)
         else:
             evidence.written += 1
         failure = next((each.obstacle for each in reports if each.obstacle_at(now) in FAILURES), "")

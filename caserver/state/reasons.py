@@ -53,7 +53,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "it has not confirmed the change",
         (
             "start its agent or program, and check that it reaches the servers; delete a host that is gone; "
-            "for an agent with a token that has moved or was replaced, use -force, and set holder in its file"
+            "for an agent with a token that has moved or was replaced, use revoke -force, and set holder in its file"
         ),
     ),
     Reason.NO_NEW_LEAF: (

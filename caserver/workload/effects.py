@@ -189,7 +189,7 @@ class Effects:
         check = self._checks[workload][0] if workload in self._checks else None
         has_leaf = check is not None or bool(workload.command) or (has_command and loaded.chain == written.chain)
         uses.confirmed = has_leaf and (has_command or (check is not None and check.shows_roots))
-        uses.unchecked = uses.confirmed and not (check is not None and check.rules_out_former)
+        uses.unchecked = check is None or not check.rules_out_former
         uses.obstacles.append(Obstacle.WRITE_FAILED if self._delivery.held(workload).error else None)
         uses.obstacles.append(Obstacle.COMMAND_FAILED if progress and progress.has_failed else None)
 

@@ -18,7 +18,7 @@ from caserver.state.model import Stolen
 from caserver.state.reported import RevocationStep, takes_reports
 
 _ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
-_UNCHECKED = "Confirmed holders with files, in whose programs no check has ruled out the old roots."
+_UNCHECKED = "Holders that are not behind and have files, but in whose programs no check has ruled out the old roots."
 _KINDS: dict[str, Literal["host", "token", "service"]] = {"host": "host", "accessor-id": "token", "service": "service"}
 
 

@@ -406,11 +406,12 @@ async def test_another_state_file_does_not_repair_a_program(rig, tmp_path, befor
         ({"roots_command": RESTART}, True),
         ({"command": RELOAD, "check": CHECK}, False),
         ({"directory": None}, False),
+        ({}, True),
     ],
 )
-async def test_a_command_without_check_is_only_believed(rig, settings, expected):
+async def test_files_without_a_check_are_unchecked(rig, settings, expected):
     async with rig.agent(**settings):
-        assert (rig.effect.confirmed, rig.effect.unchecked) == (True, expected)
+        assert rig.effect.unchecked == expected
 
 
 async def test_a_check_that_sees_no_roots_leaves_them_unchecked(rig):
