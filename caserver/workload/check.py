@@ -85,7 +85,7 @@ class Check:
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
-        self.rules_out_former = False  # it names its roots, or has refused a leaf of a former one
+        self.rules_out_former = False  # it does not name a former root that we know, or has refused a leaf of it
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else ():
             self._remember(each)
@@ -228,7 +228,7 @@ class Check:
             chain = tuple(each.public_bytes(Encoding.DER) for each in served)
             others = _loaded([der for each in given.foreign for der in each.roots])
             has_roots = peer_roots.names_roots(first.request, roots, gone, others)
-            is_proof = has_roots is not None
+            is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
             if has_roots is None and first.request and chain == leaf.chain:
                 now = self._clock.now().timestamp()
                 earlier = [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]

@@ -27,7 +27,7 @@ _CUT_OFF = (
     "Until then, their connections with honest peers may fail."
 )
 _UNCHECKED = (
-    "For {} of these holders, no check has seen that the program has dropped the old roots.\n"
+    "For {} of the holders that are not behind, no check has seen that the program has dropped the old roots.\n"
     "A reload can succeed and load nothing. To be sure, restart each program that reads files and has no check,\n"
     "or that does not show its roots. See: caserver help stolen-host"
 )

@@ -411,7 +411,14 @@ async def test_another_state_file_does_not_repair_a_program(rig, tmp_path, befor
 )
 async def test_files_without_a_check_are_unchecked(rig, settings, expected):
     async with rig.agent(**settings):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        await rig.after(20, rig.host.withdraw)
         assert rig.effect.unchecked == expected
+
+
+async def test_a_check_that_knows_no_former_root_rules_none_out(rig):
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert (rig.effect.confirmed, rig.effect.unchecked) == (True, True)
 
 
 async def test_a_check_that_sees_no_roots_leaves_them_unchecked(rig):

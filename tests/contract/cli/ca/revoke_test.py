@@ -324,5 +324,5 @@ def test_the_result_says_how_many_programs_nobody_has_looked_at(server, capsys, 
     assert revoke(server, "-continue") == 0
 
     shown = capsys.readouterr().out
-    assert ("For 2 of these holders" in shown, "restart each" in shown) == (bool(unchecked),) * 2
+    assert ("For 2 of the holders" in shown, "restart each" in shown) == (bool(unchecked),) * 2
     assert ("Services refuse the stolen leaves." in shown) == (not unchecked)
