@@ -19,7 +19,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.backoff import Backoff
-from caserver.client.client import Answer, UnexpectedResponse
+from caserver.client.client import UnexpectedResponse
 from caserver.client.effect import Effect, History, first_of, is_failure
 from caserver.client.model.answer import Shown
 from caserver.client.model.clocks import SKEW, Now
@@ -28,6 +28,7 @@ from caserver.client.model.step import Memory
 from caserver.client.servers import Servers, is_outage
 from caserver.pki.effect_report import (
     DUE_MAX,
+    FORMERLY_MAX,
     HEADER,
     PATH,
     REPEAT_AFTER,
@@ -77,15 +78,25 @@ class Reporter:
     """Sends the reports of one feed. Threads can share it."""
 
     def __init__(
-        self, servers: Servers, name: str, *, holder: str = "", only_last: bool = False, is_transient: bool = False
+        self,
+        servers: Servers,
+        name: str,
+        *,
+        holder: str = "",
+        only_last: bool = False,
+        is_transient: bool = False,
+        before: Reporter | None = None,
     ) -> None:
         """``name`` tells this process from others of the same holder. With ``only_last``, only ``finish`` sends a report.
 
-        ``is_transient``: the programs end with this process.
+        ``is_transient``: the programs end with this process. ``before`` has reported under the former settings.
         """
+        self.name: str = name
+        names = (*before.formerly, before.name) if before else ()
+        self.formerly: tuple[str, ...] = tuple(each for each in names if each != name)[-FORMERLY_MAX:]
         self.announced = TRANSIENT if is_transient else name  # in orders for leaves
         self._is_transient = is_transient
-        self._servers, self._name, self._only_last = servers, name, only_last
+        self._servers, self._only_last = servers, only_last
         self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
         self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
@@ -96,19 +107,11 @@ class Reporter:
         self._effects: Mapping[str, Effect] = {}
         self._version = self._effects_version = 0  # of the identities
         self._sent: dict[str, _Sent] = {}
-        self._former: dict[str, set[str]] = {}  # earlier names of this process, with the services that still have them
         self._ready_since, self._retry_at = inf, -inf  # monotonic
         self._call_at = inf  # monotonic; the probable time of the next report
         self._has_failed = self._is_ending = self._closed = False
         self._has_started = False  # the thread; older servers need none
         servers.expect(lambda: max(0.0, self._call_at - self._clock.monotonic()))
-
-    def succeed(self, former: Reporter) -> None:
-        """Take over from the reporter of former settings, before the first report."""
-        with former._changed:
-            names = {name: {*services} for name, services in former._former.items()}
-            names.setdefault(former._name, set()).update(former._effects)
-        self._former = {name: services for name, services in names.items() if services and name != self._name}
 
     def update(self, version: int, effects: Mapping[str, Effect]) -> None:
         """Take what is in effect for each service, while the identities of this version are the newest."""
@@ -204,12 +207,15 @@ class Reporter:
 
     def _send(self, states: Mapping[str, _State], *, is_last: bool) -> None:
         now = self._clock.monotonic()
-        report = Report(self._name, tuple(_written(*each, now) for each in states.items()), is_last, self._is_transient)
+        services = tuple(_written(*each, now) for each in states.items())
+        report = Report(self.name, services, is_last, self._is_transient, self.formerly)
         try:
             self._servers.log_in()
             caller = self._servers.caller
-            answer = self._put(report)
-            self._end_former_names(report)
+            # The blocking query finds out whether the server is gone. Leaving it here would also end an order.
+            answer = self._servers.call(
+                "PUT", self._path, body=msgspec.json.encode(report), timeout=_TIMEOUT, may_move=False
+            )
         except Exception as exc:  # noqa: BLE001 - none may end the reports
             self._failed([*states], exc)
             return
@@ -222,18 +228,6 @@ class Reporter:
         self._refusals.reset()
         if had_failed:
             _log.info("the servers take reports again")
-
-    def _put(self, report: Report) -> Answer:
-        # The blocking query finds out whether the server is gone. Leaving it here would also end an order.
-        return self._servers.call("PUT", self._path, body=msgspec.json.encode(report), timeout=_TIMEOUT, may_move=False)
-
-    def _end_former_names(self, report: Report) -> None:
-        """Tell the servers that no program is left under an earlier name. They would take it for a stopped agent."""
-        for name, services in self._former.items():
-            if taken := tuple(each for each in report.services if each.service in services):
-                self._put(Report(name, taken, is_last=True, is_transient=True))
-                with self._changed:
-                    services.difference_update(each.service for each in taken)
 
     def _failed(self, services: Sequence[str], error: Exception) -> None:
         answer = error if isinstance(error, UnexpectedResponse) else None

@@ -456,16 +456,14 @@ class Agent:
         on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
         self._settings = settings
         self._ca = servers_of(access, self._access[1], self._authorities, on_list, self._machine.runtime)
-        reporter = Reporter(
+        self._reporter = Reporter(
             self._ca,
             _reporter_name(settings),
             holder=settings.holder,
             only_last=once,
             is_transient=settings.ephemeral and not once,
+            before=self._reporter if self._feed else None,
         )
-        if self._feed is not None:
-            reporter.succeed(self._reporter)
-        self._reporter = reporter
         renew = once or (settings.ephemeral and self._feed is None)  # a former process may have released its leaves
         renew = renew or any(each in access.inherited for each in leaf_hashes(start_with))
         self._feed = self._machine.feed(

@@ -68,6 +68,7 @@ class Agent(Holder):
     obstacle: str = ""  # while it is set, the program loads nothing
     confirms: bool = True
     reporter: str = "0" * 16
+    formerly: list = field(default_factory=list)
     extra: dict = field(default_factory=dict)  # further members of its reports
     roots: tuple = ()  # of the program, in PEM
     path: tuple = ()
@@ -106,6 +107,7 @@ class Agent(Holder):
             "Obstacle": self.obstacle,
         }
         body = {"Reporter": self.reporter, "Services": [entry | self.extra | changes], "IsLast": is_last}
+        body |= {"Formerly": self.formerly} if self.formerly else {}
         return await put(
             self.world, f"{REPORT}?holder={self.name}", body | {"IsTransient": self.is_transient}, self.token
         )

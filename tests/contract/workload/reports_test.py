@@ -139,24 +139,18 @@ async def test_a_single_run_just_ends_with_an_older_server(tmp_path):
     assert not [each for each in ca.asked if "report" in each[1]]
 
 
-async def test_after_a_reload_with_another_state_file_the_former_name_ends(rig, tmp_path):
-    services = {name: files(tmp_path / name) for name in ("web", "db")}
-    first = rig.made(services)[1]
-    later = replace(rig.made({"web": services["web"]})[1], state_file=tmp_path / "state")
-    agent = Agent(lambda: later, {}, Machine(Runtime(rig.ca.clock), execute=rig.execute, configure_logs=lambda _: None))
+async def test_after_a_reload_with_another_state_file_the_reports_have_the_former_name(rig, tmp_path):
+    settings = first = rig.made({"web": files(tmp_path / "web")})[1]
+    machine = Machine(Runtime(rig.ca.clock), execute=rig.execute, configure_logs=lambda _: None)
+    agent = Agent(lambda: settings, {}, machine)
     running = asyncio.create_task(agent.run(first))
-    for each in services:
-        await rig.reported(each, confirmed=True, path=rig.ca.tags())
-    count, former = len(rig.ca.reports), rig.ca.reports[0].reporter
-
-    agent.reload()
-    await asyncio.to_thread(rig.ca.await_request, REPORT, count + 2)
-    rig.ca.rotate()
-    await rig.reported(path=rig.ca.tags())
+    for count, state_file in enumerate((tmp_path / "state", tmp_path / "state", None), 1):
+        await asyncio.to_thread(rig.ca.await_request, REPORT, count)
+        settings = replace(first, state_file=state_file)
+        agent.reload()
+    await asyncio.to_thread(rig.ca.await_request, REPORT, 4)
     agent.stop()
     await running
 
-    new, ended, *others = rig.ca.reports[count:]
-    assert (ended.reporter, ended.is_last, ended.is_transient) == (former, True, True)
-    assert [each.service for each in ended.services] == ["web"]  # the program of the other one may still run
-    assert not any(each.is_last or each.reporter == former for each in (new, *others))
+    a, b = (each.reporter for each in rig.ca.reports[:2])
+    assert [(each.reporter, each.formerly) for each in rig.ca.reports] == [(a, ()), (b, (a,)), (b, (a,)), (a, (b,))]

@@ -83,43 +83,6 @@ async def test_confirmed_holders_need_no_timer(leader):
         assert (seconds, web.accepts(thief.leaf), await fleet.codes()) == (3 * 0.25, False, [])
 
 
-async def test_a_revocation_counts_the_holders_that_no_check_has_seen(fleet):
-    await fleet.agent("web-1", extra={"Unchecked": True})
-    await fleet.agent("web-2", extra={"Unchecked": True})
-    await fleet.agent("web-3", extra={"Unchecked": True}, confirms=False)
-    await fleet.agent("web-5", confirms=False)
-    await fleet.agent("web-4")
-
-    report = await fleet.revoke({"host": "web-1"})
-
-    assert (report["Confirmed"], report["Unchecked"], report["Written"]) == (2, 2, 2)
-
-
-@pytest.mark.parametrize("has_ended", [False, True])
-async def test_a_former_name_of_an_agent_counts_until_it_has_ended(fleet, has_ended):
-    await fleet.agent("web-1")
-    former = await fleet.agent("web-2")
-    former.is_running = False
-    await fleet.sibling(former, "1")
-    if has_ended:
-        former.is_transient = True
-        await former.report(is_last=True)
-
-    report, seconds = await timed(fleet, {"host": "web-1"})
-
-    assert (report["RootIDs"], report["Confirmed"], seconds < 5) == ([], has_ended, has_ended)
-
-
-async def test_a_process_with_a_check_does_not_hide_another_one_without(fleet):
-    await fleet.agent("web-1")
-    other = await fleet.sibling(await fleet.agent("web-2"), "1")
-    other.extra = {"Unchecked": True}
-
-    report = await fleet.revoke({"host": "web-1"})
-
-    assert (report["Confirmed"], report["Unchecked"]) == (1, 1)
-
-
 @pytest.mark.parametrize(("confirms", "settle", "waits"), [(False, None, 14), (True, 20, 40), (False, 0, 0)])
 async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confirms, settle, waits):
     await fleet.agent("web-1")
