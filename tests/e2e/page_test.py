@@ -256,12 +256,12 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
             expect(title).to_have_text("1 holder fails")
             expect(page.locator("#lead")).to_contain_text("service-39 on host shop-1: its command exec")
             for name in ("Services", "Hosts"):  # the service is not on the first page
-                expect(page.get_by_role("region", name=name)).to_contain_text(re.compile("fails.*Run that command"))
+                expect(page.get_by_role("region", name=name)).to_contain_text(re.compile("fails.*Correct the command"))
             check_accessibility(page)
 
             (tmp_path / "repaired").touch()
             expect(title).to_have_text("The CA is healthy", timeout=60_000)
-            expect(page.locator("main")).not_to_contain_text("Run that command")
+            expect(page.locator("main")).not_to_contain_text("Correct the command")
     assert (
         run_cli("acl", "host", "delete", "-name=shop-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode
         == 0
