@@ -145,7 +145,7 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
         load((before := after(host, service)).leaf, before.bundle)
         server = await serve(at_socket, ServedSocket(UnixSocket(machine.files("workload.sock")), of_everyone(service)))
         await asyncio.to_thread(start, machine)
-        sources = {"clock": HurriedClock(), "workers": DetachedWorkers(), "file": machine.directory / "checked"}
+        sources = {"clock": HurriedClock(), "workers": DetachedWorkers(), "files": [machine.directory / "checked"]}
         started = partial(Check, workload, Probe(address), repeat=lambda _: None, on_change=changed.set, **sources)
         task = asyncio.create_task((check := started()).run())
         try:

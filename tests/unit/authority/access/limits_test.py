@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from caserver.acl.bootstrap_secret import BootstrapSecret
 from caserver.acl.permissions import Caller
 from caserver.authority.access import limits
-from caserver.authority.access.acl_writes import GATHER
+from caserver.authority.access.gathering import GATHER
 from caserver.environment import epoch_seconds
 from caserver.errors import Conflict, InvalidRequest, RateLimited
 from caserver.node import archive
