@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import http.client
-import resource
 import socket
 from contextlib import ExitStack
 from pathlib import Path
@@ -67,8 +66,6 @@ def test_idle_connections_leave_descriptors_for_the_server_and_other_clients(tmp
     ],
 )
 def test_a_server_names_the_files_that_a_larger_fleet_needs(tmp_path: Path, waiting, files, warning) -> None:
-    if files > resource.getrlimit(resource.RLIMIT_NOFILE)[1]:
-        pytest.skip("the hard limit of open files is lower")
     cluster = Cluster(tmp_path, ("n1",), settings={"limits": {"http_max_blocked_queries": waiting}})
     (node,) = cluster
     node.prefix = ["prlimit", f"--nofile={files}"]
