@@ -326,3 +326,13 @@ def test_the_result_says_how_many_programs_nobody_has_looked_at(server, capsys, 
     shown = capsys.readouterr().out
     assert ("For 2 of the holders" in shown, "restart each" in shown) == (bool(unchecked),) * 2
     assert ("Services refuse the stolen leaves." in shown) == (not unchecked)
+
+
+def test_the_result_names_both_dangers_of_a_holder_that_is_cut_off(server, capsys):
+    server.answers(json.dumps(DONE | BEHIND))
+
+    assert revoke(server, "-continue", "-force") == 0
+
+    shown = capsys.readouterr().out
+    assert "may still accept the stolen leaves" in shown
+    assert "connections with honest peers may fail" in shown
