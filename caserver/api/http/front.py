@@ -80,7 +80,7 @@ class Front:
         """End all connections; the answers that were sent have ``seconds`` to leave."""
         self.serve()
         for each in self.connections:
-            each.transport.close()
+            each.hang_up()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while self.connections:
@@ -162,7 +162,7 @@ class Connection(asyncio.BufferedProtocol):
         """Note that the request waits for a change. Then an EOF ends it, because the client is probably gone."""
         self._is_blocked = True
         if self.has_eof:
-            self.transport.close()
+            self.hang_up()
 
     @property
     def takes_signs(self) -> bool:
@@ -200,7 +200,7 @@ class Connection(asyncio.BufferedProtocol):
                 yield
                 yield from self.front.begin(self, request)
             elif self.has_eof:
-                self.transport.close()
+                self.hang_up()
         except InvalidHTTP as exc:
             self.answer(bare_answer(exc.status), is_last=True)
         except Exception:  # noqa: BLE001 - a bug must not affect the other connections of the group
@@ -297,18 +297,23 @@ class Connection(asyncio.BufferedProtocol):
         elif self._incoming.waiting or self._is_full or self.has_eof:
             self.front.serve_soon(self)
 
+    def hang_up(self) -> None:
+        """Close the transport, but only once: after a second ``close``, asyncio cannot abort a TLS connection."""
+        if not self.transport.is_closing():
+            self.transport.close()
+
     def _close(self) -> None:
         """Close the connection after the answer has left. A client that is still sending gets time to read it."""
         self._incoming.waiting.clear()
         self._regulate()  # while reading is paused, a TLS connection cannot close
         if self._incoming.is_between_requests:
-            self.transport.close()
+            self.hang_up()
             return
         self._linger = LINGER_BYTES
         if self.transport.can_write_eof():
             with suppress(OSError):  # the client is gone
                 self.transport.write_eof()
-        self._loop.call_later(LINGER_SECONDS, self.transport.close)
+        self._loop.call_later(LINGER_SECONDS, self.hang_up)
 
     # -- events of the transport
 
@@ -367,7 +372,7 @@ class Connection(asyncio.BufferedProtocol):
         elif (remaining := self._since + self.front.idle_seconds - self._loop.time()) > 0:
             self._timer = self._loop.call_later(remaining, self._watch)
         elif self._drained is None and not self.transport.is_closing():
-            self.transport.close()
+            self.hang_up()
             self._timer = self._loop.call_later(LINGER_SECONDS, self._watch)
         else:
             self.transport.abort()  # the answer would never leave

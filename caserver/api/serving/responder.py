@@ -136,7 +136,7 @@ class Responder:
             reply = reply or await self._run(connection, plan)
         except asyncio.CancelledError:  # the client is gone, or the server closes
             self._count_end()
-            connection.transport.close()
+            connection.hang_up()
             raise
         except Exception:  # noqa: BLE001 an unexpected exception becomes a bare 500 and a traceback in the log
             plan = plan or _NO_PLAN

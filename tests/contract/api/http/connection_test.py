@@ -161,6 +161,20 @@ async def test_requests_over_tls_are_answered_at_once(tmp_path: Path) -> None:
     assert answers.count(b"HTTP/1.1 200 ") == 101
 
 
+async def test_a_server_closes_while_a_client_of_a_blocking_query_over_tls_hangs(tmp_path: Path) -> None:
+    async with running(dev=False) as world:
+        _, writer = await over_tls(world, tmp_path)
+        writer.write(request("/v1/connect/ca/roots?index=1000000&wait=1m", method="GET"))
+        await until(lambda: world.node.blocked.count == 1)
+        writer.transport.pause_reading()
+        writer.transport._ssl_protocol._transport.pause_reading()  # so it does not answer the end of TLS
+
+        await world.server.close()
+
+        await until(lambda: not world.server._front.connections)
+        writer.transport.abort()
+
+
 async def test_pipelined_requests_over_tls_hold_little_memory(tmp_path: Path) -> None:
     async with running() as world:
         _, writer = await over_tls(world, tmp_path)
