@@ -28,7 +28,6 @@ from caserver.client.model.step import Memory
 from caserver.client.servers import Servers, is_outage
 from caserver.pki.effect_report import (
     DUE_MAX,
-    FORMERLY_MAX,
     HEADER,
     PATH,
     REPEAT_AFTER,
@@ -91,12 +90,10 @@ class Reporter:
 
         ``is_transient``: the programs end with this process. ``before`` has reported under the former settings.
         """
-        self.name: str = name
-        names = (*before.formerly, before.name) if before else ()
-        self.formerly: tuple[str, ...] = tuple(each for each in names if each != name)[-FORMERLY_MAX:]
+        self.run: str = before.run if before else servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex()
         self.announced = TRANSIENT if is_transient else name  # in orders for leaves
         self._is_transient = is_transient
-        self._servers, self._only_last = servers, only_last
+        self._servers, self._name, self._only_last = servers, name, only_last
         self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
         self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
@@ -208,7 +205,7 @@ class Reporter:
     def _send(self, states: Mapping[str, _State], *, is_last: bool) -> None:
         now = self._clock.monotonic()
         services = tuple(_written(*each, now) for each in states.items())
-        report = Report(self.name, services, is_last, self._is_transient, self.formerly)
+        report = Report(self._name, services, is_last, self._is_transient, self.run)
         try:
             self._servers.log_in()
             caller = self._servers.caller

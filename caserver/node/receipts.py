@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
+from math import inf, nextafter
 from operator import itemgetter
 from sys import intern
 
@@ -164,6 +165,9 @@ class Receipts:
             known = self._reports.former(each)
             moved_at = 0 if known is None else known.moved_at if known.issuer == each.issuer else each.seen_at
             self._add_report(replace(each, at=self._next_time(), moved_at=moved_at))
+            for former in self._reports.under_other_names(each):  # they would look like stopped agents
+                # Its time hardly moves, so the report of a process that has taken the name since wins on every server.
+                self._add_report(replace(former, is_void=True, at=nextafter(former.at, inf)))
         self._pass_on()
 
     def void_reports(self, holder: str, service: str, *, has_ended: bool) -> None:

@@ -58,6 +58,13 @@ class ReportTable:
         known = self._entry(report)
         return known[1] if known else None
 
+    def under_other_names(self, report: Reported) -> list[Reported]:
+        """Return the reports that the process of a new one has left on its service, before a reload changed its name."""
+        known = self.of(report.holder, report.service) if report.run and not report.is_void else ()
+        return [
+            each for each in known if each.run == report.run and each.reporter != report.reporter and not each.is_void
+        ]
+
     def is_newer(self, report: Reported) -> bool:
         """Return whether a report from another server replaces the known one."""
         known = self.former(report)

@@ -21,7 +21,6 @@ HEADER = "X-Caserver-Reports"
 # ``TRANSIENT`` for ``Report.is_transient``.
 REPORTER, TRANSIENT = "reporter", "transient"
 SERVICES_MAX = 100  # in one report
-FORMERLY_MAX = 3  # earlier names of one process
 ROOTS_MAX = 64  # for one service
 DUE_MAX = 3600  # seconds, like exec_roots_spread
 REPEAT_AFTER = 60.0  # seconds after which a holder repeats a report with an obstacle
@@ -74,10 +73,7 @@ class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):
     services: Annotated[tuple[ServiceReport, ...], Meta(max_length=SERVICES_MAX)]
     is_last: Annotated[bool, Meta(description="The process ends now, so no further report follows.")] = False
     is_transient: Annotated[bool, Meta(description="Its programs end with this process.")] = False
-    formerly: Annotated[
-        tuple[Tag, ...],
-        Meta(max_length=FORMERLY_MAX, description="Earlier names of this process; they end for these services."),
-    ] = ()
+    run: Annotated[Tag | None, Meta(description="Stays while the process runs, also if Reporter changes.")] = None
 
 
 PATIENT = frozenset({Obstacle.RESTART_DUE, Obstacle.LOADING})  # obstacles that end by themselves

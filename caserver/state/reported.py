@@ -53,10 +53,11 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     is_last: bool
     seen_at: int  # epoch seconds
     at: float  # orders reports, like ``Receipt.at``
-    is_void: bool = False  # the holder has ended, or now gets its leaves without reporting
+    is_void: bool = False  # the holder or this name has ended, or it now gets its leaves without reporting
     is_transient: bool = False
     moved_at: int = 0  # epoch seconds; when the process changed to this ``issuer``; 0 if nobody saw that
     unchecked: bool = False
+    run: str = ""
 
     @property
     def issuer(self) -> str:

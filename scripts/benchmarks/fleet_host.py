@@ -275,7 +275,7 @@ class Host:
         """Send a report until a server takes it, and return the header of the answer."""
         expires_at = int(x509.load_pem_x509_certificate(files.leaf.pem.encode()).not_valid_after_utc.timestamp())
         service = effect_report.ServiceReport(self.service, expires_at, files.roots, files.path, confirmed=True)
-        body = msgspec.json.encode(effect_report.Report(self._reporter, (service,)))
+        body = msgspec.json.encode(effect_report.Report(self._reporter, (service,), run=self._reporter))
         backoff = Backoff(*reports._RETRY, _entropy)
         while True:
             try:

@@ -68,7 +68,7 @@ class Agent(Holder):
     obstacle: str = ""  # while it is set, the program loads nothing
     confirms: bool = True
     reporter: str = "0" * 16
-    formerly: list = field(default_factory=list)
+    run: str = "a" * 16
     extra: dict = field(default_factory=dict)  # further members of its reports
     roots: tuple = ()  # of the program, in PEM
     path: tuple = ()
@@ -107,10 +107,15 @@ class Agent(Holder):
             "Obstacle": self.obstacle,
         }
         body = {"Reporter": self.reporter, "Services": [entry | self.extra | changes], "IsLast": is_last}
-        body |= {"Formerly": self.formerly} if self.formerly else {}
+        body |= {"Run": self.run} if self.run else {}
         return await put(
             self.world, f"{REPORT}?holder={self.name}", body | {"IsTransient": self.is_transient}, self.token
         )
+
+    async def rename(self, letter):
+        """Report under another name, as after a reload with another state file."""
+        self.reporter = letter * 16
+        return await self.report()
 
     def accepts(self, chain):
         """Return whether its program accepts a chain."""
@@ -143,7 +148,8 @@ class Fleet:
 
     async def sibling(self, agent, reporter):
         """Start a further process with the token and the address of an agent."""
-        self.holders.append(other := Agent(**vars(agent) | {"reporter": reporter * 16, "is_running": True}))
+        own = {"reporter": reporter * 16, "run": f"{len(self.holders):016x}", "is_running": True}
+        self.holders.append(other := Agent(**vars(agent) | own))
         read(await other.renew())
         await other.follow()
         return other

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import lru_cache
 
 import msgspec
-from msgspec.structs import replace
 
 from caserver.acl.permissions import SERVICE_WRITE
 from caserver.api.call import Call, NodeView, Reply
@@ -35,7 +34,7 @@ async def put_report(node: NodeView, call: Call) -> Reply:
         check_service_name(each.service)
     wanted = [SERVICE_WRITE.of(each.service) for each in report.services]
     allowed = await node.gate.covered(call.caller(node), wanted, operation="Report")
-    node.receipts.admit_report(holder := call.holder(node), len(report.services) * (1 + len(report.formerly)))
+    node.receipts.admit_report(holder := call.holder(node), len(report.services))
     state, now = node.log.state, int(node.gate.now())
     last_expiry = max([now + settings_of(state).leaf_ttl, *(root.leaf_not_after_max for root in state.roots)])
     known = _known_tags(state)
@@ -56,13 +55,11 @@ async def put_report(node: NodeView, call: Call) -> Reply:
             at=0.0,
             is_transient=report.is_transient,
             unchecked=each.unchecked,
+            run=report.run or "",
         )
         for each, is_allowed in zip(report.services, allowed, strict=True)
         if is_allowed
     ]
-    # Otherwise an earlier name would look like a stopped agent. One request does both, so one of the names always counts.
-    ended = [name for name in report.formerly if name != report.reporter]
-    reports += [replace(each, reporter=name, is_last=True, is_transient=True) for each in reports for name in ended]
 
     def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
         if is_sent:  # otherwise this server may have hung, and the holder has sent later reports to another one

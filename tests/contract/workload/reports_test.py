@@ -139,7 +139,7 @@ async def test_a_single_run_just_ends_with_an_older_server(tmp_path):
     assert not [each for each in ca.asked if "report" in each[1]]
 
 
-async def test_after_a_reload_with_another_state_file_the_reports_have_the_former_name(rig, tmp_path):
+async def test_after_a_reload_with_another_state_file_the_name_changes_and_the_run_stays(rig, tmp_path):
     settings = first = rig.made({"web": files(tmp_path / "web")})[1]
     machine = Machine(Runtime(rig.ca.clock), execute=rig.execute, configure_logs=lambda _: None)
     agent = Agent(lambda: settings, {}, machine)
@@ -153,4 +153,7 @@ async def test_after_a_reload_with_another_state_file_the_reports_have_the_forme
     await running
 
     a, b = (each.reporter for each in rig.ca.reports[:2])
-    assert [(each.reporter, each.formerly) for each in rig.ca.reports] == [(a, ()), (b, (a,)), (b, (a,)), (a, (b,))]
+    (run,) = {each.run for each in rig.ca.reports}
+    assert run
+    assert a != b
+    assert [each.reporter for each in rig.ca.reports] == [a, b, b, a]

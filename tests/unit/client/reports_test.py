@@ -53,6 +53,15 @@ def next_roots(ca):
         ca.await_request(f"index={ca.index}")
 
 
+def test_processes_with_one_name_have_different_runs(ca):
+    for count in (1, 2):
+        with feeding(ca, reporter=lambda servers: Reporter(servers, NAME)) as (_, reporter):
+            reporter.update(99, {"web": Effect()})
+            ca.await_request(REPORT, count)
+
+    assert len({each.run for each in ca.reports}) == 2
+
+
 def test_each_step_of_a_revocation_costs_one_report(ca):
     with feeding(ca) as (feed, _):
         (old,) = ca.tags()

@@ -25,32 +25,77 @@ async def test_a_revocation_counts_the_holders_that_no_check_has_seen(fleet):
     assert (report["Confirmed"], report["Unchecked"], report["Written"]) == (2, 2, 2)
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("has_ended", [False, True])
-async def test_a_former_name_of_an_agent_counts_until_it_has_ended(fleet, has_ended, restarts):
+@pytest.mark.parametrize(("first", "later", "ends"), [("a", "a", True), ("a", "b", False), ("", "", False)])
+async def test_a_process_ends_only_its_own_former_names(fleet, first, later, ends):
     await fleet.agent("web-1")
-    agent = await fleet.agent("web-2")
-    agent.reporter, agent.formerly = "1" * 16, [agent.reporter] * has_ended
-    await agent.report()
-    if restarts:
-        fleet.restart_servers()
-        await agent.report()
+    agent = await fleet.agent("web-2", run=first * 16)
+    agent.run = later * 16
+    for letter in "12":
+        await agent.rename(letter)
 
     report = await fleet.revoke({"host": "web-1"})
 
-    assert (report["RootIDs"], report["Confirmed"], report["Unable"]) == ([], has_ended, not has_ended)
+    assert (report["RootIDs"], report["Confirmed"], report["Unable"]) == ([], ends, not ends)
 
 
-@pytest.mark.parametrize("names", [("01", "10"), ("00",)])
-async def test_names_that_end_each_other_do_not_hide_their_holder(fleet, names):
+async def test_the_same_run_of_another_host_ends_no_name(fleet):
     await fleet.agent("web-1")
-    agent = await fleet.agent("web-2")
-    for name, former in names:
-        agent.reporter, agent.formerly = name * 16, [former * 16]
-        await agent.report()
+    (await fleet.agent("web-2")).is_running = False
+    await fleet.agent("web-3", reporter="1" * 16)
+
+    assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "Silent")]
+
+
+@pytest.mark.parametrize("is_transient", [False, True])
+@pytest.mark.parametrize("letters", ["1", "10", "0"])
+async def test_an_agent_with_former_names_is_named_when_it_falls_silent(fleet, letters, is_transient):
+    await fleet.agent("web-1")
+    agent = await fleet.agent("web-2", is_transient=is_transient)
+    for letter in letters:
+        await agent.rename(letter)
     agent.is_running = False
 
     assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "Silent")]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_former_name_does_not_hide_the_next_agent_that_takes_it(fleet, restarts):
+    await fleet.agent("web-1")
+    first = await fleet.agent("web-2")
+    await first.rename("1")
+    second = await fleet.sibling(first, "0")
+    second.obstacle = "CommandFailed"
+    if restarts:
+        fleet.restart_servers()
+    await second.report()
+    fleet.holders.reverse()  # the healthy agent reports last
+
+    assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "CommandFailed")]
+
+
+async def test_a_former_name_stays_ended_after_a_restart_of_the_agent(fleet):
+    await fleet.agent("web-1")
+    agent = await fleet.agent("web-2")
+    await agent.rename("1")
+    agent.run = "b" * 16
+    await agent.report()
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert (report["RootIDs"], report["Confirmed"], report["Unable"]) == ([], 1, 0)
+
+
+async def test_after_a_restart_of_all_servers_a_stopped_agent_on_a_former_name_still_counts(fleet):
+    await fleet.agent("web-1")
+    first = await fleet.agent("web-2")
+    await first.rename("1")
+    (await fleet.sibling(first, "0")).is_running = False
+    fleet.restart_servers()
+    await first.report()
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert (report["Confirmed"], report["Unable"]) == (0, 1)
 
 
 async def test_a_process_with_a_check_does_not_hide_another_one_without(fleet):

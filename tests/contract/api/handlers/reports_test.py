@@ -258,7 +258,7 @@ async def test_the_report_of_a_replaced_process_does_not_block_it(fleet, success
     await fleet.agent("web-1")
     if successor == "another process":
         former = await fleet.reporting(await fleet.token(), is_transient=True)
-        former.reporter = "1" * 16
+        former.reporter = former.run = "1" * 16
     else:
         former = await fleet.agent("web-2")
         former.is_running = False
