@@ -296,7 +296,9 @@ class _Count:
             account = account_of(holder)
             # A process whose address has changed has left a report under its former name.
             is_replaced = (process := _process(each.service, holder, each.reporter)) in processes
-            processes.add(process)
+            order = self._announced.get(((each.service, holder), each.reporter))
+            if not (each.is_void and order and order.at > each.seen_at):  # otherwise the name is in use again
+                processes.add(process)
             is_over = (
                 each.is_void or each.not_after <= self._now or (is_exact and (each.service, account) not in having)
             )

@@ -193,3 +193,28 @@ async def test_reports_reach_the_other_server_in_pages_and_after_its_restart():
             census = await servers.tables["n1"].census(world.log.state, always=True)
             assert (sum(len(each.reports) for each in census.holdings), census.is_bundle_read) == (len(holders), True)
             servers.restart("n1")
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_the_end_of_a_name_reaches_the_other_server_unless_a_process_has_taken_it_there(is_taken):
+    async with cluster(4) as world:
+        servers = Servers(world)
+        (leaf,) = servers.record("db")
+
+        async def counted(server):
+            (holding,) = (await servers.tables[server].census(world.log.state, always=True)).holdings
+            return {(each.reporter, each.run) for each in holding.reports}
+
+        def report(server, name, run):
+            found = Reported("db", LOOP, name, leaf.not_after, (), (), True, "", 0, False, False, 0, 0.0, run=run)
+            servers.tables[server].note_reports([found])
+            world.clock.elapsed += 1
+
+        servers.tables["n2"].note(leaf, LOOP)
+        report("n2", "a", "first")
+        assert await counted("n1") == {("a", "first")}
+        if is_taken:
+            report("n1", "a", "second")
+        report("n2", "b", "first")
+
+        assert await counted("n1") == {("b", "first"), *[("a", "second")] * is_taken}

@@ -98,6 +98,19 @@ async def test_after_a_restart_of_all_servers_a_stopped_agent_on_a_former_name_s
     assert (report["Confirmed"], report["Unable"]) == (0, 1)
 
 
+async def test_the_end_of_a_name_does_not_speak_for_a_later_order_under_it(fleet):
+    await fleet.agent("web-1")
+    first, receipts = await fleet.reporting(await fleet.token()), fleet.world.node.receipts
+    await first.rename("1")
+    passed_on = [*receipts._reports]
+    await fleet.world.clock.advance(2)
+    (await fleet.sibling(first, "0")).is_running = False
+    fleet.restart_servers()  # the server of the second agent crashes
+    receipts.note_reports(passed_on)
+
+    assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == ["Silent"]
+
+
 async def test_a_process_with_a_check_does_not_hide_another_one_without(fleet):
     await fleet.agent("web-1")
     other = await fleet.sibling(await fleet.agent("web-2"), "1")
