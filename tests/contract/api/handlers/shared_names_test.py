@@ -23,7 +23,8 @@ def maybe_restart(request, fleet):
 
 async def process(fleet, agent, number=1, *, is_transient=True):
     """Another process with the same credential gets a leaf, and reports."""
-    changed = {"reporter": f"{number + 1:016x}", "is_transient": is_transient, "is_running": True}
+    name = f"{number + 1:016x}"
+    changed = {"reporter": name, "run": name, "is_transient": is_transient, "is_running": True}
     fleet.holders.append(other := type(agent)(**vars(agent) | changed))
     await fleet.world.clock.advance(1)
     read(await other.renew())
