@@ -59,7 +59,7 @@ class ReportTable:
         return known[1] if known else None
 
     def under_other_names(self, report: Reported) -> list[Reported]:
-        """Return the reports that the process of a new one has left on its service, before a reload changed its name."""
+        """Return the reports of the same process on the same service, from before a reload changed its name."""
         known = self.of(report.holder, report.service) if report.run and not report.is_void else ()
         return [
             each for each in known if each.run == report.run and each.reporter != report.reporter and not each.is_void
