@@ -28,6 +28,7 @@ from caserver.client.host_proofs import PATH, Proofs, UnknownHost
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import is_outage
 from caserver.environment import Clock, Entropy, epoch_seconds
+from caserver.net.signs_of_life import BEAT
 from caserver.pki.host_proof import make_proof
 from caserver.text.fields import Secret
 from caserver.text.text_files import Unreadable, read_text
@@ -172,6 +173,11 @@ def _text(path: Path, *, missing: str | None = None) -> str:
         raise ClientError(exc.problem, exc.remedy) from exc
 
 
+def on_beat(at: float, clock: Clock) -> float:
+    """Move a monotonic time to the last beat of the wall clock before it. Logins that arrive together share one commit."""
+    return at - (clock.now().timestamp() + at - clock.monotonic()) % BEAT
+
+
 class Login:
     """Credentials that log in."""
 
@@ -305,3 +311,5 @@ class Login:
         self._secret, self._life = secret, life
         self.caller = getattr(self._request, "caller", secret)
         self._renew_at, self._ends_at = now + life / 2, now + life
+        if isinstance(self._request, HostLogin):
+            self._renew_at = on_beat(self._renew_at, self._clock)

@@ -32,7 +32,7 @@ from caserver.client.model.answer import Shown
 from caserver.client.model.chains import Anchors, shortened
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
-from caserver.environment import PrivateKey, SystemEntropy
+from caserver.environment import PrivateKey, SystemClock, SystemEntropy
 from caserver.pki import effect_report
 from caserver.pki.csr import make_csr
 from caserver.pki.host_proof import make_proof, wanted_time
@@ -51,7 +51,7 @@ LOGIN_EVERY = 1800.0  # seconds; half the life of a token
 _COMMAND_TIME = 0.05  # seconds for writing the files and reloading the service
 _REPORTS = effect_report.HEADER.lower()
 _MACHINE = describe_machine(Path(__file__))
-_entropy = SystemEntropy()
+_clock, _entropy = SystemClock(), SystemEntropy()
 
 
 class _Leaf(NamedTuple):
@@ -153,7 +153,11 @@ class Host:
             await self._prove(ca, int(time.time()) - 1, self._join_token)
         finally:
             ca.keep()
-        self._login_at = time.monotonic() + _entropy.uniform(0, LOGIN_EVERY)
+        self._plan_login(_entropy.uniform(0, LOGIN_EVERY))
+
+    def _plan_login(self, seconds: float) -> None:
+        at = time.monotonic() + seconds
+        self._login_at = at if self._shared.is_former else login.on_beat(at, _clock)
 
     async def _prove(self, ca: Servers, at: int, join_token: str = "") -> None:
         """Get a token. A proof whose answer came too late is used, and its refusal names the time for the next one."""
@@ -174,7 +178,7 @@ class Host:
         self._login_at = time.monotonic() + login._RETRY[0]
         with suppress(Refused):
             await self._prove(self._ca, max(int(time.time()), self._proved_at + 1))
-            self._login_at = time.monotonic() + LOGIN_EVERY
+            self._plan_login(LOGIN_EVERY)
             self._shared.counts["logins"] += 1
 
     # -- roots and leaves

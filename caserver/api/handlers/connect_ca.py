@@ -6,7 +6,8 @@ import asyncio
 import math
 import re
 from collections.abc import Callable, Sequence
-from functools import lru_cache, partial
+from dataclasses import dataclass, field
+from functools import lru_cache
 from hashlib import sha256
 from typing import Any
 
@@ -108,12 +109,21 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     call.options.flag("pem")
     call.options.seconds("longest")
-    return _shared_roots(node, call, await newer_roots(node, call, partial(_has_roots, node, call)))
+    has_roots = _HasRoots(node, call.options.flags.get("digest"), "servers" in call.options.flags)
+    return _shared_roots(node, call, await newer_roots(node, call, has_roots))
 
 
-def _has_roots(node: NodeView, call: Call) -> bool:
-    """Return whether ``?digest=`` is that of the present answer."""
-    return _shared_roots(node, call, node.log.state).headers[DIGEST] == call.options.flags.get("digest")
+@dataclass(frozen=True, slots=True)
+class _HasRoots:
+    """Tells whether ``?digest=`` is that of the present answer."""
+
+    node: NodeView = field(compare=False)
+    digest: str | None
+    with_list: bool
+
+    def __call__(self) -> bool:
+        key = False, False, self.with_list, False  # the form of the body does not change the digest
+        return shared(self.node, self.node.log.state, key, _roots_reply).headers[DIGEST] == self.digest
 
 
 def ready_roots(node: NodeView, call: Call) -> Reply | None:

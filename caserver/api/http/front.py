@@ -174,6 +174,11 @@ class Connection(asyncio.BufferedProtocol):
     def send_sign(self, data: bytes) -> None:
         """Send an interim answer to the current request, unless the client has stopped reading."""
         if self._drained is None and not self.transport.is_closing():
+            if (
+                self._timer is not None and not self._since
+            ):  # it would wake the server only to find the query still waiting
+                self._timer.cancel()
+                self._timer = None
             self.transport.write(data)
 
     def _advance(self) -> None:

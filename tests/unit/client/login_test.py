@@ -89,6 +89,18 @@ async def test_the_token_of_an_earlier_login_is_used_for_half_of_its_life(rig: R
     assert rig.token == "t2"
 
 
+async def test_hosts_that_log_in_at_different_times_renew_on_the_same_beats(rig: Rig, tmp_path: Path) -> None:
+    due = set[float]()
+    for _ in range(20):
+        await rig.clock.advance(0.45)
+        login = Login(rig.cluster.call, HostLogin(None, tmp_path / "key"), clock=rig.clock)
+        login.take(rig.cluster.call("POST", HostLogin.path, body=b"{}"))
+        assert LIFE / 2 - 5 < login.until_login() <= LIFE / 2
+        due.add(round(rig.clock.now().timestamp() + login.until_login(), 3))
+
+    assert ({each % 5 for each in due}, len(due)) == ({0}, 2)
+
+
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}"])
 def test_an_earlier_answer_without_a_token_leads_to_a_login(rig: Rig, body: bytes) -> None:
     rig.login.take(Answer(Message(), body))

@@ -1,13 +1,14 @@
 """A sign of life stands for an answer: it comes only while the leader confirms that the answer would be the same."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from email.utils import parsedate_to_datetime
 
 import pytest
 import pytest_asyncio
 
 from tests.contract.acl_world import MASTER, guarded
+from tests.contract.api.http.connection_test import serve
 from tests.contract.world import World, closed, parsed
 
 ROOTS, OPTIONS = "/v1/connect/ca/roots", "close, caserver-signs"
@@ -28,7 +29,7 @@ async def query(world: World, parameters: str = "wait=25s&longest=10m") -> str:
 async def waiting(world: World, path: str, options: str = OPTIONS, version: str = "1.1"):
     """Send a query, and wait until it blocks."""
     count = world.node.blocked.count
-    reader, writer = await asyncio.open_connection(*world.server.addresses[0])
+    reader, writer = await asyncio.open_connection(*world.server.addresses[0], local_addr=(f"127.0.0.{1 + count}", 0))
     writer.write(f"GET {path} HTTP/{version}\r\nHost: localhost\r\nConnection: {options}\r\n\r\n".encode())
     try:
         while world.node.blocked.count == count:
@@ -132,6 +133,40 @@ async def test_queries_share_the_confirmation_of_their_signs(world: World) -> No
         return world.hop.sent - before
 
     assert await questions(30) <= 26 + 1  # a waiting server asks once in a second anyway
+
+
+async def test_queries_of_different_seconds_get_their_signs_together_and_never_late(world: World) -> None:
+    await world.clock.advance(-world.clock.monotonic() % 5)
+    began = world.clock.now()
+    async with AsyncExitStack() as stack:
+        readers = []
+        for _ in range(6):
+            readers.append(await stack.enter_async_context(waiting(world, await query(world))))
+            await world.clock.advance(1)
+        await world.clock.advance(25)
+        dates = [parsedate_to_datetime((await head(each)).headers["Date"]) for each in readers]
+
+    assert [(each - began).total_seconds() for each in dates] == pytest.approx([25] * 5 + [30], abs=0.99)
+
+
+async def test_each_of_many_queries_gets_a_sign_only_for_its_own_digest(world: World) -> None:
+    path = await query(world)
+    outdated, with_list = path.replace("digest=", "digest=0"), f"{path}&servers={world.log.leadership.list_index}"
+    paths = [outdated, with_list, *[path] * 220, outdated, with_list]
+    async with AsyncExitStack() as stack:
+        readers = [await stack.enter_async_context(waiting(world, each)) for each in paths]
+        await world.clock.advance(26)
+
+        assert [(await head(each)).status for each in readers] == [200, 200, *[100] * 220, 200, 200]
+
+
+async def test_a_connection_that_had_signs_is_closed_when_it_idles(world: World) -> None:
+    await serve(world, idle_deadline=0.5)
+    async with waiting(world, await query(world, "wait=25s&longest=30s"), "caserver-signs") as reader:
+        await world.clock.advance(31)
+
+        assert (await statuses(reader))[-2:] == [100, 200]
+        assert b"Roots" in await asyncio.wait_for(reader.read(), 10)
 
 
 async def test_a_client_that_leaves_costs_nothing_more(world: World) -> None:
