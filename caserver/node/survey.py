@@ -137,7 +137,8 @@ class Surveyor:
 
     def _occasion(self) -> object:
         state, leadership = self._log.state, self._log.leadership
-        return state.roots_index, state.restored_index, links(state, leadership), takes_reports(state, leadership)
+        roots = state.roots_index, state.restored_index, state.revocation
+        return roots, links(state, leadership), takes_reports(state, leadership)
 
     def _holds(self, kept: _Kept) -> bool:
         state, now = self._log.state, self._clock.monotonic()

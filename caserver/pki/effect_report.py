@@ -7,6 +7,7 @@ the servers choose the words and the remedy.
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 from enum import StrEnum
 from typing import Annotated
@@ -25,6 +26,8 @@ ROOTS_MAX = 64  # for one service
 DUE_MAX = 3600  # seconds, like exec_roots_spread
 REPEAT_AFTER = 60.0  # seconds after which a holder repeats a report with an obstacle
 TAG_LENGTH = 16
+# The beginning of ``Report.reporter`` names the place of its programs. A later process with that place takes over.
+PLACE_LENGTH = 8
 
 ANNOUNCED = re.compile(f"[0-9a-f]{{{TAG_LENGTH}}}|{TRANSIENT}")
 
@@ -69,7 +72,9 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):
     """The services of a holder whose state has changed. The others keep their last report."""
 
-    reporter: Annotated[Tag, Meta(description="Tells the processes of one holder apart.")]
+    reporter: Annotated[
+        Tag, Meta(description="Tells the processes of one holder apart. A successor repeats its first half.")
+    ]
     services: Annotated[tuple[ServiceReport, ...], Meta(max_length=SERVICES_MAX)]
     is_last: Annotated[bool, Meta(description="The process ends now, so no further report follows.")] = False
     is_transient: Annotated[bool, Meta(description="Its programs end with this process.")] = False
@@ -77,6 +82,12 @@ class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):
 
 
 PATIENT = frozenset({Obstacle.RESTART_DUE, Obstacle.LOADING})  # obstacles that end by themselves
+
+
+def lasting_name(place: str, label: str) -> str:
+    """Return a ``Report.reporter`` that outlasts a restart. The label tells agents apart that run at one place together."""
+    first, rest = (hashlib.sha256(os.fsencode(each)).hexdigest() for each in (place, f"{place} {label}"))
+    return first[:PLACE_LENGTH] + rest[PLACE_LENGTH:TAG_LENGTH]
 
 
 def tag_of_root(der: bytes) -> str:

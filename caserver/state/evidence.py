@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from math import ceil, inf
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from caserver.pki.effect_report import Obstacle, tag_of_id
 from caserver.state.federation import Partner
@@ -132,7 +133,6 @@ class _Scale:
 
     def __init__(self, state: CAState, goal: Goal, timing: Timing, going: Collection[str]) -> None:
         self._goal, self._timing = goal, timing
-        self._is_change = bool(going)  # only a change does not wait for some holders that are behind
         self._past = frozenset(map(tag_of_id, withdrawn_ids(state).difference(going) if going else ()))
         known = withdrawn_ids(state).union(root.id for root in state.roots)
         self._known = frozenset(map(tag_of_id, known)) if state.restored_index else None
@@ -190,8 +190,10 @@ class _Scale:
 
     def _is_excused(self, report: Reported, lacking: RevocationStep) -> bool:
         """Return whether a single run has written the new root and leaf. Only the end of a change waits for a further run."""
-        is_under_way = self._is_change and self._goal.step is not RevocationStep.WITHDRAW
-        return is_under_way and report.is_last and lacking is not RevocationStep.ROTATE and not report.obstacle
+        is_under_way = lacking is self._goal.step is RevocationStep.SHORTEN and self._goal.barred.isdisjoint(
+            report.roots
+        )
+        return is_under_way and report.is_last and not report.obstacle
 
     def _cut_off(self, holding: Holding) -> None:
         """Count a holder that has only withdrawn roots. Its peers refuse it already, so no change waits for it."""
@@ -205,6 +207,8 @@ class _Scale:
         if is_in_time and (obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} or restarts_in_time):
             self.evidence.moving += 1
             self.evidence.moving_reporters += 1
+        if len(holding.reports) > 1:  # a contact of another process says nothing of this one
+            holding = replace(holding, last_contact=min(holding.last_contact, report.seen_at))
         handed_over_at = report.seen_at + _HANDOVER
         if not obstacle and self._timing.now < handed_over_at and self._has_lost_root(report):
             return self._finding(holding, Reason.LOST_ROOT, due_at=handed_over_at)

@@ -52,8 +52,8 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.SILENT: (
         "it has not confirmed the change",
         (
-            "start its agent or program, and check that it reaches the servers; delete a host that is gone; "
-            "for an agent with a token that has moved or was replaced, use revoke -force, and set holder in its file"
+            "start each of its agents or programs, and check that they reach the servers; delete a host that is gone; "
+            "for an agent that has moved or was replaced, use revoke -force, and in a container set holder"
         ),
     ),
     Reason.NO_NEW_LEAF: (

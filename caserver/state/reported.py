@@ -13,12 +13,13 @@ from msgspec.structs import replace
 
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import same_authority
-from caserver.pki.effect_report import REPEAT_AFTER, tag_of_id
+from caserver.pki.effect_report import PLACE_LENGTH, REPEAT_AFTER, tag_of_id
 from caserver.raft.ports import Leadership
 from caserver.state.links import offered
 from caserver.state.model import CAState
 from caserver.state.receipt import SHARED_FROM, Receipt
 from caserver.state.removals import withdrawn_ids
+from caserver.state.revocation import revoked_roots
 from caserver.state.value import Value
 
 REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
@@ -65,13 +66,13 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
         return self.path[0] if self.path and self.path[0] in self.roots else ""
 
     @property
-    def is_only_witness(self) -> bool:
-        """Whether its programs outlast it, and others may share its address. Then no other report speaks for them."""
-        return not self.is_transient and may_be_several(self.holder)
+    def place(self) -> str:
+        """Tells its programs from others of the holder. Behind an address, equal places may be on different machines."""
+        return self.reporter if may_be_several(self.holder) else self.reporter[:PLACE_LENGTH]
 
     def yields_to_order(self, now: float) -> bool:
         """Return whether a later order without a reporter replaces this report, as when an older agent takes over."""
-        return not (self.is_only_witness or self.obstacle_at(now))
+        return (self.is_transient or not may_be_several(self.holder)) and not self.obstacle_at(now)
 
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
@@ -115,13 +116,18 @@ class Goal(Struct, frozen=True):
     step: RevocationStep  # the last one that the servers have taken
     active: str
     issuers: frozenset[str]  # roots whose leaves go on working
+    linked: frozenset[str]  # roots that may have signed a certificate of a shortened chain
     staying: frozenset[str]
     barred: frozenset[str] = frozenset()  # roots that must have left, whatever the step
 
     @classmethod
     def of_today(cls, state: CAState) -> Goal:
-        """Return the goal of the latest rotation, without any withdrawn root."""
-        return replace(cls.of_rotation(state), barred=frozenset(map(tag_of_id, withdrawn_ids(state))))
+        """Return the goal of the latest rotation, without any withdrawn root, and with the last step of a revocation."""
+        goal = replace(cls.of_rotation(state), barred=frozenset(map(tag_of_id, withdrawn_ids(state))))
+        if going := [root.id for root in revoked_roots(state)]:
+            revoking = cls.without(state, going)
+            return replace(goal, step=revoking.step, linked=revoking.linked)
+        return goal
 
     @classmethod
     def of_rotation(cls, state: CAState) -> Goal:
@@ -142,13 +148,14 @@ class Goal(Struct, frozen=True):
         # A holder cannot tell which of two certificates for one key has signed its leaf.
         own = active and load_certificate(active.pem)
         twins = (root.id for root in state.roots if own and same_authority(load_certificate(root.pem), own))
-        return cls(step, tag_of_id(active.id) if active else "", staying.union(map(tag_of_id, twins)), staying)
+        issuers = staying.union(map(tag_of_id, twins))
+        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying)
 
     def lacking(self, report: Reported) -> RevocationStep | None:
         """Return the first step that a holder has not put into effect; None if it is up to date."""
         if self.active not in report.roots or self.issuers.isdisjoint(report.path[:1]):
             return RevocationStep.ROTATE
-        if self.step is not RevocationStep.ROTATE and not self.issuers.issuperset(report.path):
+        if self.step is not RevocationStep.ROTATE and not self.linked.issuperset(report.path):
             return RevocationStep.SHORTEN
         if self.step is RevocationStep.WITHDRAW and not self.staying.issuperset(report.roots):
             return RevocationStep.WITHDRAW
@@ -157,16 +164,18 @@ class Goal(Struct, frozen=True):
     def running(self, reports: Sequence[Reported], now: float, *, is_step_new: bool = False) -> list[Reported]:
         """Return the reports of one holder that count. ``reports`` has the latest first.
 
-        Several processes may share the name of a holder, and most end without a word. Where a later one may have taken over
-        its programs, an earlier report counts only while it shows that its process runs. While ``is_step_new``, the
-        confirmation of the former step shows that. A transient process takes over from no lasting one.
+        Several processes may share the name of a holder, and most end without a word. Programs outlast their agent, so the
+        latest report of each place counts, and so does the latest of all. Any other counts only while it shows that its
+        process runs. While ``is_step_new``, the confirmation of the former step shows that.
         """
-        latest = reports[0], next((each for each in reports if not each.is_transient), None)
+        latest = {each.place: each for each in reversed(reports) if not each.is_transient}
         return [
             each
             for each in reports
             if not (each.is_last and each.is_transient)
-            if each in latest or each.is_only_witness or self._shows_life(each, now, is_step_new=is_step_new)
+            if each is reports[0]
+            or each is latest.get(each.place)
+            or self._shows_life(each, now, is_step_new=is_step_new)
         ]
 
     def _shows_life(self, report: Reported, now: float, *, is_step_new: bool) -> bool:

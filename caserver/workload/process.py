@@ -7,7 +7,6 @@ Envoy's SDS. Without any server of the CA, everything goes on with what is there
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 import signal
 import socket
@@ -36,7 +35,7 @@ from caserver.client.servers import Credentials, Servers, is_outage
 from caserver.environment import DetachedWorkers, Workers, first, wait_at_most, within
 from caserver.errors import InvalidConfig
 from caserver.net.service_manager import notify, release_reloads
-from caserver.pki.effect_report import TAG_LENGTH, Obstacle
+from caserver.pki.effect_report import Obstacle, lasting_name
 from caserver.telemetry.metrics import (
     WORKLOAD_COMMANDS,
     WORKLOAD_EXPIRY,
@@ -537,9 +536,6 @@ def _are_loaded(effects: Mapping[str, Effect]) -> bool:
 
 
 def _reporter_name(settings: Settings) -> str:
-    """Return a name that outlasts a restart, and differs between the agents that share a holder.
-
-    A host that has joined is a holder of its own, so it keeps the name in a new container with another host name.
-    """
+    """A host that has joined is a holder of its own, so it keeps its name in a new container with another host name."""
     label = "" if isinstance(settings.access.credentials, JoinedHost | HostKey) else socket.gethostname()
-    return hashlib.sha256(os.fsencode(f"{settings.state_path} {machine_mark()} {label}")).hexdigest()[:TAG_LENGTH]
+    return lasting_name(f"{settings.state_path} {machine_mark()}", label)

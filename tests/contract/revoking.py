@@ -148,7 +148,7 @@ class Fleet:
 
     async def sibling(self, agent, reporter):
         """Start a further process with the token and the address of an agent."""
-        own = {"reporter": reporter * 16, "run": f"{len(self.holders):016x}", "is_running": True}
+        own = {"reporter": reporter * 16, "run": f"{len(self.holders):f>16x}", "is_running": True}
         self.holders.append(other := Agent(**vars(agent) | own))
         read(await other.renew())
         await other.follow()

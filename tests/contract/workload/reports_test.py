@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
-from caserver.pki.effect_report import Obstacle
+from caserver.pki.effect_report import PLACE_LENGTH, Obstacle
 from caserver.telemetry.metrics import WORKLOAD_PROBLEM
 from caserver.workload.process import Agent, Machine
 from caserver.workload.settings import read_settings
@@ -91,7 +91,7 @@ async def test_a_start_costs_one_report_and_a_restart_keeps_the_name(rig, tmp_pa
         (name, True, rig.ca.tags()) for name in workloads
     ]
     assert (second.reporter, second.services[0]) == (first.reporter, first.services[0])
-    assert other.reporter != first.reporter
+    assert other.reporter[:PLACE_LENGTH] != first.reporter[:PLACE_LENGTH]
     assert not first.is_last
 
 

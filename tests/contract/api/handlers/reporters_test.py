@@ -35,7 +35,7 @@ async def test_a_process_ends_only_its_own_former_names(fleet, first, later, end
 
     report = await fleet.revoke({"host": "web-1"})
 
-    assert (report["RootIDs"], report["Confirmed"], report["Unable"]) == ([], ends, not ends)
+    assert (report["Confirmed"], named(report)) == ((1, []) if ends else (0, [("host web-2", "Silent")]))
 
 
 async def test_the_same_run_of_another_host_ends_no_name(fleet):
@@ -93,9 +93,7 @@ async def test_after_a_restart_of_all_servers_a_stopped_agent_on_a_former_name_s
     fleet.restart_servers()
     await first.report()
 
-    report = await fleet.revoke({"host": "web-1"})
-
-    assert (report["Confirmed"], report["Unable"]) == (0, 1)
+    assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "Silent")]
 
 
 async def test_the_end_of_a_name_does_not_speak_for_a_later_order_under_it(fleet):

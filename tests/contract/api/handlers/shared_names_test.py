@@ -1,13 +1,16 @@
 """Processes that share the name of a holder do not hide each other, also after a restart of the servers."""
 
+from datetime import datetime
+
 import pytest
 import pytest_asyncio
 
 from caserver.node.report_table import REPORTERS_MAX
+from caserver.pki.effect_report import lasting_name
 from tests.contract.acl_world import put
 from tests.contract.api.handlers.lost_reports_test import stall_after_the_withdrawal
 from tests.contract.api.handlers.reports_test import is_withdrawn, named, when
-from tests.contract.revoking import fleet_of, read
+from tests.contract.revoking import Agent, fleet_of, read
 
 
 @pytest_asyncio.fixture
@@ -167,18 +170,66 @@ async def test_a_client_without_reports_does_not_hide_an_agent_at_its_address(fl
     assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
 
 
-@pytest.mark.parametrize("name", ["", "web-2"])
-async def test_an_agent_that_is_installed_anew_takes_over_on_a_host_or_under_its_name(fleet, maybe_restart, name):
-    await fleet.agent("web-1")
-    former = await fleet.reporting(await (fleet.token() if name else fleet.host("web-2")))
+async def stopped_agent(fleet, name):
+    """Return an agent on a host, or one with a token that gives itself a name."""
+    stopped = await fleet.reporting(await (fleet.token() if name else fleet.host("web-2")))
     if name:  # its first name stays with the agent that runs on
-        former = await process(fleet, type(former)(**vars(former) | {"name": name}), 2, is_transient=False)
-    former.is_running = False
-    await process(fleet, former, is_transient=False)
+        stopped = await process(fleet, type(stopped)(**vars(stopped) | {"name": name}), 2, is_transient=False)
+    stopped.is_running = False
+    return stopped
+
+
+@pytest.mark.parametrize("name", ["", "web-2"])
+async def test_an_agent_at_the_same_place_takes_over_on_a_host_or_under_its_name(fleet, maybe_restart, name):
+    await fleet.agent("web-1")
+    await process(fleet, await stopped_agent(fleet, name), is_transient=False)
     await fleet.pass_time(41)
     maybe_restart()
 
     assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
+
+
+@pytest.mark.parametrize(
+    ("place", "obstacle", "reasons"), [("/a", "", []), ("/a", "NotLoaded", ["NotLoaded"]), ("/b", "", ["Silent"])]
+)
+async def test_a_new_container_takes_over_at_its_place_unless_the_former_one_still_fails(
+    fleet, place, obstacle, reasons
+):
+    await fleet.agent("web-1")
+    former = await stopped_agent(fleet, "web-2")
+    former.reporter, former.obstacle, former.is_running = lasting_name("/a", "first"), obstacle, bool(obstacle)
+    await former.report()
+    own = {"reporter": lasting_name(place, "second"), "run": "b" * 16, "obstacle": "", "is_running": True}
+    fleet.holders.append(Agent(**vars(former) | own))
+
+    assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == reasons
+
+
+async def test_an_agent_at_the_same_place_does_not_take_over_behind_an_address(fleet, maybe_restart):
+    await fleet.agent("web-1")
+    stopped = await fleet.reporting(await fleet.token())
+    stopped.is_running = False
+    await process(fleet, stopped, is_transient=False)
+    maybe_restart()
+
+    assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == ["Silent"]
+
+
+@pytest.mark.parametrize("name", ["", "web-2"])
+async def test_an_agent_at_another_place_does_not_hide_a_stopped_one(fleet, maybe_restart, name):
+    thief, stopped = await fleet.agent("web-1"), await stopped_agent(fleet, name)
+    stopped_at = fleet.world.clock.now()
+    await fleet.pass_time(100)
+    await fleet.sibling(stopped, "1")
+    maybe_restart()
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
+    (shown,) = (await fleet.survey())["Holders"]
+    assert datetime.fromisoformat(shown["LastContact"]) <= stopped_at
+    stopped.is_running = True
+    assert ((await fleet.revoke({}))["RootIDs"], stopped.accepts(thief.leaf)) == ([], False)
 
 
 async def test_a_run_that_has_ended_with_a_failure_yields_to_the_next_one(fleet):
