@@ -164,7 +164,9 @@ class Receipts:
         for each in reports:
             known = self._reports.former(each)
             moved_at = 0 if known is None else known.moved_at if known.issuer == each.issuer else each.seen_at
-            self._add_report(replace(each, at=self._next_time(), moved_at=moved_at))
+            at = self._next_time()
+            since = at if known is None or known.is_void else min(at, known.since)
+            self._add_report(replace(each, at=at, moved_at=moved_at, since=since))
             for former in self._reports.under_other_names(each):  # they would look like stopped agents
                 # Its time hardly moves, so the report of a process that has taken the name since wins on every server.
                 self._add_report(replace(former, is_void=True, at=nextafter(former.at, inf)))

@@ -24,7 +24,7 @@ from caserver.state.model import CAState
 from caserver.state.pods import PROJECTION
 from caserver.state.reasons import FAILURES
 from caserver.state.receipt import Receipt
-from caserver.state.reported import GRACE, Goal, Reported, takes_reports
+from caserver.state.reported import GRACE, Goal, Reported, RevocationStep, takes_reports
 from caserver.state.risks import Risk, risks
 
 # Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.
@@ -164,7 +164,9 @@ class Surveyor:
         self.taken += 1
         receipts, state, occasion, number = self._receipts, self._log.state, self._occasion(), self._receipts.number
         census, goal = await receipts.census(state, always=True), Goal.of_today(state)
-        timing = Timing.of(state, epoch_seconds(self._clock), receipts.window(state), at_most=receipts.running_for)
+        at = epoch_seconds(self._clock)
+        waited = _since_last_change(state, at) if goal.step is RevocationStep.SHORTEN else None
+        timing = Timing.of(state, at, receipts.window(state), waited=waited, at_most=receipts.running_for)
         evidence, holdings = weigh(state, census, goal, timing), census.holdings
         found = risks(state, holdings, evidence.findings, goal, timing)
         survey = Survey(replace(census, holdings=[]), evidence, timing, found)
@@ -177,6 +179,11 @@ class Surveyor:
         until = max(earliest, now + lasts)
         self._kept = _Kept(survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until)
         return self._kept
+
+
+def _since_last_change(state: CAState, now: int) -> int | None:
+    """Return the seconds since the last change of the roots; None if its request is forgotten."""
+    return next((abs(now - each.at) for each in state.requests.values() if each.index == state.roots_index), None)
 
 
 def _accounts(survey: Survey, holdings: Iterable[Holding]) -> set[str]:

@@ -26,7 +26,7 @@ ROOTS_MAX = 64  # for one service
 DUE_MAX = 3600  # seconds, like exec_roots_spread
 REPEAT_AFTER = 60.0  # seconds after which a holder repeats a report with an obstacle
 TAG_LENGTH = 16
-# The beginning of ``Report.reporter`` names the place of its programs. A later process with that place takes over.
+# The beginning of ``Report.reporter`` names the place of its programs. A process that begins there later takes over.
 PLACE_LENGTH = 8
 
 ANNOUNCED = re.compile(f"[0-9a-f]{{{TAG_LENGTH}}}|{TRANSIENT}")

@@ -73,6 +73,7 @@ class Evidence(Struct):
     awaited: int = 0  # behind, and able to confirm or to be confirmed
     undelivered: list[str] = field(default_factory=list)  # trust domains of partners that need a new file
     cut_off: list[str] = field(default_factory=list)  # holders that an earlier withdrawal has left behind
+    taken_over: list[str] = field(default_factory=list)  # holders with an agent that is behind, and has a successor
     has_reports: bool = False
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
@@ -162,10 +163,12 @@ class _Scale:
         evidence, goal, now = self.evidence, self._goal, self._timing.now
         reports = goal.running(holding.reports, now, is_step_new=self._is_in_time(goal.step))
         counted = {each.reporter for each in reports}
-        is_unseen = any(
-            goal.lacking(each) for each in holding.reports if not (each.reporter in counted or each.is_last)
-        )
-        evidence.has_unseen |= is_unseen
+        unseen = [
+            each for each in holding.reports if not (each.reporter in counted or each.is_last) and goal.lacking(each)
+        ]
+        evidence.has_unseen |= bool(unseen)
+        if not all(each.is_transient for each in unseen):
+            evidence.taken_over.append(f"{holding.service} on {holding.name}")
         if not reports:  # its programs have ended
             return None
         if all(each.roots and self._past.issuperset(each.roots) for each in reports):
@@ -177,9 +180,12 @@ class _Scale:
         awaited = [(each, step) for each, step in lagging if not self._is_excused(each, step)]
         if awaited:
             evidence.awaited += 1
-            return self._behind(holding, *max(awaited, key=lambda each: each[0].obstacle_at(now) in FAILURES))
+            report, step = max(awaited, key=lambda each: each[0].obstacle_at(now) in FAILURES)
+            if len(reports) > 1:  # a contact of another process says nothing of this one
+                holding = replace(holding, last_contact=min(holding.last_contact, report.seen_at))
+            return self._behind(holding, report, step)
         evidence.unchecked += any(each.unchecked for each in reports)
-        if is_unseen:
+        if unseen:
             evidence.unable += 1
         elif all(each.confirmed and not each.is_last for each in reports):
             evidence.confirmed += 1
@@ -190,10 +196,8 @@ class _Scale:
 
     def _is_excused(self, report: Reported, lacking: RevocationStep) -> bool:
         """Return whether a single run has written the new root and leaf. Only the end of a change waits for a further run."""
-        is_under_way = lacking is self._goal.step is RevocationStep.SHORTEN and self._goal.barred.isdisjoint(
-            report.roots
-        )
-        return is_under_way and report.is_last and not report.obstacle
+        is_under_way = lacking is self._goal.step is RevocationStep.SHORTEN
+        return is_under_way and report.is_last and not report.obstacle and self._goal.barred.isdisjoint(report.roots)
 
     def _cut_off(self, holding: Holding) -> None:
         """Count a holder that has only withdrawn roots. Its peers refuse it already, so no change waits for it."""
@@ -207,8 +211,6 @@ class _Scale:
         if is_in_time and (obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} or restarts_in_time):
             self.evidence.moving += 1
             self.evidence.moving_reporters += 1
-        if len(holding.reports) > 1:  # a contact of another process says nothing of this one
-            holding = replace(holding, last_contact=min(holding.last_contact, report.seen_at))
         handed_over_at = report.seen_at + _HANDOVER
         if not obstacle and self._timing.now < handed_over_at and self._has_lost_root(report):
             return self._finding(holding, Reason.LOST_ROOT, due_at=handed_over_at)

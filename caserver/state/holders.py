@@ -175,6 +175,7 @@ class _Count:
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
         self._announced = dict[tuple[_Key, str], Receipt]()  # the same for each agent, by the name of its reporter
+        self._first_orders = dict[tuple[_Key, str], float]()  # the time of the earliest of those
         self._transient = set[_Key]()  # have such a leaf, which ends with its process
         self._unannounced = Counter[_Key]()  # index of the latest order without a reporter
         self._reports = defaultdict[_Key, list[Reported]](list)
@@ -242,6 +243,7 @@ class _Count:
             self._announced[key, reporter] = max(
                 leaf, self._announced.get((key, reporter), leaf), key=attrgetter("index")
             )
+            self._first_orders[key, reporter] = min(at, self._first_orders.get((key, reporter), at))
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
         if batch.root_id != self._active:
@@ -303,7 +305,10 @@ class _Count:
                 each.is_void or each.not_after <= self._now or (is_exact and (each.service, account) not in having)
             )
             if not is_over and (not is_replaced or (each.obstacle_at(self._now) and holder != account)):
-                self._reports[each.service, holder].append(each)
+                ordered_at = self._first_orders.get(((each.service, holder), each.reporter), inf)
+                self._reports[each.service, holder].append(
+                    replace(each, since=ordered_at) if ordered_at < each.since else each
+                )
             if done % _AT_ONCE == 0:
                 yield
         # A transient process reports again if it still runs. Nothing else tells whether it does.

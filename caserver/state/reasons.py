@@ -53,7 +53,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "it has not confirmed the change",
         (
             "start each of its agents or programs, and check that they reach the servers; delete a host that is gone; "
-            "for an agent that has moved or was replaced, use revoke -force, and in a container set holder"
+            "for an agent that has moved or was replaced, use revoke -force; with a token, a container needs its own holder"
         ),
     ),
     Reason.NO_NEW_LEAF: (
@@ -66,7 +66,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     ),
     Reason.ENDED: (
         "its process has ended, as with -once",
-        "run it again; if its host name changes, as in a container, set holder",
+        "run it again, or use revoke -force if it is gone; if its host name changes, as in a container, set holder",
     ),
     Reason.OTHER: ("it reports a problem that this release does not know", "read the log of its agent"),
     Reason.POD: ("its kubelet has not asked for a new leaf", "wait, or restart the pod"),

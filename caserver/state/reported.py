@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from enum import StrEnum
+from operator import attrgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -59,6 +60,7 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     moved_at: int = 0  # epoch seconds; when the process changed to this ``issuer``; 0 if nobody saw that
     unchecked: bool = False
     run: str = ""
+    since: float = 0.0  # epoch seconds; when the servers first heard of this reporter
 
     @property
     def issuer(self) -> str:
@@ -99,6 +101,7 @@ class LostReport(Reported, frozen=True, array_like=True, gc=False):
             is_last=False,
             seen_at=int(leaf.at),
             at=float(leaf.index),  # before every real report, whatever the clocks say
+            since=int(leaf.at),
         )
 
 
@@ -165,16 +168,17 @@ class Goal(Struct, frozen=True):
         """Return the reports of one holder that count. ``reports`` has the latest first.
 
         Several processes may share the name of a holder, and most end without a word. Programs outlast their agent, so the
-        latest report of each place counts, and so does the latest of all. Any other counts only while it shows that its
-        process runs. While ``is_step_new``, the confirmation of the former step shows that.
+        report of an agent counts until another one begins at its place after it. The latest report of all counts, too. Any
+        other counts only while it shows that its process runs. While ``is_step_new``, the confirmation of the former step
+        shows that.
         """
-        latest = {each.place: each for each in reversed(reports) if not each.is_transient}
+        began = {each.place: each.since for each in sorted(reports, key=attrgetter("since")) if not each.is_transient}
         return [
             each
             for each in reports
             if not (each.is_last and each.is_transient)
             if each is reports[0]
-            or each is latest.get(each.place)
+            or (not each.is_transient and max(each.at, each.seen_at) >= began[each.place])
             or self._shows_life(each, now, is_step_new=is_step_new)
         ]
 

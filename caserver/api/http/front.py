@@ -174,9 +174,7 @@ class Connection(asyncio.BufferedProtocol):
     def send_sign(self, data: bytes) -> None:
         """Send an interim answer to the current request, unless the client has stopped reading."""
         if self._drained is None and not self.transport.is_closing():
-            if (
-                self._timer is not None and not self._since
-            ):  # it would wake the server only to find the query still waiting
+            if self._timer is not None and not self._since:  # it would wake the server in vain
                 self._timer.cancel()
                 self._timer = None
             self.transport.write(data)

@@ -158,6 +158,11 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
     found += [_AT_START]
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
     found += [READERS] if verdict.has_readers else []
+    if evidence.taken_over:
+        found.append(
+            "an agent that has not confirmed counts as replaced, because a later one has its holder and its state path; if "
+            f"its program still runs, restart it with a holder of its own: {first_few(evidence.taken_over)}"
+        )
     if evidence.cut_off:
         found.append(
             f"these holders were cut off before, and may accept these stolen leaves, too: {first_few(evidence.cut_off)}"

@@ -91,6 +91,7 @@ async def test_the_token_of_an_earlier_login_is_used_for_half_of_its_life(rig: R
 
 async def test_hosts_that_log_in_at_different_times_renew_on_the_same_beats(rig: Rig, tmp_path: Path) -> None:
     due = set[float]()
+    rig.clock.set_wall(1.2)  # each machine has a monotonic clock of its own
     for _ in range(20):
         await rig.clock.advance(0.45)
         login = Login(rig.cluster.call, HostLogin(None, tmp_path / "key"), clock=rig.clock)
@@ -98,7 +99,7 @@ async def test_hosts_that_log_in_at_different_times_renew_on_the_same_beats(rig:
         assert LIFE / 2 - 5 < login.until_login() <= LIFE / 2
         due.add(round(rig.clock.now().timestamp() + login.until_login(), 3))
 
-    assert ({each % 5 for each in due}, len(due)) == ({0}, 2)
+    assert ({each % 5 for each in due}, len(due)) == ({0}, 3)
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}"])

@@ -33,8 +33,10 @@ async def doctor(fleet):
     return [each.result for each in check_holders(await fleet.survey(), fleet.world.clock.now())]
 
 
-async def test_doctor_names_a_host_that_stops_before_the_chains_are_shortened(fleet):
+@pytest.mark.parametrize("pause", [0, 300])
+async def test_doctor_names_a_host_that_stops_before_the_chains_are_shortened(fleet, pause):
     agent = await rotate(fleet)
+    await fleet.pass_time(pause)
     agent.is_running = False
     assert await doctor(fleet) == ["2 confirmed, 0 only written, 0 unable to report"]
 
@@ -57,6 +59,21 @@ async def test_doctor_does_not_name_a_single_run_that_the_command_does_not_await
     await shorten(fleet, 100)
 
     assert await doctor(fleet) == ["1 confirmed, 1 only written, 0 unable to report"]
+
+
+async def test_a_single_run_with_a_withdrawn_root_stays_named_during_the_next_revocation(fleet):
+    agent = await rotate(fleet)
+    first_root = agent.roots[[root.active for root in fleet.state.roots].index(False)]
+    await fleet.revoke({})
+    read(await fleet.ask({"host": "web-3"}))
+    await fleet.pass_time(1)
+    agent.is_running, agent.roots = False, (*agent.roots, first_root)
+    await agent.report(is_last=True)
+
+    await shorten(fleet, 100)
+
+    (line,) = await doctor(fleet)
+    assert line.endswith("it still trusts a withdrawn root")
 
 
 @pytest.mark.parametrize("step", ["rotate", "shorten"])

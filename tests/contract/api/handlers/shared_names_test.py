@@ -186,7 +186,39 @@ async def test_an_agent_at_the_same_place_takes_over_on_a_host_or_under_its_name
     await fleet.pass_time(41)
     maybe_restart()
 
-    assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
+    report = await fleet.revoke({"host": "web-1"})
+
+    (warning,) = (each for each in report["Warnings"] if "counts as replaced" in each)
+    assert (report["RootIDs"], warning.endswith("web-2")) == ([], True)
+
+
+@pytest.mark.parametrize("stops", ["the first", "the second"])
+async def test_replicas_that_have_run_together_do_not_take_over_from_each_other(fleet, maybe_restart, stops):
+    thief, first = await fleet.agent("web-1"), await stopped_agent(fleet, "web-2")
+    first.is_running = True
+    stopped = await process(fleet, first, is_transient=False)
+    if stops == "the first":
+        await fleet.world.clock.advance(10)
+        read(await (stopped := first).renew())
+        await stopped.report()
+    stopped.is_running = False
+    maybe_restart()
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
+
+
+async def test_the_successor_of_an_agent_keeps_the_last_contact_of_its_holder(fleet):
+    await fleet.agent("web-1")
+    later = await process(fleet, await stopped_agent(fleet, ""), is_transient=False)
+    await fleet.world.clock.advance(1800)
+    read(await later.renew())
+    later.is_running, renewed_at = False, fleet.world.clock.now()
+
+    await fleet.revoke({"host": "web-1"})
+
+    assert [datetime.fromisoformat(each["LastContact"]) for each in (await fleet.survey())["Holders"]] == [renewed_at]
 
 
 @pytest.mark.parametrize(
@@ -235,10 +267,9 @@ async def test_an_agent_at_another_place_does_not_hide_a_stopped_one(fleet, mayb
 async def test_a_run_that_has_ended_with_a_failure_yields_to_the_next_one(fleet):
     await fleet.agent("web-1")
     failed = await fleet.agent("web-2")
-    working = await process(fleet, failed, is_transient=False)
-    failed.obstacle, failed.is_running = "CommandFailed", False
-    await failed.report(is_last=True)
-    await working.report()
+    await failed.report(is_last=True, Obstacle="CommandFailed")
+    failed.is_running = False
+    await process(fleet, failed, is_transient=False)
 
     assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
 
