@@ -18,6 +18,7 @@ from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
 from caserver.state.partner_views import READERS, revocation_warnings
 from caserver.state.removals import removals_of
+from caserver.state.reported import RevocationStep
 from caserver.state.revocation import is_unfinished, latest_deletions, revoked_roots
 from caserver.state.settings import short_duration
 from caserver.text.quoting import first_few
@@ -158,7 +159,7 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
     found += [_AT_START]
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
     found += [READERS] if verdict.has_readers else []
-    if evidence.taken_over:
+    if evidence.taken_over and verdict.step is RevocationStep.WITHDRAW:  # until then, a replica may still report
         found.append(
             "an agent that has not confirmed counts as replaced, because a later one has its holder and its state path; if "
             f"its program still runs, restart it with a holder of its own: {first_few(evidence.taken_over)}"

@@ -209,6 +209,16 @@ async def test_replicas_that_have_run_together_do_not_take_over_from_each_other(
     assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
 
 
+async def test_a_replica_that_has_not_reported_yet_causes_no_warning(fleet):
+    await fleet.agent("web-1")
+    await process(fleet, await fleet.agent("web-2"), is_transient=False)
+
+    reports = read(await fleet.ask({"host": "web-1"})), await fleet.revoke({})
+
+    assert [each for report in reports for each in report["Warnings"] if "counts as replaced" in each] == []
+    assert (reports[1]["RootIDs"], reports[1]["Confirmed"]) == ([], 1)
+
+
 async def test_the_successor_of_an_agent_keeps_the_last_contact_of_its_holder(fleet):
     await fleet.agent("web-1")
     later = await process(fleet, await stopped_agent(fleet, ""), is_transient=False)
