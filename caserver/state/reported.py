@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from enum import StrEnum
 from operator import attrgetter
 
@@ -121,6 +121,7 @@ class Goal(Struct, frozen=True):
     issuers: frozenset[str]  # roots whose leaves go on working
     linked: frozenset[str]  # roots that may have signed a certificate of a shortened chain
     staying: frozenset[str]
+    revoked: frozenset[str]  # by the latest revocation
     barred: frozenset[str] = frozenset()  # roots that must have left, whatever the step
 
     @classmethod
@@ -152,7 +153,8 @@ class Goal(Struct, frozen=True):
         own = active and load_certificate(active.pem)
         twins = (root.id for root in state.roots if own and same_authority(load_certificate(root.pem), own))
         issuers = staying.union(map(tag_of_id, twins))
-        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying)
+        revoked = frozenset(map(tag_of_id, state.revocation.root_ids if state.revocation else ()))
+        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying, revoked)
 
     def lacking(self, report: Reported) -> RevocationStep | None:
         """Return the first step that a holder has not put into effect; None if it is up to date."""
@@ -168,9 +170,8 @@ class Goal(Struct, frozen=True):
         """Return the reports of one holder that count. ``reports`` has the latest first.
 
         Several processes may share the name of a holder, and most end without a word. Programs outlast their agent, so the
-        report of an agent counts until another one begins at its place after it. The latest report of all counts, too. Any
-        other counts only while it shows that its process runs. While ``is_step_new``, the confirmation of the former step
-        shows that.
+        report of an agent counts until a successor begins after it. The latest report of all counts, too. Any other counts
+        only while it shows that its process runs. While ``is_step_new``, the confirmation of the former step shows that.
         """
         began = {each.place: each.since for each in sorted(reports, key=attrgetter("since")) if not each.is_transient}
         return [
@@ -178,9 +179,14 @@ class Goal(Struct, frozen=True):
             for each in reports
             if not (each.is_last and each.is_transient)
             if each is reports[0]
-            or (not each.is_transient and max(each.at, each.seen_at) >= began[each.place])
+            or not (each.is_transient or self._has_successor(each, began))
             or self._shows_life(each, now, is_step_new=is_step_new)
         ]
+
+    def _has_successor(self, report: Reported, began: Mapping[str, float]) -> bool:
+        """Any later agent of a name is a successor. If a mistake would let a thief in, it must have the same place."""
+        needs_place = may_be_several(report.holder) or not self.revoked.isdisjoint(report.roots)
+        return max(report.at, report.seen_at) < (began[report.place] if needs_place else max(began.values()))
 
     def _shows_life(self, report: Reported, now: float, *, is_step_new: bool) -> bool:
         is_recent = abs(now - report.seen_at) < GRACE or (is_step_new and self.lacking(report) is self.step)

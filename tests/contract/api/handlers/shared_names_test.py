@@ -274,6 +274,21 @@ async def test_an_agent_at_another_place_does_not_hide_a_stopped_one(fleet, mayb
     assert ((await fleet.revoke({}))["RootIDs"], stopped.accepts(thief.leaf)) == ([], False)
 
 
+@pytest.mark.parametrize("name", ["", "web-2"])
+async def test_an_agent_at_another_place_takes_over_unless_a_thief_would_gain(fleet, name):
+    await fleet.agent("web-1")
+    former = await stopped_agent(fleet, name)
+    await fleet.pass_time(1)
+    await fleet.sibling(former, "1")
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    await fleet.pass_time(100)
+    assert (await fleet.survey())["HoldersBehind"] == 0
+
+    report = await fleet.revoke({"host": "web-1"}, force=True)
+
+    assert (report["RootIDs"], len(named(report)), (await fleet.survey())["AtRisk"]) == ([], 1, 1)
+
+
 async def test_a_run_that_has_ended_with_a_failure_yields_to_the_next_one(fleet):
     await fleet.agent("web-1")
     failed = await fleet.agent("web-2")
