@@ -185,7 +185,9 @@ class Goal(Struct, frozen=True):
 
     def _has_successor(self, report: Reported, began: Mapping[str, float]) -> bool:
         """Any later agent of a name is a successor. If a mistake would let a thief in, it must have the same place."""
-        needs_place = may_be_several(report.holder) or not self.revoked.isdisjoint(report.roots)
+        is_whole = bool(report.roots and report.path)  # a stand-in has no path, and only the root of its leaf
+        may_trust_revoked = not self.revoked.isdisjoint(report.roots) if is_whole else bool(self.revoked)
+        needs_place = may_be_several(report.holder) or may_trust_revoked
         return max(report.at, report.seen_at) < (began[report.place] if needs_place else max(began.values()))
 
     def _shows_life(self, report: Reported, now: float, *, is_step_new: bool) -> bool:

@@ -289,6 +289,22 @@ async def test_an_agent_at_another_place_takes_over_unless_a_thief_would_gain(fl
     assert (report["RootIDs"], len(named(report)), (await fleet.survey())["AtRisk"]) == ([], 1, 1)
 
 
+@pytest.mark.parametrize("unknown", ["the report is lost", "the report has no roots"])
+async def test_an_agent_with_unknown_roots_yields_to_none_at_another_place(fleet, unknown):
+    thief, stopped = await fleet.agent("web-1"), await fleet.agent("web-2")
+    read(await fleet.ask({"host": "web-1"}))
+    await fleet.pass_time(1)
+    stopped.is_running = False
+    if unknown == "the report has no roots":
+        await stopped.report(Roots=[])
+    await fleet.pass_time(100)
+    await fleet.sibling(stopped, "1")
+    if unknown == "the report is lost":
+        fleet.restart_servers()
+
+    assert (named(await fleet.revoke({})), stopped.accepts(thief.leaf)) == ([("host web-2", "Silent")], True)
+
+
 async def test_a_run_that_has_ended_with_a_failure_yields_to_the_next_one(fleet):
     await fleet.agent("web-1")
     failed = await fleet.agent("web-2")
