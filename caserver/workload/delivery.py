@@ -32,12 +32,14 @@ from caserver.workload.files import (
     roots_change,
     set_applied,
     write_files,
+    written_version,
 )
 from caserver.workload.settings import Workload
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
 HANGS_AFTER = 10.0  # seconds
 _HANGS = f"the disk has not answered for {HANGS_AFTER:g} seconds"
+_READ_TIME = 10.0  # seconds that a program has to read a version of the files, after a newer one has replaced it
 _LEAF_TIME = 1.0  # seconds that a command waits for the successor of a rejected leaf; a second run must wait longer
 _ORDER_TIME = 2.0  # seconds that a command waits for a leaf that is due, from its order
 
@@ -93,6 +95,7 @@ class Delivery:
         self._written: dict[str, Content] = {}  # by service
         self._loaded: dict[str, Content] = {}
         self._revisions: dict[str, str] = {}  # of the roots in the files of each service
+        self._replaced: dict[str, dict[str, float]] = {}  # the latest versions of each service, with the monotonic time
         self._refused: set[str] = set()  # services whose password file is refused
         self._warnings: dict[str, str] = {}  # about the password file of each service
         self._tasks: dict[str, asyncio.Task[Held]] = {}  # the latest delivery to each service
@@ -176,6 +179,7 @@ class Delivery:
             self._held, services = held, {each.service for each in workloads if each.directory}
             self._written = {name: each for name, each in self._written.items() if name in services}
             self._loaded = {name: each for name, each in self._loaded.items() if name in services}
+            self._replaced = {name: each for name, each in self._replaced.items() if name in services}
             self._on_change()
 
     async def _deliver(self, workload: Workload, identities: Identities) -> Held:
@@ -232,7 +236,7 @@ class Delivery:
             return ""
         try:
             is_first = before.leaf is None and await self._workers.run(read_files, workload) is None
-            version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision, foreign)
+            version = await self._replace_files(workload, directory, leaf, bundle, foreign, revision)
             written = Held(leaf, bundle, bundle.accepts(leaf), foreign=foreign)
             self._written[workload.service] = Content(leaf.chain, frozenset(bundle.roots))
             self._on_change()
@@ -243,6 +247,16 @@ class Delivery:
         if is_known:
             _log.warning("files written again", service=workload.service, directory=directory)
         return ""
+
+    async def _replace_files(
+        self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, foreign: Foreign, revision: str
+    ) -> str:
+        """Write a version, and keep the latest ones: a new leaf and new roots can come within milliseconds."""
+        former, since = await self._workers.run(written_version, workload), self._clock.monotonic() - _READ_TIME
+        in_use = {name: at for name, at in self._replaced.get(workload.service, {}).items() if at > since}
+        version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision, foreign, in_use)
+        self._replaced[workload.service] = in_use | {former: self._clock.monotonic()}
+        return version
 
     def _order_commands(
         self, workload: Workload, directory: Path, version: str, written: Held, *, is_first: bool

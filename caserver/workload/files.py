@@ -19,7 +19,7 @@ import contextlib
 import hashlib
 import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 
@@ -93,10 +93,19 @@ def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle, foreign: F
         return False
 
 
+def written_version(workload: Workload) -> str:
+    """Return the name of the version to which ``current`` leads; empty if there is none."""
+    return _linked_name(workload, _CURRENT)
+
+
 def written_revision(workload: Workload) -> str:
     """Return the revision of the roots with which the files were written; empty if it is unknown."""
+    return _linked_name(workload, _REVISION).strip("-")
+
+
+def _linked_name(workload: Workload, link: str) -> str:
     try:
-        return "" if workload.directory is None else (workload.directory / _REVISION).readlink().name.strip("-")
+        return "" if workload.directory is None else (workload.directory / link).readlink().name
     except OSError:
         return ""
 
@@ -112,10 +121,17 @@ def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBu
 
 
 def write_files(
-    workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, revision: str = "", foreign: Foreign = ()
+    workload: Workload,
+    directory: Path,
+    leaf: Leaf,
+    bundle: TrustBundle,
+    revision: str = "",
+    foreign: Foreign = (),
+    in_use: Collection[str] = (),
 ) -> str:
     """Write the files unless they are there, and return the name of their version.
 
+    A new version removes all others but the former one and those ``in_use``, which a program may be reading.
     OSError if the files cannot be written, or the password not be used.
     """
     texts, password = _content(workload, leaf, bundle, foreign)
@@ -135,9 +151,8 @@ def write_files(
             shutil.rmtree(version, ignore_errors=True, dir_fd=top)
             os.rename(_DRAFT, version, src_dir_fd=top, dst_dir_fd=top)
             _link(top, _CURRENT, version)
-            # A reader may still use the former version.
             for name in os.listdir(top):  # noqa: PTH208 - Path knows no descriptors
-                if name.startswith(_PREFIX) and name not in (version, former):
+                if name.startswith(_PREFIX) and name not in (version, former, *in_use):
                     shutil.rmtree(name, ignore_errors=True, dir_fd=top)
         elif revision not in ("", _target(top, _REVISION)):
             with contextlib.suppress(OSError):  # the files are right

@@ -4,7 +4,7 @@ import asyncio
 import shutil
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -84,6 +84,34 @@ async def test_a_service_gets_each_change_and_its_command(tmp_path: Path) -> Non
 
         assert read_files(web(tmp_path)) == (host.identities.leaves["web"], host.identities.bundle)
         assert rig.ran == [RELOAD, RELOAD]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_reader_keeps_its_version_through_quick_changes(tmp_path, restarts):
+    host, current = Host("web"), tmp_path / "web/current"
+    async with AsyncExitStack() as agent:
+        rig = await agent.enter_async_context(delivering(host, web(tmp_path)))
+        await rig.clock.advance(3600)
+        reading, key = current.resolve(), host.identities.leaves["web"].key.reveal()
+        if restarts:
+            await agent.aclose()
+        host.renew("web")
+        if restarts:
+            rig = await agent.enter_async_context(delivering(host, web(tmp_path)))
+        for _ in range(2):
+            await rig.clock.advance(4)
+            host.add_root()
+            await settle()
+        assert (reading / "key.pem").read_text() == key
+
+        await rig.clock.advance(10)
+        former = current.resolve()
+        host.renew("web")
+        await settle()
+        assert {each.parent for each in tmp_path.glob("web/.caserver-*/key.pem") if not each.parent.is_symlink()} == {
+            former,
+            current.resolve(),
+        }
 
 
 async def test_the_files_name_the_revision_of_their_roots(tmp_path):
