@@ -29,6 +29,7 @@ from caserver.workload.files import (
     keystore_password,
     read_files,
     read_foreign,
+    remove_versions,
     roots_change,
     set_applied,
     write_files,
@@ -233,6 +234,7 @@ class Delivery:
         is_same = (before.leaf, *before.roots) == (leaf, bundle, foreign)
         is_known = is_same and self._revisions.get(workload.service) == revision
         if is_known and await self._workers.run(are_written, workload, directory, leaf, bundle, foreign):
+            await self._remove_replaced(workload)
             return ""
         try:
             is_first = before.leaf is None and await self._workers.run(read_files, workload) is None
@@ -252,11 +254,23 @@ class Delivery:
         self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, foreign: Foreign, revision: str
     ) -> str:
         """Write a version, and keep the latest ones: a new leaf and new roots can come within milliseconds."""
-        former, since = await self._workers.run(written_version, workload), self._clock.monotonic() - _READ_TIME
-        in_use = {name: at for name, at in self._replaced.get(workload.service, {}).items() if at > since}
+        former, in_use = await self._workers.run(written_version, workload), self._in_use(workload)
         version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision, foreign, in_use)
-        self._replaced[workload.service] = in_use | {former: self._clock.monotonic()}
+        if version != former:
+            self._replaced[workload.service] = in_use | {former: self._clock.monotonic()}
         return version
+
+    async def _remove_replaced(self, workload: Workload) -> None:
+        """Remove the versions that quick changes have left, with their keys. The latest one stays until the next change."""
+        replaced = self._replaced.get(workload.service, {})
+        if len(replaced) > 1 and not self._in_use(workload):
+            latest = max(reversed(replaced), key=replaced.__getitem__)
+            await self._workers.run(remove_versions, workload, [latest])
+            self._replaced.pop(workload.service, None)
+
+    def _in_use(self, workload: Workload) -> dict[str, float]:
+        since = self._clock.monotonic() - _READ_TIME
+        return {name: at for name, at in self._replaced.get(workload.service, {}).items() if at > since}
 
     def _order_commands(
         self, workload: Workload, directory: Path, version: str, written: Held, *, is_first: bool

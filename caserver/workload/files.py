@@ -139,6 +139,7 @@ def write_files(
     with opened(directory) as top:
         if (former := _target(top, _CURRENT)) != version or not _holds(directory / version, texts, password):
             keystores = {} if password is None else _keystores(leaf, bundle, password)
+            _remove_versions(top, in_use)  # first, because they may have filled the disk
             shutil.rmtree(_DRAFT, ignore_errors=True, dir_fd=top)
             _write_version(top, _DRAFT, workload, texts | keystores)
             written = _written_roots(directory / _CURRENT / ROOTS), read_foreign(workload)
@@ -151,9 +152,6 @@ def write_files(
             shutil.rmtree(version, ignore_errors=True, dir_fd=top)
             os.rename(_DRAFT, version, src_dir_fd=top, dst_dir_fd=top)
             _link(top, _CURRENT, version)
-            for name in os.listdir(top):  # noqa: PTH208 - Path knows no descriptors
-                if name.startswith(_PREFIX) and name not in (version, former, *in_use):
-                    shutil.rmtree(name, ignore_errors=True, dir_fd=top)
         elif revision not in ("", _target(top, _REVISION)):
             with contextlib.suppress(OSError):  # the files are right
                 _link(top, _REVISION, revision)
@@ -164,6 +162,20 @@ def write_files(
             elif is_there and not is_wanted:
                 os.unlink(name, dir_fd=top)
     return version
+
+
+def remove_versions(workload: Workload, in_use: Collection[str]) -> None:
+    """Remove all versions but the newest one and those ``in_use``, as far as that is possible."""
+    if workload.directory is not None:
+        with contextlib.suppress(OSError), opened(workload.directory) as top:
+            _remove_versions(top, in_use)
+
+
+def _remove_versions(top: int, in_use: Collection[str]) -> None:
+    kept = {_target(top, _CURRENT), *in_use}
+    for name in os.listdir(top):
+        if name.startswith(_PREFIX) and name not in kept:
+            shutil.rmtree(name, ignore_errors=True, dir_fd=top)
 
 
 def is_applied(directory: Path, version: str) -> bool:

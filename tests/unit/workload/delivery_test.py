@@ -104,14 +104,19 @@ async def test_a_reader_keeps_its_version_through_quick_changes(tmp_path, restar
             await settle()
         assert (reading / "key.pem").read_text() == key
 
-        await rig.clock.advance(10)
-        former = current.resolve()
-        host.renew("web")
-        await settle()
-        assert {each.parent for each in tmp_path.glob("web/.caserver-*/key.pem") if not each.parent.is_symlink()} == {
-            former,
-            current.resolve(),
-        }
+
+async def test_replaced_keys_leave_the_disk_without_a_further_write(tmp_path):
+    host, written = Host("web"), []
+    async with delivering(host, web(tmp_path)) as rig:
+        for _ in range(4):
+            host.renew("web")
+            await settle()
+            written.append((tmp_path / "web/current").resolve())
+        host.publish(replace(host.identities, trust=Trust(TRUST_DOMAIN, revisions=("a",))))  # no new version
+        for _ in range(3):
+            await rig.clock.advance(5)
+
+        assert {each.resolve().parent for each in tmp_path.glob("web/*/key.pem")} == {*written[-2:]}
 
 
 async def test_the_files_name_the_revision_of_their_roots(tmp_path):

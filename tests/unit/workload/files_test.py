@@ -83,6 +83,19 @@ def test_one_rename_exchanges_all_files(web: Workload, host: Host) -> None:
     assert names(web) == {*links, second.name, third.name}
 
 
+def test_old_versions_make_room_before_a_new_one_is_written(web, host):
+    first = write(web, host)
+    host.renew("web")
+    second = write(web, host)
+    host.renew("web")
+    (web.directory / ".caserver-draft").touch()  # the write fails, as on a full disk
+
+    with pytest.raises(FileExistsError):
+        write(web, host)
+
+    assert (first.exists(), (web.directory / "current/key.pem").resolve(strict=True).parent) == (False, second)
+
+
 def test_files_of_another_tool_are_replaced(web: Workload, host: Host) -> None:
     assert web.directory is not None
     web.directory.mkdir(parents=True)
