@@ -371,3 +371,66 @@ async def test_an_order_with_an_invalid_reporter_is_refused(fleet, name):
     answer = await put(fleet.world, f"/v1/connect/ca/sign?reporter={name}", {"CSR": "none"}, holder.token)
 
     assert (answer.status, "Invalid reporter" in answer.text, fleet.state.ledger) == (400, True, before)
+
+
+async def hidden_agent(fleet):
+    """An agent stops, and a later one of its host begins at another place."""
+    stopped = await stopped_agent(fleet, "")
+    await fleet.pass_time(1)
+    await fleet.sibling(stopped, "1")
+    return stopped
+
+
+@pytest.mark.parametrize("earlier", ["withdraw", "revoke -force"])
+async def test_an_agent_with_a_root_that_left_earlier_yields_to_none_at_another_place(fleet, earlier):
+    thief, _ = await fleet.agent("web-1"), await fleet.agent("web-3")
+    stopped, root = await hidden_agent(fleet), fleet.state.active_root
+    if earlier == "withdraw":
+        read(await put(fleet.world, "/v1/connect/ca/rotate"))
+        await fleet.pass_time(100)
+        read(await put(fleet.world, f"/v1/connect/ca/withdraw?root={root.id}"))
+    else:
+        await fleet.revoke({"host": "web-3"}, force=True)
+    await fleet.pass_time(100)
+    assert (await fleet.survey())["AtRisk"] == 1
+
+    stolen = thief.leaf
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert (named(report), stopped.accepts(stolen)) == ([("host web-2", "Silent")], True)
+
+
+async def test_an_agent_with_both_roots_yields_to_none_at_another_place(fleet):
+    thief, stopped = await fleet.agent("web-1"), await fleet.agent("web-2")
+    read(await fleet.ask({"host": "web-1"}))
+    await fleet.pass_time(1)
+    stopped.is_running = False
+    await fleet.pass_time(100)
+    await fleet.sibling(stopped, "1")
+
+    assert (named(await fleet.revoke({})), stopped.accepts(thief.leaf)) == ([("host web-2", "Silent")], True)
+
+
+@pytest.mark.parametrize("has_revoked", [False, True])
+async def test_a_finished_revocation_binds_no_later_agent_to_its_place(fleet, maybe_restart, has_revoked):
+    await fleet.agent("web-1")
+    await fleet.agent("web-3")
+    if has_revoked:
+        assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
+    await hidden_agent(fleet)
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    maybe_restart()
+    await fleet.pass_time(100)
+
+    assert (await fleet.survey())["HoldersBehind"] == 0
+
+
+async def test_a_later_agent_behind_an_address_does_not_take_over_in_a_rotation(fleet):
+    stopped = await fleet.reporting(await fleet.token())
+    stopped.is_running = False
+    await fleet.pass_time(1)
+    await fleet.sibling(stopped, "1")
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    await fleet.pass_time(100)
+
+    assert (await fleet.survey())["HoldersBehind"] == 1
