@@ -172,7 +172,7 @@ def remove_versions(workload: Workload, in_use: Collection[str]) -> None:
 
 
 def _remove_versions(top: int, in_use: Collection[str]) -> None:
-    kept = {_target(top, _CURRENT), *in_use}
+    kept = {Path(_target(top, _CURRENT)).name, *in_use}
     for name in os.listdir(top):
         if name.startswith(_PREFIX) and name not in kept:
             shutil.rmtree(name, ignore_errors=True, dir_fd=top)

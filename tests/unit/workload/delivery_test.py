@@ -99,16 +99,18 @@ async def test_a_reader_keeps_its_version_through_quick_changes(tmp_path, restar
         if restarts:
             rig = await agent.enter_async_context(delivering(host, web(tmp_path)))
         for _ in range(2):
-            await rig.clock.advance(4)
+            await rig.clock.advance(2)
             host.add_root()
             await settle()
+        await rig.clock.advance(5)  # the files are compared once more
         assert (reading / "key.pem").read_text() == key
 
 
-async def test_replaced_keys_leave_the_disk_without_a_further_write(tmp_path):
+@pytest.mark.parametrize("changes", [2, 4])
+async def test_replaced_keys_leave_the_disk_without_a_further_write(tmp_path, changes):
     host, written = Host("web"), []
     async with delivering(host, web(tmp_path)) as rig:
-        for _ in range(4):
+        for _ in range(changes):
             host.renew("web")
             await settle()
             written.append((tmp_path / "web/current").resolve())

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from msgspec.structs import replace
 
 from caserver.client.leaf import Leaf, TrustBundle
-from caserver.workload.files import is_applied, read_files, set_applied, write_files
+from caserver.workload.files import is_applied, read_files, remove_versions, set_applied, write_files
 from caserver.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 
@@ -94,6 +94,16 @@ def test_old_versions_make_room_before_a_new_one_is_written(web, host):
         write(web, host)
 
     assert (first.exists(), (web.directory / "current/key.pem").resolve(strict=True).parent) == (False, second)
+
+
+def test_the_newest_version_stays_behind_a_link_that_somebody_made_absolute(web, host):
+    version, current = write(web, host), web.directory / "current"
+    current.unlink()
+    current.symlink_to(version)
+
+    remove_versions(web, ())
+
+    assert read_files(web) == identity(host)
 
 
 def test_files_of_another_tool_are_replaced(web: Workload, host: Host) -> None:
