@@ -20,7 +20,7 @@ from caserver.state.links import offered
 from caserver.state.model import CAState
 from caserver.state.receipt import SHARED_FROM, Receipt
 from caserver.state.removals import withdrawn_ids
-from caserver.state.revocation import is_unfinished, revoked_roots
+from caserver.state.revocation import revoked_roots
 from caserver.state.value import Value
 
 REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
@@ -122,7 +122,6 @@ class Goal(Struct, frozen=True):
     linked: frozenset[str]  # roots that may have signed a certificate of a shortened chain
     staying: frozenset[str]
     revoked: frozenset[str]  # by the latest revocation, or by any earlier withdrawal
-    is_revoking: bool
     barred: frozenset[str] = frozenset()  # roots that must have left, whatever the step
 
     @classmethod
@@ -154,10 +153,9 @@ class Goal(Struct, frozen=True):
         own = active and load_certificate(active.pem)
         twins = (root.id for root in state.roots if own and same_authority(load_certificate(root.pem), own))
         issuers = staying.union(map(tag_of_id, twins))
-        latest = set(state.revocation.root_ids if state.revocation else ())
-        revoked = frozenset(map(tag_of_id, latest | withdrawn_ids(state)))
-        is_revoking = is_unfinished(state) or not latest.isdisjoint(root_ids)
-        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying, revoked, is_revoking)
+        latest = state.revocation.root_ids if state.revocation else ()
+        revoked = frozenset(map(tag_of_id, withdrawn_ids(state).union(latest)))
+        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying, revoked)
 
     def lacking(self, report: Reported) -> RevocationStep | None:
         """Return the first step that a holder has not put into effect; None if it is up to date."""
@@ -189,7 +187,7 @@ class Goal(Struct, frozen=True):
     def _has_successor(self, report: Reported, began: Mapping[str, float]) -> bool:
         """Any later agent of a name is a successor. If a mistake would let a thief in, it must have the same place."""
         is_whole = bool(report.roots and report.path)  # a stand-in has no path, and only the root of its leaf
-        may_trust_revoked = not self.revoked.isdisjoint(report.roots) or (self.is_revoking and not is_whole)
+        may_trust_revoked = not self.revoked.isdisjoint(report.roots) if is_whole else bool(self.revoked)
         needs_place = may_be_several(report.holder) or may_trust_revoked
         return max(report.at, report.seen_at) < (began[report.place] if needs_place else max(began.values()))
 

@@ -411,15 +411,30 @@ async def test_an_agent_with_both_roots_yields_to_none_at_another_place(fleet):
     assert (named(await fleet.revoke({})), stopped.accepts(thief.leaf)) == ([("host web-2", "Silent")], True)
 
 
-@pytest.mark.parametrize("has_revoked", [False, True])
-async def test_a_finished_revocation_binds_no_later_agent_to_its_place(fleet, maybe_restart, has_revoked):
+async def test_a_skipped_agent_stays_at_risk_beside_one_at_another_place(fleet, maybe_restart):
+    thief, stopped = await fleet.agent("web-1"), await fleet.agent("web-2")
+    read(await fleet.ask({"host": "web-1"}))
+    await fleet.pass_time(1)
+    stopped.is_running = False
+    await fleet.pass_time(100)
+    await fleet.sibling(stopped, "1")
+    await fleet.revoke({}, force=True)
+    maybe_restart()
+    await fleet.pass_time(100)
+
+    assert ((await fleet.survey())["AtRisk"], stopped.accepts(thief.leaf)) == (1, True)
+
+
+@pytest.mark.parametrize(("has_revoked", "restarts"), [(True, False), (False, True)])
+async def test_an_agent_that_cannot_have_a_revoked_root_yields_to_any_later_one(fleet, has_revoked, restarts):
     await fleet.agent("web-1")
     await fleet.agent("web-3")
     if has_revoked:
         assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
     await hidden_agent(fleet)
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
-    maybe_restart()
+    if restarts:
+        fleet.restart_servers()
     await fleet.pass_time(100)
 
     assert (await fleet.survey())["HoldersBehind"] == 0
