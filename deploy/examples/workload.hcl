@@ -7,6 +7,7 @@ socket    = "/run/caserver/workload.sock"
 workload "web" { # nginx/server.conf
   directory = "/run/caserver/web"
   exec      = ["systemctl", "reload", "nginx"]
+  check     = "127.0.0.1:8443" # a reload can succeed and load nothing
 }
 
 workload "shop" { # nginx/client.conf

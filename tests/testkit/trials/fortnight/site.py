@@ -99,6 +99,8 @@ class Site:
         machine.environ, file = self.clock.wall, machine.joining(*services)
         if not self.exec_roots:
             file.write_text(re.sub("exec_roots.*", "", file.read_text()))
+        if not self._has_grants:  # former releases do not know this setting
+            file.write_text(re.sub("check +=.*", "", file.read_text()))
         names = [f"-service={each}" for each in services]
         if self._has_grants and "etcd" in services:
             names += [f"-ip=etcd={LOOPBACK}", "-shared"]
