@@ -7,6 +7,7 @@ from math import ceil
 from typing import Any
 
 from caserver.pki.diagnosis import Check
+from caserver.text.quoting import first_few
 
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
 _UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one
@@ -25,6 +26,7 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     if more := found["HoldersBehind"] - sum(each["IsBehind"] for each in (*reported, *others[:_UNREPORTED_NAMED])):
         is_stuck = len(others) > _UNREPORTED_NAMED or found["AtRisk"] > sum(each["IsAtRisk"] for each in reported)
         checks += [Check("holders", f"{more} more are behind", _SEE, is_warning=True)] if is_stuck else []
+    checks += check_unattended(found)
     if found["Unknown"]:
         remedy = f"check those services with doctor -tls; {_SEE}"
         checks.append(
@@ -32,6 +34,18 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
         )
     counts = f"{found['Confirmed']} confirmed, {found['Written']} only written, {found['Unable']} unable to report"
     return checks or [Check("holders", counts + (f", {more} still moving" if more else ""))]
+
+
+def check_unattended(found: Any) -> list[Check]:
+    """Warn of silent agents that do not count as behind. Only the operator knows whether their programs still run."""
+    if not found["Unattended"]:
+        return []
+    text = (
+        f"{first_few(found['Unattended'])}: an agent has not confirmed the change; it counts as replaced by a later one "
+        "that has another machine or state path"
+    )
+    remedy = "if its program still runs, start that agent again; otherwise this warning ends when its leaf expires"
+    return [Check("holders", text, remedy, is_warning=True)]
 
 
 def _check_holder(holder: Any, now: datetime) -> Check:

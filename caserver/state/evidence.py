@@ -74,6 +74,7 @@ class Evidence(Struct):
     undelivered: list[str] = field(default_factory=list)  # trust domains of partners that need a new file
     cut_off: list[str] = field(default_factory=list)  # holders that an earlier withdrawal has left behind
     taken_over: list[str] = field(default_factory=list)  # holders with an agent that is behind, and has a successor
+    unattended: list[str] = field(default_factory=list)  # those of them whose successor is at another place
     has_reports: bool = False
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
@@ -167,8 +168,9 @@ class _Scale:
             each for each in holding.reports if not (each.reporter in counted or each.is_last) and goal.lacking(each)
         ]
         evidence.has_unseen |= bool(unseen)
-        if not all(each.is_transient for each in unseen):
-            evidence.taken_over.append(f"{holding.service} on {holding.name}")
+        if left := {each.place for each in unseen if not each.is_transient}:
+            evidence.taken_over.append(title := f"{holding.service} on {holding.name}")
+            evidence.unattended += [title] if left.difference(each.place for each in reports) else []
         if not reports:  # its programs have ended
             return None
         if all(each.roots and self._past.issuperset(each.roots) for each in reports):

@@ -63,6 +63,10 @@ class Holders(Document, frozen=True):
     holders: Annotated[
         tuple[Straggler, ...], Meta(description=f"The first {NAMED} that fail, that are at risk, and that are behind.")
     ]
+    unattended: Annotated[
+        tuple[str, ...],
+        Meta(description=f"The first {NAMED} with a silent agent that is behind, and a later one at another place."),
+    ]
     unknown: Doubt
     reissue_seconds: Annotated[int, Meta(description="Until all running holders have asked for new leaves.")]
     due_seconds: DueSeconds
@@ -88,6 +92,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         failing=len(found.failing),
         at_risk=len(found.at_risk),
         holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED), *evidence.findings[:NAMED]])),
+        unattended=tuple(sorted(evidence.unattended)[:NAMED]),
         unknown=found.census.doubt(),
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
         due_seconds=evidence.due_seconds(timing.now),

@@ -31,9 +31,11 @@ def holders_of(api: API) -> Report:
 
 def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Callable[[float], None] = pause) -> Report:
     """Return the holders when none is behind or unknown, or when they have stalled. Print the result."""
+    from caserver.client.holder_health import check_unattended  # noqa: PLC0415 - it loads cryptography, which is slow
+
     report = persistently(read, pause, _GOES_ON)
     wait = Wait(report, pause, tell, set())
-    while not (is_done(report) or wait.has_stalled):
+    while not wait.has_stalled and (report["Unattended"] or not is_done(report)):  # such an agent may just be later
         wait.pause(report, report["Holders"], "new leaves")
         wait.note(report := persistently(read, pause, _GOES_ON), is_patient=True)
     shown = escaped(report)
@@ -41,11 +43,12 @@ def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Calla
         [each for each in shown["Holders"] if each["IsBehind"]], shown["HoldersBehind"], "Holder that is behind"
     )
     unknown = [f"It is unknown who else needs the old root: {shown['Unknown']}."] if shown["Unknown"] else []
+    warnings = [f"Warning: {each.result}; {each.remedy}." for each in check_unattended(shown)]
     head = (
         "No holder is behind." if is_done(report) else "Not finished: the new root is active, but holders are behind."
     )
     after = [] if is_done(report) else [_FOLLOW]
-    tell("\n\n".join([f"\n{head}", *counts(shown), *behind, *unknown, *after]))
+    tell("\n\n".join([f"\n{head}", *counts(shown), *behind, *unknown, *warnings, *after]))
     return report
 
 

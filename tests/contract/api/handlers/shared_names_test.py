@@ -5,6 +5,8 @@ from datetime import datetime
 import pytest
 import pytest_asyncio
 
+from caserver.cli.ca.follow import follow, is_done
+from caserver.client.holder_health import check_holders
 from caserver.node.report_table import REPORTERS_MAX
 from caserver.pki.effect_report import lasting_name
 from tests.contract.acl_world import put
@@ -449,3 +451,39 @@ async def test_a_later_agent_behind_an_address_does_not_take_over_in_a_rotation(
     await fleet.pass_time(100)
 
     assert (await fleet.survey())["HoldersBehind"] == 1
+
+
+async def follow_rotation(fleet):
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    return await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
+
+
+async def test_a_rotation_names_an_agent_without_a_successor_at_its_place(fleet):
+    await hidden_agent(fleet)
+
+    report = await follow_rotation(fleet)
+
+    (check,) = check_holders(report, fleet.world.clock.now())
+    assert (is_done(report), check.is_warning) == (True, True)
+    assert all("web on host web-2" in each for each in (check.result, fleet.told[-1]))
+
+
+async def test_a_rotation_waits_for_the_earlier_one_of_two_healthy_agents(fleet):
+    earlier, began = await hidden_agent(fleet), fleet.world.clock.monotonic()
+
+    async def resume():
+        earlier.is_running = fleet.world.clock.monotonic() > began + 25
+
+    fleet.before_holders.append(resume)
+    report = await follow_rotation(fleet)
+
+    assert (report["Confirmed"], earlier.root_id) == (1, fleet.state.active_root.id)
+    assert "web-2" not in fleet.told[-1]
+
+
+async def test_a_rotation_does_not_name_an_agent_with_a_successor_at_its_place(fleet):
+    await process(fleet, await stopped_agent(fleet, "node"), is_transient=False)
+
+    report = await follow_rotation(fleet)
+
+    assert (is_done(report), report["Unattended"]) == (True, [])
