@@ -41,8 +41,8 @@ def check_unattended(found: Any) -> list[Check]:
     if not found["Unattended"]:
         return []
     text = (
-        f"{first_few(found['Unattended'])}: an agent has not confirmed the change; it counts as replaced by a later one "
-        "that has another machine or state path"
+        f"{first_few(found['Unattended'])}: an agent has not confirmed the present roots; it counts as replaced by a later "
+        "one that has another machine or state path"
     )
     remedy = "if its program still runs, start that agent again; otherwise this warning ends when its leaf expires"
     return [Check("holders", text, remedy, is_warning=True)]

@@ -170,7 +170,8 @@ class _Scale:
         evidence.has_unseen |= bool(unseen)
         if left := {each.place for each in unseen if not each.is_transient}:
             evidence.taken_over.append(title := f"{holding.service} on {holding.name}")
-            evidence.unattended += [title] if left.difference(each.place for each in reports) else []
+            attended = {each.place for each in holding.reports if each.reporter in counted or not goal.lacking(each)}
+            evidence.unattended += [title] if left - attended else []
         if not reports:  # its programs have ended
             return None
         if all(each.roots and self._past.issuperset(each.roots) for each in reports):

@@ -17,7 +17,7 @@ from caserver.state.risks import Risk
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
 Written = Annotated[Count, Meta(description="Holders that have only written files.")]
 Unable = Annotated[Count, Meta(description="Holders that cannot report, and have received what they need.")]
-Moving = Annotated[Count, Meta(description="Holders that are behind without a failure, and still in time.")]
+Moving = Annotated[Count, Meta(description="Holders that have not confirmed, without a failure and still in time.")]
 Failing = Annotated[Count, Meta(description="Holders that report a failure, whether they are behind or not.")]
 AtRisk = Annotated[Count, Meta(description="Holders whose reports show that they break unless they move.")]
 DueSeconds = Annotated[

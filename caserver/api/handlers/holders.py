@@ -20,7 +20,7 @@ from caserver.api.handlers.connect_ca import check_ca
 from caserver.authority.rotation.revocation_time import RevocationTime, revocation_time
 from caserver.state.evidence import add_partners
 from caserver.state.federation_apply import partners_of
-from caserver.state.reported import Goal
+from caserver.state.reported import GRACE, Goal
 
 NAMED = 100  # holders of each kind in an answer
 
@@ -83,6 +83,9 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
     evidence = replace(evidence)  # the surveyor keeps its own
     files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)
+    unattended = sorted(evidence.unattended)
+    if timing.waited < timing.window + GRACE:  # such an agent may be healthy, and just later than the other one
+        evidence.moving, unattended = evidence.moving + len(unattended), []
     document = Holders(
         confirmed=evidence.confirmed,
         written=evidence.written,
@@ -92,7 +95,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         failing=len(found.failing),
         at_risk=len(found.at_risk),
         holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED), *evidence.findings[:NAMED]])),
-        unattended=tuple(sorted(evidence.unattended)[:NAMED]),
+        unattended=tuple(unattended[:NAMED]),
         unknown=found.census.doubt(),
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
         due_seconds=evidence.due_seconds(timing.now),

@@ -35,7 +35,7 @@ def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Calla
 
     report = persistently(read, pause, _GOES_ON)
     wait = Wait(report, pause, tell, set())
-    while not wait.has_stalled and (report["Unattended"] or not is_done(report)):  # such an agent may just be later
+    while not wait.has_stalled and (report["Moving"] or not is_done(report)):
         wait.pause(report, report["Holders"], "new leaves")
         wait.note(report := persistently(read, pause, _GOES_ON), is_patient=True)
     shown = escaped(report)

@@ -124,6 +124,7 @@ def _is_planned(holder: Report) -> bool:
 
 def _progress(report: Report, goal: str) -> str:
     parts = [f"holders behind: {report['HoldersBehind']}"]
+    parts += ["an agent has yet to confirm"] if report.get("Moving") and not report["HoldersBehind"] else []
     parts += ["others are unknown"] if report["Unknown"] else []
     parts += [f"running holders move within {report['ReissueSeconds']} s"] if report["ReissueSeconds"] else []
     pods, due = report.get("PodSeconds", 0), report.get("DueSeconds", 0)

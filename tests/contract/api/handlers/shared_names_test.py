@@ -482,8 +482,41 @@ async def test_a_rotation_waits_for_the_earlier_one_of_two_healthy_agents(fleet)
 
 
 async def test_a_rotation_does_not_name_an_agent_with_a_successor_at_its_place(fleet):
-    await process(fleet, await stopped_agent(fleet, "node"), is_transient=False)
-
+    successor = await process(fleet, await stopped_agent(fleet, "node"), is_transient=False)
     report = await follow_rotation(fleet)
+    assert (is_done(report), report["Unattended"], report["Moving"]) == (True, [], 0)
 
-    assert (is_done(report), report["Unattended"]) == (True, [])
+    successor.is_running = False  # it has nothing to report
+    await fleet.pass_time(100)
+    await fleet.sibling(successor, "1")
+
+    assert (await fleet.survey())["Unattended"] == []
+
+
+async def test_doctor_gives_the_earlier_one_of_two_agents_its_time(fleet):
+    await hidden_agent(fleet)
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    await fleet.pass_time(1)
+
+    (check,) = check_holders(await fleet.survey(), fleet.world.clock.now())
+
+    assert check.remedy == ""
+
+
+async def test_a_script_that_has_gone_silent_causes_no_warning(fleet):
+    agent = await fleet.agent("web-2")
+    script = await fleet.sibling(agent, "1")
+    script.is_running, script.is_transient = False, True
+    await script.report()
+    await follow_rotation(fleet)
+    await fleet.pass_time(100)
+
+    assert (await fleet.survey())["Unattended"] == []
+
+
+async def test_the_name_of_a_silent_agent_stays_text(fleet):
+    report, told = await fleet.survey() | {"Unattended": ["web on \x1b[2J"]}, []
+
+    follow(lambda: report, told.append, lambda _: None)
+
+    assert ("Warning: web on " in told[-1], "\x1b" in told[-1]) == (True, False)
