@@ -11,6 +11,7 @@ import errno
 import os
 import runpy
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -40,6 +41,15 @@ def fill(directory: Path) -> Path:
             while file.write(bytes(size)):
                 pass
     return ballast
+
+
+def fill_for_good(directory: Path) -> Path:
+    """Like ``fill``, but a workload agent gains no room by removing its former files: each gets a second name."""
+    files, held = [*directory.glob("*/.caserver-*/*.pem")], Path(tempfile.mkdtemp(dir=directory))
+    for number, each in enumerate(files):
+        with contextlib.suppress(FileNotFoundError):
+            (held / str(number)).hardlink_to(each)
+    return fill(directory)
 
 
 def controlled(sync: Callable[[Any], None], file: Path) -> Callable[[Any], None]:

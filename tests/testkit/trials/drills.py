@@ -17,7 +17,7 @@ from caserver.node.archive import read_meta
 from caserver.text.fields import ROOT_ID_SHOWN
 from tests.testkit.builders.forgery import Forgery, forge
 from tests.testkit.manual import DOCS, blocks, page
-from tests.testkit.processes.bad_disk import fill
+from tests.testkit.processes.bad_disk import fill_for_good
 from tests.testkit.processes.cluster import Node
 from tests.testkit.processes.installed import Terminal
 from tests.testkit.traffic.service_mesh import MOVED_WITHIN
@@ -138,7 +138,7 @@ def full_disk(site: Site) -> None:
     """A host cannot write its files during a rotation. Its services go on with those that they have."""
     web, leader = site.mesh.web, site.servers.leader()
     assert can_fill_a_disk(site), "this machine allows no mount of a small disk"
-    ballast = fill(web.directory / "run")
+    ballast = fill_for_good(web.directory / "run")
     site.servers.on(leader).type(ROTATE)
     link = site.alerted("CaserverWorkloadProblem", service="web")
     assert site.alerted("CaserverHolderFails", service="web", reason="WriteFailed") == link

@@ -18,7 +18,7 @@ from ssl import CERT_NONE
 
 from caserver.pki.tls import TLS12, client_context
 from caserver.text.fields import Secret
-from tests.testkit.processes.bad_disk import fill
+from tests.testkit.processes.bad_disk import fill_for_good
 from tests.testkit.processes.cluster import LOOPBACK, wait_for
 from tests.testkit.processes.region import Region
 from tests.testkit.processes.workload_agent import WorkloadAgent
@@ -250,7 +250,7 @@ def _typo(machine: Machine, *, only_at_withdrawal: bool = False) -> Iterator[Non
 
 @contextmanager
 def _full_disk(machine: Machine) -> Iterator[None]:
-    ballast = fill(machine.directory / "run")
+    ballast = fill_for_good(machine.directory / "run")
     yield
     ballast.unlink()
 
