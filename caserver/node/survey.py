@@ -24,7 +24,7 @@ from caserver.state.model import CAState
 from caserver.state.pods import PROJECTION
 from caserver.state.reasons import FAILURES
 from caserver.state.receipt import Receipt
-from caserver.state.reported import GRACE, Goal, Reported, RevocationStep, takes_reports
+from caserver.state.reported import Goal, Reported, RevocationStep, takes_reports
 from caserver.state.risks import Risk, risks
 
 # Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.
@@ -194,7 +194,7 @@ def _accounts(survey: Survey, holdings: Iterable[Holding]) -> set[str]:
 
 def _lasts(survey: Survey) -> float:
     timing, census = survey.timing, survey.census
-    if survey.evidence.moving or timing.waited < timing.window + GRACE:  # after a rotation, or the start of this server
+    if survey.evidence.moving or timing.is_early:  # after a rotation, or the start of this server
         return 0.0
     if survey.evidence.findings and any(each.delivered_at + PROJECTION > timing.now for each in census.pods):
         return 0.0  # a kubelet is writing a new leaf, and no receipt tells when it has

@@ -59,6 +59,11 @@ class Timing(Struct, frozen=True):
         age = max(0, age) if age > -GRACE else inf
         return cls(now, window, age, min(at_most, age if waited is None else waited))
 
+    @property
+    def is_early(self) -> bool:
+        """Whether a healthy holder may still lack the present step."""
+        return self.waited < self.window + GRACE
+
 
 class Evidence(Struct):
     """The holders of all services, by what is known of them. A holder counts once for each of its services."""

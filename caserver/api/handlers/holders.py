@@ -20,7 +20,7 @@ from caserver.api.handlers.connect_ca import check_ca
 from caserver.authority.rotation.revocation_time import RevocationTime, revocation_time
 from caserver.state.evidence import add_partners
 from caserver.state.federation_apply import partners_of
-from caserver.state.reported import GRACE, Goal
+from caserver.state.reported import Goal
 
 NAMED = 100  # holders of each kind in an answer
 
@@ -84,7 +84,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
     files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)
     unattended = sorted(evidence.unattended)
-    if timing.waited < timing.window + GRACE:  # such an agent may be healthy, and just later than the other one
+    if timing.is_early:  # such an agent may be healthy, and just later than the other one
         evidence.moving, unattended = evidence.moving + len(unattended), []
     document = Holders(
         confirmed=evidence.confirmed,
