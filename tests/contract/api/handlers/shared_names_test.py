@@ -276,12 +276,29 @@ async def test_an_agent_at_another_place_does_not_hide_a_stopped_one(fleet, mayb
     assert ((await fleet.revoke({}))["RootIDs"], stopped.accepts(thief.leaf)) == ([], False)
 
 
+async def hidden_agent(fleet, name=""):
+    """An agent stops, and a later one of its holder begins at another place."""
+    stopped = await stopped_agent(fleet, name)
+    await fleet.pass_time(1)
+    await fleet.sibling(stopped, "1")
+    return stopped
+
+
+async def hidden_after_the_rotation(fleet):
+    """The same during a revocation, when the agent has both roots. Return the thief and that agent."""
+    thief, stopped = await fleet.agent("web-1"), await fleet.agent("web-2")
+    read(await fleet.ask({"host": "web-1"}))
+    await fleet.pass_time(1)
+    stopped.is_running = False
+    await fleet.pass_time(100)
+    await fleet.sibling(stopped, "1")
+    return thief, stopped
+
+
 @pytest.mark.parametrize("name", ["", "web-2"])
 async def test_an_agent_at_another_place_takes_over_unless_a_thief_would_gain(fleet, name):
     await fleet.agent("web-1")
-    former = await stopped_agent(fleet, name)
-    await fleet.pass_time(1)
-    await fleet.sibling(former, "1")
+    await hidden_agent(fleet, name)
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
     await fleet.pass_time(100)
     assert (await fleet.survey())["HoldersBehind"] == 0
@@ -375,14 +392,6 @@ async def test_an_order_with_an_invalid_reporter_is_refused(fleet, name):
     assert (answer.status, "Invalid reporter" in answer.text, fleet.state.ledger) == (400, True, before)
 
 
-async def hidden_agent(fleet):
-    """An agent stops, and a later one of its host begins at another place."""
-    stopped = await stopped_agent(fleet, "")
-    await fleet.pass_time(1)
-    await fleet.sibling(stopped, "1")
-    return stopped
-
-
 @pytest.mark.parametrize("earlier", ["withdraw", "revoke -force"])
 async def test_an_agent_with_a_root_that_left_earlier_yields_to_none_at_another_place(fleet, earlier):
     thief, _ = await fleet.agent("web-1"), await fleet.agent("web-3")
@@ -403,23 +412,13 @@ async def test_an_agent_with_a_root_that_left_earlier_yields_to_none_at_another_
 
 
 async def test_an_agent_with_both_roots_yields_to_none_at_another_place(fleet):
-    thief, stopped = await fleet.agent("web-1"), await fleet.agent("web-2")
-    read(await fleet.ask({"host": "web-1"}))
-    await fleet.pass_time(1)
-    stopped.is_running = False
-    await fleet.pass_time(100)
-    await fleet.sibling(stopped, "1")
+    thief, stopped = await hidden_after_the_rotation(fleet)
 
     assert (named(await fleet.revoke({})), stopped.accepts(thief.leaf)) == ([("host web-2", "Silent")], True)
 
 
 async def test_a_skipped_agent_stays_at_risk_beside_one_at_another_place(fleet, maybe_restart):
-    thief, stopped = await fleet.agent("web-1"), await fleet.agent("web-2")
-    read(await fleet.ask({"host": "web-1"}))
-    await fleet.pass_time(1)
-    stopped.is_running = False
-    await fleet.pass_time(100)
-    await fleet.sibling(stopped, "1")
+    thief, stopped = await hidden_after_the_rotation(fleet)
     await fleet.revoke({}, force=True)
     maybe_restart()
     await fleet.pass_time(100)
