@@ -19,7 +19,7 @@ INTERVAL = 60.0  # seconds
 KINDS_MAX = 100  # counted separately; further ones are counted together
 NEEDS_MAX = 200  # characters; a caller may send a name of any length
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.acl.refusals")
 
 
 class Refusal(Struct, frozen=True):

@@ -30,7 +30,7 @@ LEADERLESS_MAX = 10.0  # seconds without a leader until this server is not ready
 UNLISTED_FOR = 2.0  # seconds until the log says so: a server that is removed or catches up is not listed for a moment
 STALLED_AFTER = 5.0  # seconds without a sign of life from the log until this server is not ready
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.agent.health")
 
 Problem = tuple[str, str]  # code and reason
 Validity = tuple[datetime, datetime]  # first and last instant of a certificate

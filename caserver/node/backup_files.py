@@ -26,7 +26,7 @@ from caserver.state.model import CAState
 RESERVE = 2 * archive.STATE_MAX  # bytes that stay free, because the journal or the audit trail may use the same disk
 _READ_MAX = archive.ARCHIVE_MAX + 1  # bytes; the last one shows that a file is too large
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.node.backup_files")
 
 
 def essentials(state: CAState, key_id: str) -> tuple[object, ...]:

@@ -44,7 +44,7 @@ PIECE = 96 << 10  # characters of one command; escaped, they are at most twice a
 _REQUEST_ID_BYTES = 16
 _LOGGED_MAX = 100  # effects of one restore
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.node.snapshots")
 
 
 class Verified(Struct, frozen=True):

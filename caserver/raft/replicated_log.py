@@ -38,7 +38,7 @@ State = TypeVar("State")
 Result = TypeVar("Result")
 Selected = TypeVar("Selected")
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.raft.replicated_log")
 _OBSTACLE_AFTER, _OBSTACLE_EVERY = 5.0, 30.0  # seconds until a new cluster that does not form is logged
 _REFRESH_EVERY = 0.05  # seconds between two updates of the times in ``leadership``
 _STOPPED = "this Raft server has stopped"

@@ -61,7 +61,7 @@ _SWITCH_SECONDS = 0.0005
 _WRITING_SECONDS = 0.02  # between two looks at a snapshot that is being written
 _GRACE_SECONDS = 1.0  # an answer may arrive so much later than its deadline, because it comes from another loop
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.raft.thread")
 
 
 class RaftSettings(Struct, frozen=True):

@@ -18,7 +18,7 @@ from caserver.text.text_files import Unreadable, read_text
 REFUSED_FILE, UNANSWERED_FILE = "refused_pin", "unanswered_login"  # in data_dir
 _SALT_BYTES = 16
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.providers.pkcs11.pin")
 
 
 class _Record:

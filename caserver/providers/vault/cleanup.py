@@ -13,7 +13,7 @@ from caserver.providers.vault.pki_engine import Issuer, PKIEngine, Presence, int
 from caserver.providers.vault.session import VaultSession
 from caserver.providers.vault.settings import VaultConfiguration
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.providers.vault.cleanup")
 
 
 async def remove(

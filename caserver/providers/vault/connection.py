@@ -30,7 +30,7 @@ CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
 BODY_MAX = 8 << 20  # bytes; the longest answer is a list of thousands of issuers
 _CHUNK = 64 << 10
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.providers.vault.connection")
 
 
 class _NoRedirects(requests.Session):

@@ -19,7 +19,7 @@ HEALTHY_INTERVAL = 5.0  # seconds; a check sends three small requests
 PROBLEM_INTERVAL = 2.0  # seconds
 _RENEW_AT = 1 / 3  # of the token's life, which leaves time for several attempts
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.providers.vault.health")
 
 
 @dataclass(slots=True)

@@ -36,7 +36,7 @@ _NAME_IN_USE = "name already in use"  # in an error of Vault
 _BEFORE_ISSUER = "notbefore before signer"  # in an error of Vault 1.21 and later
 _OUTSIDE_ROLE = re.compile("not allowed by this role|IP Subject Alternative Names are not allowed")
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.providers.vault.pki_engine")
 
 
 class Presence(Enum):

@@ -41,7 +41,7 @@ _HEALTH: Mapping[int, str] = {
 
 _T = TypeVar("_T")
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.providers.vault.session")
 
 
 class Sessions:

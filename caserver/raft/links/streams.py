@@ -57,7 +57,7 @@ _EVENTS = {
     "peer_unreachable": "cannot reach a peer",
 }
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.raft.links.streams")
 
 
 class Limits(Struct, frozen=True):

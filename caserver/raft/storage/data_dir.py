@@ -57,7 +57,7 @@ _REMEDY_MIGRATE = (
     "already ran a later release and you did not go back: then somebody has replaced its files"
 )
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("caserver.raft.storage.data_dir")
 
 
 class Removed(Corrupt):
