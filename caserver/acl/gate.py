@@ -14,12 +14,13 @@ from caserver.acl.refusals import Refusal, Refusals
 from caserver.config.acl_settings import ACLSettings, token_sha256
 from caserver.environment import Clock
 from caserver.errors import Corrupt, PermissionDenied, Unavailable
-from caserver.internode.keyring import Keyring, Sealed
+from caserver.internode.keyring import Keyring
 from caserver.state.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, ServiceIdentity, Token
 from caserver.state.log import Log
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
 from caserver.state.removals import removals_of
+from caserver.state.sealed import Sealed
 from caserver.text.fields import Secret
 
 HMAC_KEY_PURPOSE = "acl/hmac-key"  # associated data of the sealed key for token hashes

@@ -23,7 +23,6 @@ from caserver.consul_snapshot.takeover import Takeover
 from caserver.environment import Entropy
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.internode.keyring import Keyring
-from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.node.archive import Meta, read
 from caserver.node.snapshots import verified
 from caserver.node.unpacking import open_snapshot
@@ -33,6 +32,7 @@ from caserver.raft.storage import recovery
 from caserver.raft.storage.data_dir import FIRST_STATE
 from caserver.raft.storage.disk import PosixDisk
 from caserver.state.codec import encode_state
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
 from caserver.state.restore_report import UNKNOWN_PAST

@@ -13,6 +13,7 @@ from caserver.acl.auth_methods import public_part
 from caserver.internode.keyring import Keyring
 from caserver.pki.certificates import der_fingerprint
 from caserver.state.acl import ACLState, Policy, Token
+from caserver.state.claims import NO_GRANT, grants_of
 from caserver.state.commands import (
     AbortChange,
     ACLBootstrap,
@@ -55,7 +56,6 @@ from caserver.state.configuration import secret_purpose
 from caserver.state.device_keys import keys_in_use
 from caserver.state.federation import Partner
 from caserver.state.federation_apply import partner_named
-from caserver.state.grants import NO_GRANT, grants_of
 from caserver.state.login import AuthMethod, BindingRule, Claim, Host
 from caserver.state.model import CAState
 from caserver.text.fields import REDACTED, Secret

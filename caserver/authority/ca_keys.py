@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from msgspec import Struct
 
 from caserver.errors import Corrupt, NotInitialized, ProviderUnavailable
-from caserver.internode.keyring import Keyring, Sealed
+from caserver.internode.keyring import Keyring
 from caserver.pki.certificates import describe
 from caserver.pki.keys import load_private_key
 from caserver.providers.ports import Cleanup, KeyDevice, Provider, Providers
@@ -17,6 +17,7 @@ from caserver.state.configuration import CAConfiguration, open_stored
 from caserver.state.lineage import lineage
 from caserver.state.links import NewChains
 from caserver.state.model import CARoot, CAState, Effective, KeyName, RootID, StoredConfiguration
+from caserver.state.sealed import Sealed
 from caserver.state.sealing import PENDING_KEY_PURPOSE
 from caserver.text.fields import Secret
 

@@ -30,8 +30,8 @@ from caserver.operations.cluster import (
 from caserver.raft.ports import Leadership
 from caserver.state.acl import ACLState
 from caserver.state.commands import RestoreAbort, RestoreChunk, RestoreCommit
+from caserver.state.expiry import is_idle
 from caserver.state.key_change import reports
-from caserver.state.lifecycle import is_idle
 from caserver.state.log import Log, submit
 from caserver.state.model import RESTORE_IDLE, CAState
 from caserver.state.results import Applied, Reason, Refused, Result

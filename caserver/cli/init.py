@@ -347,9 +347,9 @@ def _lost(parsed: Parsed) -> dict[str, object]:
 
 def _verified(data: bytes, keyring: Keyring) -> Verified:
     """Check a backup as the servers will; InvalidArchive."""
-    from caserver.internode.keyring import sealed_key_id  # noqa: PLC0415 - as above
     from caserver.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
     from caserver.node.snapshots import verify  # noqa: PLC0415
+    from caserver.state.sealed import sealed_key_id  # noqa: PLC0415 - as above
 
     if len(data) > ARCHIVE_MAX:
         raise InvalidArchive(

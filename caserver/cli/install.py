@@ -247,7 +247,7 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
 
 def install_workload(machine: Machine, parsed: Parsed) -> None:
     """Join, add a service to the workload agent, and start it."""
-    from caserver.client.join_string import read_join  # noqa: PLC0415 - as above
+    from caserver.client.join_file import read_join  # noqa: PLC0415 - as above
     from caserver.workload.joining import former_host, has_joined, join  # noqa: PLC0415
 
     if unprintable := [each.name for each in _HOST if not parsed.text(each.name).isprintable()]:

@@ -154,8 +154,8 @@ def _read_exports(parsed: Parsed, config: AgentConfig, keyring: Keyring) -> list
 
 def _require_keys(keyring: Keyring, plan: Import) -> None:
     """Raise Corrupt if the configured secrets cannot open the imported state; the server would refuse to start."""
-    from caserver.internode.keyring import sealed_key_id  # noqa: PLC0415
     from caserver.state.codec import decode_state  # noqa: PLC0415
+    from caserver.state.sealed import sealed_key_id  # noqa: PLC0415
     from caserver.state.sealing import sealed_values  # noqa: PLC0415
 
     needed = {sealed_key_id(value) for value in sealed_values(decode_state(plan.chosen.snapshot.state)).values()}

@@ -89,9 +89,9 @@ def _facts(meta: Meta) -> dict[str, object]:
 
 def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     """Describe the CA in a snapshot. Its seal is not checked: that needs the cluster secret."""
-    from caserver.internode.keyring import sealed_key_id  # noqa: PLC0415 - loads the certificate library
     from caserver.node.snapshots import decoded  # noqa: PLC0415
     from caserver.pki.certificates import format_time  # noqa: PLC0415
+    from caserver.state.sealed import sealed_key_id  # noqa: PLC0415 - loads the certificate library
 
     saved: dict[str, object] = {"Saved": format_time(meta.saved_at) if meta.saved_at else "unknown"}
     if meta.seal:

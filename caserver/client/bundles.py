@@ -13,7 +13,8 @@ from caserver.client.servers import Servers, is_outage
 from caserver.errors import InvalidConfig
 from caserver.pki.bundle_list import PATH, BundleList
 from caserver.pki.certificates import load_certificate
-from caserver.pki.jwt_svid import JWTKey, is_usable
+from caserver.pki.jwt_key import JWTKey
+from caserver.pki.jwt_svid import is_usable
 from caserver.pki.keys import encode_pem
 from caserver.text.fields import Secret
 

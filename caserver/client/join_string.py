@@ -8,14 +8,11 @@ The word ``only`` before the servers keeps the host from learning others.
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 from msgspec import Struct
 
-from caserver.client.client import ClientError
 from caserver.text.checked_word import checked_word, find_fields
 from caserver.text.fields import Secret
-from caserver.text.text_files import Unreadable, read_text
 
 NEW_ONE = "create another one with `caserver acl join-token create`"
 _ONLY = "only,"
@@ -52,14 +49,3 @@ def parse_join(text: str) -> JoinString:
     only, *lists, host, expires_at, secret = find_fields(text, "join", _FIELDS).groups()
     servers, fingerprints, services = (tuple(filter(None, each.split(","))) for each in lists)
     return JoinString(servers, fingerprints, services, host, int(expires_at), Secret(secret), bool(only))
-
-
-def read_join(path: Path) -> JoinString:
-    """Return the join string in a file; ClientError if there is none."""
-    try:
-        return parse_join(read_text(path))
-    except Unreadable as exc:
-        raise ClientError(exc.problem, exc.remedy) from exc
-    except ValueError as exc:
-        remedy = 'save the whole line "Join:" of `caserver acl join-token create` there, without a line break'
-        raise ClientError(f"{path} {exc}", remedy) from None

@@ -14,8 +14,8 @@ from typing import Any
 from msgspec import Struct
 
 from caserver.errors import Corrupt
+from caserver.state.sealed import KEY_ID_BYTES
 
-KEY_ID_BYTES = 8
 MAC_BYTES = 32
 _MAC = "mac"
 _SAME_RELEASE = "use the release that wrote it"

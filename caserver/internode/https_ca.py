@@ -19,8 +19,9 @@ from caserver.environment import Entropy
 from caserver.internode.identity import authority
 from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import SUBJECT, CAList, signed_list
-from caserver.pki.certificates import SERIAL_BYTES, serial_from, to_pem
+from caserver.pki.certificates import to_pem
 from caserver.pki.keys import pkcs8_pem
+from caserver.pki.serials import SERIAL_BYTES, serial_from
 from caserver.text.fields import Secret
 
 RENEW_AFTER = timedelta(days=1)

@@ -13,7 +13,6 @@ import base64
 import binascii
 import hashlib
 from collections.abc import Sequence
-from typing import NewType
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes
@@ -24,9 +23,8 @@ from msgspec import Struct
 
 from caserver.environment import Entropy
 from caserver.errors import Corrupt
-from caserver.internode.file_keys import KEY_ID_BYTES, FileKey, FileKeys
-
-Sealed = NewType("Sealed", bytes)
+from caserver.internode.file_keys import FileKey, FileKeys
+from caserver.state.sealed import KEY_ID_BYTES, Sealed, sealed_key_id
 
 SECRET_BYTES = 32
 _NONCE_BYTES = 12
@@ -48,11 +46,6 @@ def decode_secret(text: str) -> bytes:
     if len(secret) != SECRET_BYTES:
         raise ValueError(f"holds {len(secret)} bytes, 32 are needed; make one with `caserver keygen`")
     return secret
-
-
-def sealed_key_id(value: Sealed) -> str:
-    """Return the ID of the key that sealed ``value``, in hex."""
-    return value[:KEY_ID_BYTES].hex()
 
 
 class _Derived(Struct, frozen=True):

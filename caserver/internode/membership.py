@@ -17,7 +17,8 @@ import msgspec
 from caserver.environment import release
 from caserver.errors import Corrupt
 from caserver.internode.addresses import ServerAddress
-from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL, UNKNOWN, Release, both_releases
+from caserver.internode.releases import UNKNOWN, Release, both_releases
+from caserver.state.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
 
 PROTOCOL = 3  # of the messages between servers at the first level
 FIRST_FRAMES = 6  # version of the forwarded requests of a server that announces none

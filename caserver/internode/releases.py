@@ -1,8 +1,4 @@
-"""Releases and cluster levels.
-
-A *level* fixes the bytes of commands, states and messages, and the behaviour of ``apply``. A release knows every level up
-to its highest one, and works at the level of its cluster. So servers of two releases can run together.
-"""
+"""The release that each server announces to its peers, with the highest cluster level that it knows."""
 
 from __future__ import annotations
 
@@ -10,8 +6,6 @@ from msgspec import Struct
 
 from caserver.environment import release
 
-FIRST_LEVEL = 1
-HIGHEST_LEVEL = 4  # that this release knows
 UNKNOWN = "unknown"  # in the place of a version
 
 

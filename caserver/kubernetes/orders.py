@@ -17,7 +17,7 @@ from caserver.pki.certificates import read_all, uri_sans
 from caserver.pki.csr import allowed_key
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import parse_service_uri
-from caserver.state.pods import LIFETIME_MIN
+from caserver.pod_times import LIFETIME_MIN
 from caserver.text.fields import Secret
 
 _KEY_MAX = 2048  # bytes of a CSR, or of key and proof; those of RSA4096 have 1,100

@@ -21,7 +21,7 @@ from caserver.client.model.trust import Trust
 from caserver.errors import CaserverError
 from caserver.kubernetes.objects import Bundle
 from caserver.pki.certificates import read_all
-from caserver.state.pods import PROJECTION
+from caserver.pod_times import PROJECTION
 
 ANNOTATION = "caserver.internal/memory"
 

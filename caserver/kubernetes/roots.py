@@ -22,7 +22,7 @@ from caserver.kubernetes.api import KubernetesError
 from caserver.kubernetes.objects import BUNDLES, GROUP, Bundle
 from caserver.kubernetes.part import Means, Part
 from caserver.kubernetes.published import ANNOTATION, Published, after, read_published
-from caserver.state.pods import PROJECTION, renewal_time
+from caserver.pod_times import PROJECTION, renewal_time
 
 _PAUSE = 0.25  # seconds between two rounds, in case something answers blocking queries at once
 _CATCHING_UP = 30 + PROJECTION  # seconds from the last failure until pods have their leaves: a retry, and the kubelet

@@ -13,7 +13,7 @@ from caserver.config import sources
 from caserver.config.log_settings import read_log_level
 from caserver.errors import InvalidConfig
 from caserver.kubernetes.rules import Rules, read_rules
-from caserver.state.pods import REFRESH_MARGIN
+from caserver.pod_times import REFRESH_MARGIN
 from caserver.text.fields import Fields
 from caserver.workload.access import Access, HostKey, JoinedHost
 from caserver.workload.access_settings import (

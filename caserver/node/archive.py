@@ -22,8 +22,8 @@ from typing import BinaryIO
 import msgspec
 
 from caserver.errors import InvalidArchive
-from caserver.internode.keyring import Sealed
 from caserver.node.unpacking import BLOCK, META, SMALL_MAX, STATE, SUMS, Tar, damaged
+from caserver.state.sealed import Sealed
 from caserver.text.text_files import decode
 
 VERSION = 1  # of Consul's meta.json

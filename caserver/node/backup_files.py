@@ -17,11 +17,12 @@ from msgspec import Struct
 from caserver.acl.gate import TokenHasher
 from caserver.client.files import DRAFT, replacing
 from caserver.errors import InvalidArchive
-from caserver.internode.keyring import Keyring, sealed_key_id
+from caserver.internode.keyring import Keyring
 from caserver.node import archive
 from caserver.node.snapshots import verify
 from caserver.state.decisions import AccessSum, Decisions, decisions
 from caserver.state.model import CAState
+from caserver.state.sealed import sealed_key_id
 
 RESERVE = 2 * archive.STATE_MAX  # bytes that stay free, because the journal or the audit trail may use the same disk
 _READ_MAX = archive.ARCHIVE_MAX + 1  # bytes; the last one shows that a file is too large

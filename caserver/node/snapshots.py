@@ -24,7 +24,7 @@ from caserver.authority.rotation.barred_roots import checked_restore
 from caserver.authority.upkeep.resealing import purpose_of
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
-from caserver.internode.keyring import Keyring, Sealed, sealed_key_id
+from caserver.internode.keyring import Keyring
 from caserver.node import archive
 from caserver.node.archive import Making, Server
 from caserver.node.to_leader import LeaderClient
@@ -36,6 +36,7 @@ from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CAState
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.state.restore_report import RestoreReport, restore_report
+from caserver.state.sealed import Sealed, sealed_key_id
 from caserver.state.sealing import keys_in_state, sealed_values
 from caserver.text.fields import Secret
 

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 
 from caserver.environment import Clock, epoch_seconds, shielded, within
 from caserver.node.receipts import Receipts
+from caserver.pod_times import PROJECTION
 from caserver.state.evidence import Evidence, Finding, Timing, weigh
 from caserver.state.holders import Census, Holding, account_of
 from caserver.state.lifecycle import links
 from caserver.state.log import Log
 from caserver.state.model import CAState
-from caserver.state.pods import PROJECTION
 from caserver.state.reasons import FAILURES
 from caserver.state.receipt import Receipt
 from caserver.state.reported import Goal, Reported, RevocationStep, takes_reports

@@ -6,7 +6,8 @@ from msgspec import Struct
 
 from caserver.acl.permissions import OPERATOR_READ, OPERATOR_WRITE
 from caserver.operations.request import READ_TIMEOUT, STEP_TIMEOUT, Answer, Request, operation
-from caserver.state.federation import FEDERATION_LEVEL, Endpoint
+from caserver.state.federation import Endpoint
+from caserver.state.level_numbers import FEDERATION_LEVEL
 
 _FETCH_TIMEOUT = 30.0  # seconds; two rounds of fetches, and a command
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from caserver.acl.permissions import OPERATOR_WRITE, SERVICE_WRITE
 from caserver.operations.ca import DROP_AFTER
 from caserver.operations.request import ACL_TIMEOUT, Answer, Request, Signs, operation
-from caserver.state.jwt_issuer import JWT_LEVEL, Algorithm
+from caserver.state.jwt_issuer import Algorithm
+from caserver.state.level_numbers import JWT_LEVEL
 from caserver.text.fields import Secret
 
 

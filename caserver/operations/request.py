@@ -10,7 +10,7 @@ import msgspec
 
 from caserver.acl.permissions import Permission
 from caserver.errors import CaserverError, RateLimited, from_kind
-from caserver.internode.releases import FIRST_LEVEL
+from caserver.state.level_numbers import FIRST_LEVEL
 
 # Seconds for one attempt.
 PEER_TIMEOUT = 1.0  # a read at another server, which must not delay the caller

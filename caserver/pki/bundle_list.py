@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct, field
 
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 
 PATH = "/v1/connect/ca/bundles"
 WITHDRAWALS_MAX, NAME_LENGTH = 64, 16  # the latest ones of a partner, and the characters that name a root

@@ -32,7 +32,6 @@ from caserver.text.pem import certificates
 from caserver.text.quoting import printable
 
 ROOT_NAME_LETTERS = 8  # base 36, after "pri-"
-SERIAL_BYTES = 16
 
 _PRINTABLE = re.compile(r"[A-Za-z0-9 '()+,./:=?-]+")  # what an ASN.1 PrintableString may hold
 _BASE36 = "0123456789abcdefghijklmnopqrstuvwxyz"
@@ -84,13 +83,6 @@ LEAF_KEY_USAGE = x509.KeyUsage(
 LEAF_EXTENDED_KEY_USAGE = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH])
 
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
-
-
-def serial_from(raw16: bytes) -> int:
-    """Return a positive serial number of 127 bits, 126 of them random, made of 16 random bytes (RFC 5280 4.1.2.2)."""
-    if len(raw16) != SERIAL_BYTES:
-        raise ValueError("a serial number needs 16 random bytes")
-    return int.from_bytes(raw16, "big") & (2**126 - 1) | 2**126
 
 
 def root_common_name(cluster_id: str, raw: bytes, *, provider: str = "consul") -> str:

@@ -5,22 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal
 
-from msgspec import Struct
-
 from caserver.errors import InvalidRequest
 from caserver.pki import jws
+from caserver.pki.jwt_key import JWTKey
 from caserver.pki.spiffe import domain_of
 
 AUDIENCES_MAX, AUDIENCE_MAX = 8, 512  # in one token; characters of each
 LEEWAY = 30  # seconds by which the clock of a verifier may differ
 _ALGORITHMS = jws.ALGORITHMS - {"EdDSA"}
-
-
-class JWTKey(Struct, frozen=True, forbid_unknown_fields=True, rename={"id": "ID", "der": "PublicKey"}):
-    """A public key that verifies JWT-SVIDs."""
-
-    id: str  # `kid`
-    der: bytes  # SubjectPublicKeyInfo
 
 
 def is_usable(key: JWTKey) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 
-from caserver.pki.certificates import SERIAL_BYTES, serial_from
+from caserver.pki.serials import SERIAL_BYTES, serial_from
 
 _MARK_BYTES = 6
 _RANDOM_BYTES = SERIAL_BYTES - _MARK_BYTES

@@ -17,9 +17,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.pki.certificates import SERIAL_BYTES, LeafTemplate, leaf_builder, load_certificate
+from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate
 from caserver.pki.chain import check_leaf
 from caserver.pki.leaf_der import is_plain_p256
+from caserver.pki.serials import SERIAL_BYTES
 
 _FORMS_MAX = 256  # a new second begins a new form for each length of a name
 _SCRATCH_KEY = ec.derive_private_key(1, ec.SECP256R1())  # signs forms; nobody sees that signature

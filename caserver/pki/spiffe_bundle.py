@@ -27,7 +27,8 @@ from caserver.pki import jws, tls
 from caserver.pki.certificates import extension, load_certificate, public_key_der, read_all
 from caserver.pki.chain import named
 from caserver.pki.der import elements
-from caserver.pki.jwt_svid import JWTKey, is_usable
+from caserver.pki.jwt_key import JWTKey
+from caserver.pki.jwt_svid import is_usable
 from caserver.pki.keys import encode_pem, public_key_fault
 from caserver.pki.name_constraints import form_problems, is_readable
 from caserver.pki.paths import oid_problems

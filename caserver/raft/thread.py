@@ -25,7 +25,6 @@ from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.identity import NodeIdentity
 from caserver.internode.keyring import Keyring
 from caserver.internode.membership import FIRST_FRAMES, Membership
-from caserver.internode.releases import FIRST_LEVEL
 from caserver.raft.elections import Timing
 from caserver.raft.engine import SNAPSHOT_EVERY, Engine, Proposal
 from caserver.raft.links.streams import Address, Streams
@@ -47,6 +46,7 @@ from caserver.raft.storage.data_dir import DataDir
 from caserver.raft.storage.disk import MemoryDisk, PosixDisk
 from caserver.raft.storage.journal import Journal
 from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
+from caserver.state.level_numbers import FIRST_LEVEL
 
 Command = TypeVar("Command")
 State = TypeVar("State")

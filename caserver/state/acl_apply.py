@@ -43,17 +43,10 @@ from caserver.state.commands import (
 )
 from caserver.state.grants_apply import refuse_taken, with_host_change
 from caserver.state.ledger import without
+from caserver.state.level_numbers import HOST_KEYS_LEVEL, REMOVALS_LEVEL
 from caserver.state.login import HOST_METHOD, AuthMethod, BindingRule, Host
 from caserver.state.model import CAState, Index, RequestRecord
-from caserver.state.removals import (
-    HOST_KEYS_LEVEL,
-    REMOVALS_LEVEL,
-    bar_host,
-    key_conflict,
-    may_create_initial,
-    note_deleted_token,
-    with_initial,
-)
+from caserver.state.removals import bar_host, key_conflict, may_create_initial, note_deleted_token, with_initial
 from caserver.state.request_ids import refuse_duplicate, with_request
 from caserver.state.results import Applied, Reason, Refused, Result
 

@@ -53,11 +53,11 @@ from caserver.state.commands import (
     TrustCommand,
 )
 from caserver.state.device_keys import with_released_keys
+from caserver.state.expiry import kept_until, may_prune
 from caserver.state.federation_apply import apply_partner, raise_sequence, refresh_partner
 from caserver.state.grants_apply import renew_service, set_service_grant, with_freed_templates, without_expired_names
 from caserver.state.jwt_apply import add_jwt_keys, set_jwt_settings
 from caserver.state.ledger import expired, hour_is_over, record, with_serials, without, without_roots
-from caserver.state.lifecycle import kept_until, may_prune
 from caserver.state.model import (
     HOUR,
     CARoot,

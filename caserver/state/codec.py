@@ -23,11 +23,11 @@ from msgspec.json import Decoder, Encoder
 from msgspec.structs import astuple, replace
 
 from caserver.errors import Corrupt
-from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.acl import Policy, Token, with_hosts, with_tokens
 from caserver.state.collector import hide
 from caserver.state.commands import Command, RaiseLevel
-from caserver.state.ledger import HOLDERS_LEVEL, with_batches
+from caserver.state.ledger import with_batches
+from caserver.state.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL, HOLDERS_LEVEL
 from caserver.state.login import Host
 from caserver.state.model import CAState, HeldBatch, Index, LeafBatch, Ledger, LedgerHour, Restoring, RootID
 from caserver.state.value import Value

@@ -11,11 +11,10 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from caserver.internode.keyring import Sealed
-from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLMode, Policy, Token
-from caserver.state.federation import FEDERATION_LEVEL, Bundle, Partner, Remote
-from caserver.state.jwt_issuer import JWT_LEVEL, JWTSettings, SigningKey
+from caserver.state.federation import Bundle, Partner, Remote
+from caserver.state.jwt_issuer import JWTSettings, SigningKey
+from caserver.state.level_numbers import FEDERATION_LEVEL, FIRST_LEVEL, JWT_LEVEL
 from caserver.state.login import AuthMethod, BindingRule, Host
 from caserver.state.model import (
     BackendFacts,
@@ -28,6 +27,7 @@ from caserver.state.model import (
     Stolen,
     StoredConfiguration,
 )
+from caserver.state.sealed import Sealed
 from caserver.state.value import Value
 
 

@@ -18,12 +18,13 @@ from typing import Protocol
 import msgspec
 
 from caserver.errors import Corrupt, InvalidConfig
-from caserver.internode.keyring import Keyring, Sealed
+from caserver.internode.keyring import Keyring
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.state.config_reader import SHARED_KEYS, ConfigReader, quoted
 from caserver.state.custody import Custody
 from caserver.state.model import Effective, KeyName, StoredConfiguration
 from caserver.state.provider_settings import ProviderSettings
+from caserver.state.sealed import Sealed
 from caserver.text import pem, untrusted_json
 from caserver.text.fields import Fault, Fields, Secret, fault_text, fold, nearest
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from caserver.errors import PermissionDenied
-from caserver.state.lifecycle import unexpired
+from caserver.state.expiry import unexpired
 from caserver.state.model import CAState, Ledger
 from caserver.text.quoting import last_argument
 

@@ -9,10 +9,9 @@ from typing import Literal
 
 from immutables import Map
 
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from caserver.state.value import Value
 
-FEDERATION_LEVEL = 3
 PARTNERS_MAX = 32
 SERVICES_MAX = 1000  # that get the bundle of one partner
 

@@ -16,7 +16,8 @@ from caserver.state.commands import (
     RemovePartner,
     SetPartnerServices,
 )
-from caserver.state.federation import FEDERATION_LEVEL, PARTNERS_MAX, BundleSequence, Federation, Partner
+from caserver.state.federation import PARTNERS_MAX, BundleSequence, Federation, Partner
+from caserver.state.level_numbers import FEDERATION_LEVEL
 from caserver.state.model import CAState, RequestRecord
 from caserver.state.request_ids import refuse_duplicate, with_request
 from caserver.state.results import Applied, Reason, Refused, Result

@@ -6,7 +6,7 @@ Step 5 of a leaf: check the request.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import ip_address
 
@@ -21,16 +21,14 @@ from caserver.pki.dns_names import common_name, dns_names, template_of
 from caserver.pki.granted_names import by_kind, general_name
 from caserver.pki.name_constraints import permits_name
 from caserver.pki.spiffe import ServiceID
+from caserver.state.claims import NO_GRANT, Owned, all_claims, grants_of
 from caserver.state.links import offered
-from caserver.state.login import Claim, Host
-from caserver.state.model import CAState, Effective, Grants, ServiceGrant
+from caserver.state.login import Claim
+from caserver.state.model import CAState, Effective
 from caserver.state.settings import short_duration
 
 TTL_MIN = 600  # seconds
 OUTDATED = "outdated"  # revision of a leaf whose grant changed while it was issued; no grant has it
-NO_GRANTS, NO_GRANT = Grants(), ServiceGrant()
-
-Owned = tuple[Claim, Host | None]  # None: all holders of the service get the name
 
 
 class LeafGrant(Struct, frozen=True):
@@ -104,22 +102,10 @@ def grants_version(state: CAState) -> str:
     return f"{grants_of(state).index}.{len(NameRules.in_force(state).constrained)}"
 
 
-def all_claims(state: CAState) -> Iterator[Owned]:
-    """Yield every granted name, in any order."""
-    yield from ((claim, None) for grant in grants_of(state).services.values() for claim in grant.claims)
-    hosts = state.acl.hosts_in({key for group in state.acl.lookup.claimed.values() for key in group})
-    yield from ((claim, host) for host in hosts for claim in host.claims or ())
-
-
 def omitted_claims(state: CAState) -> list[Owned]:
     """Return the granted names that leaves lack, because the rules have changed since."""
     rules = NameRules.in_force(state) if state.grants else None
     return [each for each in all_claims(state) if rules.fault(each[0])] if rules else []
-
-
-def grants_of(state: CAState) -> Grants:
-    """Return the grants, also of a state that has never had one."""
-    return state.grants or NO_GRANTS
 
 
 def settings_of(state: CAState) -> Effective:

@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from caserver.pki.dns_names import template_of
 from caserver.state.acl import with_hosts
+from caserver.state.claims import NO_GRANT, Owned, all_claims, grants_of
 from caserver.state.commands import RenewService, SetServiceGrant
-from caserver.state.grants import NO_GRANT, Owned, all_claims, grants_of
 from caserver.state.ledger import without
-from caserver.state.levels import GRANTS_LEVEL
+from caserver.state.level_numbers import GRANTS_LEVEL
 from caserver.state.login import Claim, Host
 from caserver.state.model import CAState, FreedName, Grants, Index, RequestRecord
 from caserver.state.request_ids import refuse_duplicate, with_request

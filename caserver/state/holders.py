@@ -20,8 +20,9 @@ from caserver.pki.certificates import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
 from caserver.state.acl import ANONYMOUS_ID, Token
 from caserver.state.contacts import is_shared, machines, successors
-from caserver.state.hosts import NAMES_LEVEL, host_title
-from caserver.state.ledger import HOLDERS_LEVEL, hour_is_over
+from caserver.state.hosts import host_title
+from caserver.state.ledger import hour_is_over
+from caserver.state.level_numbers import HOLDERS_LEVEL, NAMES_LEVEL
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.state.pods import PodReceipt, named_signers

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from typing import Literal
 
-from caserver.internode.keyring import Sealed
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
+from caserver.state.sealed import Sealed
 from caserver.state.value import Value
 
-JWT_LEVEL = 3
 TTL_MIN, TTL_MAX = 10, 3600  # seconds of a token
 PERIOD_MIN, PERIOD_MAX = TTL_MAX, 8760 * 3600  # seconds for which a key signs
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from caserver.internode.keyring import sealed_key_id
 from caserver.raft.ports import KeyReport, Leadership
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.model import CARoot, CAState
+from caserver.state.sealed import sealed_key_id
 from caserver.state.sealing import keys_in_state, sealed_values
 
 

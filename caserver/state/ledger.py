@@ -13,7 +13,6 @@ from caserver.state.model import HOUR, CARoot, LeafBatch, LeafRecord, Ledger, Le
 K = TypeVar("K")
 V = TypeVar("V")
 Place = tuple[int, int, int]  # hour of expiry, number of the batch, number of the leaf in it
-HOLDERS_LEVEL = 4  # from which the ledger names the sender of each CSR
 BACKDATED = 60  # seconds between NotBefore of a leaf and now, for clocks that are slow
 _NO_HOUR = LedgerHour(0, 0, Map())
 

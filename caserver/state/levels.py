@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from caserver.errors import Conflict
-from caserver.internode.releases import FIRST_LEVEL, Release
+from caserver.internode.releases import Release
 from caserver.pki.given_chain import refused_before_level_3
 from caserver.raft.ports import Leadership
 from caserver.state.configuration import DEFAULT_PROVIDER, CAConfiguration
+from caserver.state.level_numbers import FIRST_LEVEL, GRANTS_LEVEL
 from caserver.state.model import CAState
 from caserver.text.fields import fold
 from caserver.text.pem import blocks
 
 CHAIN_LEVEL = 2
-GRANTS_LEVEL = 3
 LENIENT_CHAIN_LEVEL = 3
 
 _FINISH = "run `caserver operator upgrade finish`"

@@ -11,13 +11,13 @@ from typing import Literal, NewType
 from immutables import Map
 from msgspec import UNSET, UnsetType, structs
 
-from caserver.internode.keyring import Sealed
-from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.acl import ACLState
 from caserver.state.custody import Custody, Keeper
 from caserver.state.federation import BundleSequence, Federation
 from caserver.state.jwt_issuer import JWTIssuer
+from caserver.state.level_numbers import FIRST_LEVEL
 from caserver.state.login import Claim
+from caserver.state.sealed import Sealed
 from caserver.state.value import Value
 
 Index = NewType("Index", int)

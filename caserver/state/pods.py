@@ -13,17 +13,13 @@ from operator import attrgetter
 
 from msgspec import Struct
 
+from caserver.pod_times import PROJECTION, REFRESH_DELAY, REFRESH_MARGIN
 from caserver.state.model import CAState
 from caserver.state.receipt import Receipt
 from caserver.state.value import Value
 from caserver.text.quoting import first_few
 
 PODS_LEVEL = 3
-# Seconds, as Kubernetes has them.
-LIFETIME_MIN = 3600  # of a leaf
-REFRESH_MARGIN = 600  # between the time of a refresh and both ends of its leaf
-REFRESH_DELAY = 420  # from that time until the kubelet asks, at most
-PROJECTION = 100  # until the kubelet has written a new leaf or new roots into a running pod, at most
 
 OLD_ROOTS = (
     f"pods accept the stolen leaves for up to {PROJECTION} s after the withdrawal, and longer while no signer runs"
@@ -101,11 +97,6 @@ class Signer(Value, frozen=True, array_like=True):
     def title(self) -> str:
         """The name for operators. The command line of 0.3.0 repeats a line of advice unless it ends with KIND/NAME."""
         return f"token/{self.accessor_id}"
-
-
-def renewal_time(refresh_after: int) -> int:
-    """Return the seconds in which each pod gets a new leaf."""
-    return refresh_after + REFRESH_DELAY + PROJECTION
 
 
 def refresh_at(not_before: int, not_after: int, wanted: int) -> int:

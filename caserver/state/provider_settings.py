@@ -7,8 +7,8 @@ from typing import ClassVar, Self
 
 from msgspec import Struct
 
-from caserver.internode.releases import FIRST_LEVEL
 from caserver.state.custody import Keeper
+from caserver.state.level_numbers import FIRST_LEVEL
 
 
 class ProviderSettings(Struct, frozen=True):

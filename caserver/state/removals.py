@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from caserver.state.acl import INITIAL_DESCRIPTION, Token
 from caserver.state.given_roots import given_roots, has_returned, spent_certificates, united
 from caserver.state.ledger import without
+from caserver.state.level_numbers import HOST_KEYS_LEVEL, REMOVALS_LEVEL
 from caserver.state.login import Host
 from caserver.state.model import HOUR, BarredRoot, CARoot, CAState, GivenRoot, Removals, RootID
 
-REMOVALS_LEVEL, HOST_KEYS_LEVEL = 2, 3
 ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX, KEYS_MAX = 256, 10_000, 100, 100, 100
 REVOKED_TOKENS_MAX, LEAF_KEYS_MAX = 10_000, 50_000
 ROOTS_LEVEL, OLD_ROOTS_MAX = 3, 10_000

@@ -7,7 +7,7 @@ from operator import attrgetter
 
 from immutables import Map
 
-from caserver.internode.releases import FIRST_LEVEL
+from caserver.state.level_numbers import FIRST_LEVEL
 from caserver.state.model import REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, RequestRecord
 from caserver.state.results import Reason, Refused
 

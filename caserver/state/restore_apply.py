@@ -18,12 +18,12 @@ from caserver.state.acl_apply import with_host_services, with_only_hosts
 from caserver.state.codec import with_lines
 from caserver.state.commands import RestoreAbort, RestoreChunk, RestoreCommand, RestoreCommit
 from caserver.state.device_keys import predates_destruction, without_destroyed_keys
+from caserver.state.expiry import is_idle
 from caserver.state.federation_apply import with_restored_federation
 from caserver.state.given_roots import spent_certificates
 from caserver.state.grants_apply import with_restored_grants
-from caserver.state.hosts import NAMES_LEVEL
 from caserver.state.jwt_apply import with_restored_issuer
-from caserver.state.lifecycle import is_idle
+from caserver.state.level_numbers import NAMES_LEVEL, REMOVALS_LEVEL
 from caserver.state.model import (
     BarredRoot,
     CARoot,
@@ -36,14 +36,7 @@ from caserver.state.model import (
     Restoring,
     RootID,
 )
-from caserver.state.removals import (
-    REMOVALS_LEVEL,
-    merged_removals,
-    predates_removal,
-    removals_of,
-    restored_hosts,
-    with_removals,
-)
+from caserver.state.removals import merged_removals, predates_removal, removals_of, restored_hosts, with_removals
 from caserver.state.request_ids import refuse_duplicate, with_request
 from caserver.state.results import Applied, Reason, Refused, Result
 from caserver.state.revocation import revoked_roots, without_revoked_tokens

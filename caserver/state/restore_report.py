@@ -7,14 +7,16 @@ from typing import Literal
 
 from msgspec import Struct
 
+from caserver.state.claims import NO_GRANT, grants_of
 from caserver.state.custody import Keeper
 from caserver.state.device_keys import keys_in_use, predates_destruction
 from caserver.state.federation_apply import partners_of
-from caserver.state.grants import NO_GRANT, grants_of, omitted_claims
+from caserver.state.grants import omitted_claims
 from caserver.state.hosts import host_title
+from caserver.state.level_numbers import REMOVALS_LEVEL
 from caserver.state.login import HOST_METHOD
 from caserver.state.model import CAState
-from caserver.state.removals import REMOVALS_LEVEL, predates_removal
+from caserver.state.removals import predates_removal
 from caserver.state.restore_apply import predates_intermediate
 from caserver.state.settings import short_duration
 from caserver.text.quoting import first_few

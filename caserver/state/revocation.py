@@ -14,8 +14,8 @@ from caserver.pki.key_marks import mark_of_key, mark_of_serial
 from caserver.state.acl import ACLState, with_hosts, with_tokens
 from caserver.state.acl_apply import apply_acl
 from caserver.state.commands import BeginRevocation, DeleteHost, DeleteToken, EndRevocation
-from caserver.state.hosts import open_join_tokens
-from caserver.state.lifecycle import unexpired
+from caserver.state.expiry import unexpired
+from caserver.state.join_groups import open_join_tokens
 from caserver.state.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.state.removals import removals_of, with_removals
 from caserver.state.request_ids import refuse_duplicate, with_request

@@ -14,7 +14,6 @@ from typing import assert_never
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.internode.keyring import Sealed, sealed_key_id
 from caserver.state.codec import decode_command
 from caserver.state.commands import (
     ActivateRoot,
@@ -36,6 +35,7 @@ from caserver.state.model import (
     PendingKey,
     StoredConfiguration,
 )
+from caserver.state.sealed import Sealed, sealed_key_id
 
 PENDING_KEY_PURPOSE = "ca-csr-key"
 

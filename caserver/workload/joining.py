@@ -23,7 +23,8 @@ from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.files import read_regular, replacing
 from caserver.client.host_keys import StoredKey, adopt
 from caserver.client.host_proofs import Joined, Proofs
-from caserver.client.join_string import NEW_ONE, JoinString, read_join
+from caserver.client.join_file import read_join
+from caserver.client.join_string import NEW_ONE, JoinString
 from caserver.client.login import former_host_hint
 from caserver.client.model.answer import are_namesakes
 from caserver.client.runtime import SYSTEM, Runtime

@@ -19,7 +19,8 @@ from caserver.client.spiffe_messages import (
 )
 from caserver.environment import Clock
 from caserver.errors import InvalidCSR, InvalidRequest, PermissionDenied
-from caserver.pki.jwt_svid import JWTKey, checked_audiences, key_set, validated
+from caserver.pki.jwt_key import JWTKey
+from caserver.pki.jwt_svid import checked_audiences, key_set, validated
 from caserver.pki.spiffe import domain_of, parse_service_uri, signing_uri
 from caserver.workload.attestation import Caller, Granted
 from caserver.workload.jwt_cache import Token, Tokens

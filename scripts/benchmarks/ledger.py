@@ -13,7 +13,7 @@ from pathlib import Path
 
 from caserver.agent.process import collect_garbage_rarely
 from caserver.environment import SystemClock, SystemEntropy
-from caserver.pki.certificates import SERIAL_BYTES, serial_from
+from caserver.pki.serials import SERIAL_BYTES, serial_from
 from caserver.raft.ports import Committed, Leadership
 from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE
 from caserver.raft.thread import RaftSettings, RaftThread

@@ -17,7 +17,7 @@ from caserver.client import Client, ClientError, ClientSettings
 from caserver.client.authorities import Authorities
 from caserver.client.files import DRAFT
 from caserver.client.host_keys import new_key
-from caserver.client.join_string import read_join
+from caserver.client.join_file import read_join
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.state_file import read_state
 from caserver.environment import SystemEntropy

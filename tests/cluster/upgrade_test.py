@@ -10,9 +10,9 @@ from http.client import HTTPConnection
 import pytest
 
 from caserver.environment import release
-from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.pki.host_proof import make_proof
 from caserver.raft.engine import SNAPSHOT_EVERY
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import private_key

@@ -24,7 +24,7 @@ from caserver.environment import Clock, Entropy
 from caserver.errors import CaserverError, Corrupt
 from caserver.internode.addresses import AddressBook, ServerAddress
 from caserver.internode.keyring import Keyring
-from caserver.internode.releases import FIRST_LEVEL, Release
+from caserver.internode.releases import Release
 from caserver.node.frames import decode_request, encode_answer
 from caserver.node.to_leader import LeaderClient
 from caserver.operations.ca import LeavesSigned
@@ -44,6 +44,7 @@ from caserver.raft.storage.journal import Journal
 from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.raft.thread import bind_cluster, bind_level
 from caserver.state.commands import Command, IssueLeaves
+from caserver.state.level_numbers import FIRST_LEVEL
 from caserver.state.log import Log, is_removed
 from caserver.state.machine import CAStateMachine, can_wait
 from caserver.state.model import CAState

@@ -8,7 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from caserver.state.codec import decode_command
 from caserver.state.commands import ActivateRoot, BeginChange, Command, PruneRoots, RaiseLevel
-from caserver.state.lifecycle import kept_until, may_prune
+from caserver.state.expiry import kept_until, may_prune
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
 from caserver.state.results import Applied, Refused

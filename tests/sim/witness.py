@@ -44,6 +44,7 @@ from caserver.raft.entries import COMMAND, LIST
 from caserver.raft.messages import AppendReply, Message, Vote, VoteRequest
 from caserver.raft.storage.data_dir import REMOVED
 from caserver.state.apply import apply
+from caserver.state.claims import all_claims
 from caserver.state.codec import decode_command, encode_state
 from caserver.state.commands import (
     ActivateRoot,
@@ -55,7 +56,6 @@ from caserver.state.commands import (
     SetConfiguration,
     SetIntermediate,
 )
-from caserver.state.grants import all_claims
 from caserver.state.model import CAState
 from caserver.state.results import Applied
 from tests.sim.bundles import Bundles

@@ -46,6 +46,7 @@ ROOMS = (
     "pki",
     "telemetry",
     "net",
+    "pod_times",
     "errors",
     "backoff",
     "environment",

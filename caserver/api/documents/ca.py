@@ -20,12 +20,12 @@ from msgspec import UNSET, Meta, UnsetType
 from caserver.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.config.former_keys import SOURCES, without_sources
 from caserver.errors import InvalidRequest
-from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.operations import ca
 from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import serial_text
 from caserver.providers.registry import config_formats
 from caserver.providers.vault import config_keys as vault_keys
+from caserver.state.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.model import CARoot, CAState

@@ -65,13 +65,13 @@ from caserver.state.commands import SetCSR
 from caserver.state.federation_apply import bundles_version
 from caserver.state.given_roots import stored_given
 from caserver.state.grants import grants_version
-from caserver.state.ledger import HOLDERS_LEVEL
-from caserver.state.levels import GRANTS_LEVEL, require_level
+from caserver.state.level_numbers import GRANTS_LEVEL, HOLDERS_LEVEL, REMOVALS_LEVEL
+from caserver.state.levels import require_level
 from caserver.state.lifecycle import renew_at, roots_index
 from caserver.state.links import early_end
 from caserver.state.model import CAState
 from caserver.state.receipt import RELEASE_LEVEL, ledger_name
-from caserver.state.removals import REMOVALS_LEVEL, ROOTS_LEVEL, named_roots
+from caserver.state.removals import ROOTS_LEVEL, named_roots
 from caserver.state.reported import takes_reports
 from caserver.text.fields import Secret
 from caserver.text.text_files import decode, der_as_pem

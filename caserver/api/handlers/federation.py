@@ -24,8 +24,9 @@ from caserver.errors import InvalidQuery, InvalidRequest
 from caserver.operations.federation import ChangePartner, Federate, Fetched, ReadPartners
 from caserver.pki.bundle_list import NAME_LENGTH, WITHDRAWALS_MAX, BundleList, ForeignBundle
 from caserver.pki.partner_string import PartnerString, parse_partner
-from caserver.state.federation import FEDERATION_LEVEL, Endpoint, Federation, Remote
+from caserver.state.federation import Endpoint, Federation, Remote
 from caserver.state.federation_apply import bundles_version, partner_named, partners_of
+from caserver.state.level_numbers import FEDERATION_LEVEL
 from caserver.state.levels import require_level
 from caserver.state.model import CAState
 

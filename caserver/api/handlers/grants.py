@@ -22,7 +22,8 @@ from caserver.authority.grants.claims import omitted_names
 from caserver.errors import InvalidRequest, Unavailable
 from caserver.operations.grants import ChangeGrant, Names, RenewLeaves
 from caserver.pki.spiffe import check_service_name
-from caserver.state.grants import grant_for, grants_of
+from caserver.state.claims import grants_of
+from caserver.state.grants import grant_for
 from caserver.state.login import HOST_METHOD
 
 

@@ -23,8 +23,8 @@ from caserver.node.survey import Survey
 from caserver.operations.login import CreateJoinToken, RemoveHost, UpdateHost
 from caserver.state.acl import new_id
 from caserver.state.contacts import is_shared, is_silent, silence_doubt
-from caserver.state.hosts import NAMES_LEVEL
-from caserver.state.levels import GRANTS_LEVEL, require_level
+from caserver.state.level_numbers import GRANTS_LEVEL, NAMES_LEVEL
+from caserver.state.levels import require_level
 from caserver.state.login import Host
 from caserver.text.fields import Secret
 

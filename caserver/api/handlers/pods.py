@@ -22,9 +22,10 @@ from caserver.operations.pods import PodKey, SignForPods
 from caserver.operations.request import Failure
 from caserver.pki.certificates import serial_text
 from caserver.pki.spiffe import check_service_name
+from caserver.pod_times import renewal_time
 from caserver.state.grants import settings_of
 from caserver.state.levels import require_level
-from caserver.state.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at, renewal_time
+from caserver.state.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at
 
 
 async def sign(node: NodeView, call: Call) -> Reply:

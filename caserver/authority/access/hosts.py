@@ -32,7 +32,9 @@ from caserver.pki.jws import NotVerified
 from caserver.state.acl import ACLState, ServiceIdentity, Token
 from caserver.state.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
 from caserver.state.contacts import CONTACTS_MAX, has_joined_again, with_contact
-from caserver.state.hosts import NAMES_LEVEL, check_name, find_host, member_of
+from caserver.state.hosts import check_name, find_host
+from caserver.state.join_groups import member_of
+from caserver.state.level_numbers import NAMES_LEVEL
 from caserver.state.log import Log, submit
 from caserver.state.login import HOST_METHOD, Contact, Host
 from caserver.state.model import CAState

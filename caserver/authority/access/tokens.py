@@ -68,9 +68,10 @@ from caserver.state.commands import (
     SetPolicy,
     SetToken,
 )
+from caserver.state.level_numbers import REMOVALS_LEVEL
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState
-from caserver.state.removals import REMOVALS_LEVEL, may_create_initial
+from caserver.state.removals import may_create_initial
 from caserver.state.results import Applied, Reason
 from caserver.text.fields import Secret, format_go_duration
 

@@ -17,7 +17,7 @@ from msgspec.structs import astuple
 from caserver.client.join_string import is_server
 from caserver.pki.ca_list import CAList, fingerprint
 from caserver.pki.certificates import der_fingerprint, load_certificate
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from caserver.pki.spiffe_bundle import checked
 from caserver.state import partner_views
 from caserver.state.federation import Bundle, Confirmed, Partner, Remote

@@ -13,10 +13,11 @@ from caserver.operations.grants import Names
 from caserver.pki.certificates import format_time
 from caserver.pki.dns_names import template_of
 from caserver.pki.granted_names import is_address, read_address, read_dns_name
-from caserver.state.grants import NameRules, Owned, all_claims, grants_of, omitted_claims
+from caserver.state.claims import Owned, all_claims, grants_of
+from caserver.state.expiry import unexpired
+from caserver.state.grants import NameRules, omitted_claims
 from caserver.state.grants_apply import other_owners, with_ended
 from caserver.state.hosts import host_title
-from caserver.state.lifecycle import unexpired
 from caserver.state.login import Claim, Host
 from caserver.state.model import CAState, FreedName
 from caserver.text.quoting import first_few, printable

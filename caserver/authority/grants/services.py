@@ -13,9 +13,10 @@ from caserver.errors import Conflict, InvalidRequest
 from caserver.operations.grants import ChangeGrant, GrantChanged, RenewLeaves
 from caserver.pki.certificates import format_time
 from caserver.pki.spiffe import check_service_name
+from caserver.state.claims import NO_GRANT, grants_of
 from caserver.state.commands import RenewService, SetServiceGrant
 from caserver.state.denial import remaining
-from caserver.state.grants import NO_GRANT, check_ttl, grants_of, settings_of
+from caserver.state.grants import check_ttl, settings_of
 from caserver.state.hosts import host_title
 from caserver.state.log import Log, submit
 from caserver.state.model import CAState, ServiceGrant

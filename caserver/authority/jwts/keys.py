@@ -22,7 +22,7 @@ from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitiali
 from caserver.internode.keyring import Keyring
 from caserver.operations.jwts import ChangeIssuer, IssuerChanged, RotateJWTKey
 from caserver.operations.table import Handlers
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.raft.ports import Leadership
 from caserver.state.commands import AddJWTKeys, SetJWTSettings

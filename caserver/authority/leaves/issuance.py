@@ -43,6 +43,7 @@ from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.key_marks import marked_serials
 from caserver.pki.key_proof import key_proven_by
+from caserver.pod_times import LIFETIME_MIN
 from caserver.providers.ports import SignedLeaf, SigningOrder
 from caserver.state.commands import IssueHeldLeaves, IssueLeaves
 from caserver.state.denial import denial
@@ -50,7 +51,6 @@ from caserver.state.grants import OUTDATED, LeafGrant, grant_for, revision_for, 
 from caserver.state.ledger import BACKDATED
 from caserver.state.log import Log, submit
 from caserver.state.model import HOUR, CAState, Effective, LeafBatch
-from caserver.state.pods import LIFETIME_MIN
 from caserver.state.results import Reason, Refused
 from caserver.state.revocation import key_refusal
 

@@ -15,17 +15,11 @@ from caserver.pki.chain import will_accept
 from caserver.raft.ports import Leadership
 from caserver.state.given_roots import given_roots
 from caserver.state.held_keys import key_of, spent_keys
+from caserver.state.level_numbers import REMOVALS_LEVEL
 from caserver.state.levels import require_level
 from caserver.state.lineage import lineage
 from caserver.state.model import BarredRoot, CAState, RootID
-from caserver.state.removals import (
-    REMOVALS_LEVEL,
-    barred_roots,
-    known_intermediates,
-    merged_removals,
-    readmit_roots,
-    removals_of,
-)
+from caserver.state.removals import barred_roots, known_intermediates, merged_removals, readmit_roots, removals_of
 from caserver.state.restore_apply import restored_state
 
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from caserver.authority.ca_keys import Issuer
 from caserver.environment import Clock, Entropy, Workers
 from caserver.errors import CaserverError
-from caserver.pki.certificates import describe, load_certificate, serial_from
+from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import beyond_reach, unexpired
 from caserver.pki.csr import make_csr
 from caserver.pki.dns_names import dns_names
@@ -24,6 +24,7 @@ from caserver.pki.java_paths import java_warning
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.paths import refusal
 from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
+from caserver.pki.serials import serial_from
 from caserver.providers.ports import Provider, SigningOrder
 from caserver.state.lifecycle import linked_roots
 from caserver.state.lineage import Lineage, lineage

@@ -30,8 +30,9 @@ from caserver.state.config_reader import SHARED_KEYS
 from caserver.state.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.state.custody import Keeper
 from caserver.state.evidence import Timing, weigh
+from caserver.state.expiry import unexpired
 from caserver.state.holders import AFTER_RESTORE, Census
-from caserver.state.lifecycle import unexpired
+from caserver.state.level_numbers import REMOVALS_LEVEL
 from caserver.state.lineage import lineage
 from caserver.state.links import offered
 from caserver.state.log import Log, submit
@@ -47,7 +48,7 @@ from caserver.state.partner_views import (
 from caserver.state.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.state.reasons import WORDS, Reason
 from caserver.state.reissue import RENEW_WINDOW_MIN
-from caserver.state.removals import REMOVALS_LEVEL, withdrawn_ids
+from caserver.state.removals import withdrawn_ids
 from caserver.state.reported import Goal
 from caserver.state.results import Applied, Refused
 from caserver.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold

@@ -10,7 +10,7 @@ from caserver.operations.ca import Effect, RootChange
 from caserver.pki.certificates import describe, format_time
 from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
 from caserver.state.configuration import CAConfiguration
-from caserver.state.lifecycle import unexpired
+from caserver.state.expiry import unexpired
 from caserver.state.lineage import Lineage, lineage
 from caserver.state.model import CARoot, CAState, Effective
 from caserver.state.settings import SettingChange, short_duration

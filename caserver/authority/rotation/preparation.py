@@ -20,11 +20,11 @@ from caserver.authority.rotation.chain_proof import ChainProof, NewIssuer
 from caserver.authority.rotation.root_change import new_links
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
-from caserver.internode.keyring import Sealed
 from caserver.operations.cluster import CheckKey
-from caserver.pki.certificates import describe, serial_from
+from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.pki.java_paths import for_cross_signing
+from caserver.pki.serials import serial_from
 from caserver.providers.ports import Prepared
 from caserver.state.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.state.configuration import CAConfiguration
@@ -32,6 +32,7 @@ from caserver.state.custody import Keeper
 from caserver.state.held_keys import key_of
 from caserver.state.lineage import lineage, root_of
 from caserver.state.model import CARoot, CAState, Change, RootID
+from caserver.state.sealed import Sealed
 
 BACKDATED = 300  # seconds between NotBefore of a cross-signed certificate and now
 CLEANUP_AFTER = 10  # seconds from a rotation or renewal to the cleanup at the former provider

@@ -11,9 +11,11 @@ from caserver.pki.certificates import format_time
 from caserver.pki.granted_names import is_address
 from caserver.state.acl import WRITE, ACLMode, Grant
 from caserver.state.contacts import successors
+from caserver.state.expiry import unexpired
 from caserver.state.holders import AFTER_RESTORE, Census
-from caserver.state.hosts import find_host, host_title, open_join_tokens, same_group
-from caserver.state.lifecycle import is_replaceable, unexpired
+from caserver.state.hosts import find_host, host_title
+from caserver.state.join_groups import open_join_tokens, same_group
+from caserver.state.lifecycle import is_replaceable
 from caserver.state.login import Host
 from caserver.state.model import CARoot, CAState, RootID, Stolen
 from caserver.state.partner_views import READERS, revocation_warnings

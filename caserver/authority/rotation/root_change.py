@@ -20,12 +20,8 @@ from caserver.pki.keys import key_info
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes
 from caserver.providers.ports import Inspection
 from caserver.state.configuration import CAConfiguration
-from caserver.state.lifecycle import (
-    kept_until,
-    linked_roots,
-    listed_until,
-    with_plausible_times,
-)
+from caserver.state.expiry import kept_until
+from caserver.state.lifecycle import linked_roots, listed_until, with_plausible_times
 from caserver.state.lineage import Lineage, lineage
 from caserver.state.links import NewChains, anchors_until, carried_during, in_one_path, oldest_first
 from caserver.state.model import CARoot, CAState

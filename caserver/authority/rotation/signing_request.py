@@ -19,7 +19,6 @@ from caserver.authority.exclusive_tasks import ExclusiveTasks
 from caserver.authority.key_reach import KeyReach
 from caserver.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, Conflict, NotFound, NotInitialized
-from caserver.internode.keyring import Sealed
 from caserver.operations.ca import CSRMade, MakeCSR
 from caserver.operations.cluster import CheckKey
 from caserver.pki.certificates import load_certificate, make_intermediate_csr
@@ -32,6 +31,7 @@ from caserver.state.device_keys import new_key_name
 from caserver.state.lineage import lineage
 from caserver.state.log import Log, commit
 from caserver.state.model import CAState, KeyName, PendingKey
+from caserver.state.sealed import Sealed
 from caserver.state.sealing import PENDING_KEY_PURPOSE
 from caserver.text.fields import Secret
 

@@ -11,13 +11,14 @@ import structlog
 from caserver.acl.gate import HMAC_KEY_PURPOSE
 from caserver.authority.ca_keys import NONCE_BYTES, root_key_purpose
 from caserver.environment import Clock, Entropy, epoch_seconds
-from caserver.internode.keyring import Keyring, Sealed, sealed_key_id
+from caserver.internode.keyring import Keyring
 from caserver.state.commands import Reseal
 from caserver.state.configuration import secret_purpose
 from caserver.state.jwt_issuer import key_purpose
 from caserver.state.key_change import resealing_obstacle
 from caserver.state.log import Log, commit
 from caserver.state.model import CAState
+from caserver.state.sealed import Sealed, sealed_key_id
 from caserver.state.sealing import PENDING_KEY_PURPOSE, sealed_values
 
 _BYTES_MAX = 128 << 10  # in one command, far below the limit of the log; later commands take the rest

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from caserver.client.model.answer import fingerprint
 from caserver.pki.bundle_list import NAME_LENGTH, WITHDRAWALS_MAX, BundleList, ForeignBundle
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from caserver.pki.spiffe import foreign_domain_problem
 
 REMOVED_MAX = 256  # removed partners that a client remembers

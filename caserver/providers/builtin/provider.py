@@ -17,18 +17,12 @@ from msgspec import Struct
 
 from caserver.environment import Clock, Entropy, PrivateKey, Workers
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
-from caserver.pki.certificates import (
-    cross_sign,
-    describe,
-    make_root,
-    make_root_csr,
-    root_common_name,
-    serial_from,
-)
+from caserver.pki.certificates import cross_sign, describe, make_root, make_root_csr, root_common_name
 from caserver.pki.given_chain import GivenChain
 from caserver.pki.keys import key_info, load_private_key, pkcs8_pem, public_key_der
 from caserver.pki.leaf_der import Issuer
 from caserver.pki.operator_root import operator_chain, operator_root_faults
+from caserver.pki.serials import serial_from
 from caserver.providers.local_key import LocalKey
 from caserver.providers.ports import (
     Health,

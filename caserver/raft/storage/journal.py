@@ -33,10 +33,11 @@ import msgspec
 from pysyncobj import journal as pysyncobj_journal
 
 from caserver.errors import Corrupt
-from caserver.internode.file_keys import KEY_ID_BYTES, MAC_BYTES, FileKey, FileKeys, Unreadable, other_format
+from caserver.internode.file_keys import MAC_BYTES, FileKey, FileKeys, Unreadable, other_format
 from caserver.internode.keyring import Keyring
 from caserver.raft.entries import FIRST_INDEX, LIST, Configuration, Entry, control_in
 from caserver.raft.ports import Disk
+from caserver.state.sealed import KEY_ID_BYTES
 
 JOURNAL_FILE = "raft.log"
 _MAGIC = b"CARAFT03"

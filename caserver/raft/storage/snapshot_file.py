@@ -15,11 +15,12 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from caserver.errors import Corrupt
-from caserver.internode.file_keys import KEY_ID_BYTES, MAC_BYTES
+from caserver.internode.file_keys import MAC_BYTES
 from caserver.internode.keyring import Keyring
 from caserver.raft.entries import Entry
 from caserver.raft.ports import Disk
 from caserver.raft.storage.journal import Damaged, Owner, require_magic
+from caserver.state.sealed import KEY_ID_BYTES
 
 SNAPSHOT_FILE = "snapshot"
 SNAPSHOT_MAGIC = b"CASNAP04"

@@ -16,8 +16,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from caserver.errors import InvalidArchive
-from caserver.internode.keyring import Sealed
 from caserver.node import archive
+from caserver.state.sealed import Sealed
 from caserver.text.text_files import decode
 from scripts.trials.parsers.checks import ROOT, expand, repeated, require, require_equal, require_message
 

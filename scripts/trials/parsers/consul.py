@@ -13,10 +13,10 @@ from caserver.consul_snapshot.records import Records
 from caserver.consul_snapshot.takeover import Takeover
 from caserver.errors import InvalidArchive
 from caserver.internode.keyring import Keyring
-from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.node import archive
 from caserver.providers.registry import config_formats
 from caserver.state.codec import decode_state, encode_state
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from scripts.trials.parsers.checks import ROOT, require, require_equal, require_message
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 

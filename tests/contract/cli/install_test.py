@@ -15,7 +15,7 @@ from caserver.cli.install import install_server, install_workload
 from caserver.cli.machine import PROGRAM, Machine
 from caserver.cli.uninstall import uninstall
 from caserver.client import ClientError
-from caserver.client.join_string import read_join
+from caserver.client.join_file import read_join
 from caserver.config.agent_config import AgentConfig
 from caserver.config.document import read
 from caserver.errors import InvalidConfig

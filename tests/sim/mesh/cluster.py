@@ -19,7 +19,7 @@ from caserver.environment import InlineWorkers, release
 from caserver.errors import CaserverError, CommitUnknown, NotLeader
 from caserver.internode.addresses import ServerAddress
 from caserver.internode.keyring import Keyring
-from caserver.internode.releases import HIGHEST_LEVEL, Release
+from caserver.internode.releases import Release
 from caserver.net.listening import Limits
 from caserver.node.archive import encoded_state, unpack
 from caserver.node.frames import decode_request, encode_answer
@@ -28,6 +28,7 @@ from caserver.providers.builtin.factory import BuiltinFactory
 from caserver.raft.ports import CLOCK_SKEW_MAX, Committed, KeyReport, Leadership, NotCommitted
 from caserver.raft.status import PeerStatus, RaftStatus
 from caserver.state.codec import encode_state
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from caserver.cli.flags import CommandFailed
 from caserver.client import ca_health
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
-from caserver.internode.releases import HIGHEST_LEVEL
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.revocation import is_unfinished
 from caserver.text.fields import Secret
 from tests.sim.mesh.clocks import MachineClock

@@ -18,7 +18,7 @@ from caserver.client.model.step import Granted, step
 from caserver.client.reports import OwnReporter
 from caserver.environment import epoch_seconds
 from caserver.state.commands import IssueHeldLeaves, IssueLeaves, PruneRoots
-from caserver.state.lifecycle import may_prune
+from caserver.state.expiry import may_prune
 from tests.sim.mesh.world import Parts
 
 

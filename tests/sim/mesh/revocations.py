@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from caserver.cli.ca.revoke import SETTLE
 from caserver.cli.flags import CommandFailed
 from caserver.client.client import ClientError
-from caserver.state.lifecycle import unexpired
+from caserver.state.expiry import unexpired
 from caserver.state.revocation import is_unfinished
 from tests.sim.mesh.liars import SLANDER, WORDS
 from tests.sim.mesh.services import SPREAD, Service

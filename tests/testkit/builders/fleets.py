@@ -15,11 +15,11 @@ from caserver.acl.permissions import Caller
 from caserver.agent.assembly import Server
 from caserver.config.acl_settings import ACLSettings
 from caserver.environment import epoch_seconds
-from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.request import Request
 from caserver.state.acl import ACLState, ServiceIdentity, Token, new_id, with_hosts, with_tokens
 from caserver.state.collector import hide
 from caserver.state.commands import Initialize, RaiseLevel
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.login import HOST_METHOD, Contact, Host
 from caserver.state.machine import CAStateMachine
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored

@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.internode.keyring import Sealed
-from caserver.internode.releases import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.apply import apply
 from caserver.state.codec import encode_state
 from caserver.state.commands import (
@@ -47,6 +45,7 @@ from caserver.state.commands import (
     SetServiceGrant,
 )
 from caserver.state.ledger import leaves
+from caserver.state.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.state.login import Claim
 from caserver.state.model import (
     HOUR,
@@ -64,6 +63,7 @@ from caserver.state.model import (
     StoredConfiguration,
 )
 from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
+from caserver.state.sealed import Sealed
 from caserver.state.sealing import sealed_values
 from tests.testkit.builders import acl_states, partner_states
 

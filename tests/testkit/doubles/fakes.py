@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from caserver.environment import CURVES, Clock, PrivateKey, release
 from caserver.errors import CaserverError, NotLeader
 from caserver.internode.addresses import ServerAddress
-from caserver.internode.releases import HIGHEST_LEVEL, Release
+from caserver.internode.releases import Release
 from caserver.providers.ports import (
     Backend,
     Cleanup,
@@ -38,6 +38,7 @@ from caserver.providers.ports import (
 from caserver.raft.ports import Committed, KeyReport, Leadership, NotCommitted, Outcome, OutcomeUnknown
 from caserver.state.commands import Command
 from caserver.state.configuration import CAConfiguration
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CARoot, CAState
 from caserver.state.results import Applied, Result

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
 from caserver.client.model.bundles import Bundles, Partner
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.keys import key_pem

@@ -17,7 +17,7 @@ from caserver.client.leaf import Leaf, TrustBundle
 from caserver.client.model.bundles import Partner
 from caserver.pki import bundle_list, jws
 from caserver.pki.bundle_list import BundleList, ForeignBundle
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
 from caserver.text.fields import Secret

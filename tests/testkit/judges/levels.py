@@ -30,8 +30,8 @@ from caserver.raft.entries import Configuration, Promotion
 from caserver.raft.storage.snapshot_file import Snapshot
 from caserver.state import codec, commands
 from caserver.state.apply import apply
+from caserver.state.expiry import unexpired
 from caserver.state.given_roots import given_roots
-from caserver.state.lifecycle import unexpired
 from caserver.state.machine import CAStateMachine
 from caserver.state.model import CAState, KeyName, PendingKey, RootID, Stolen
 from caserver.state.results import Refused

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller, Permission
 from caserver.errors import CaserverError, PermissionDenied
-from caserver.internode.keyring import Sealed
 from caserver.node.leaf_cache import CachedLeaf, LeafCache
 from caserver.node.leaf_requests import LeafRequests
 from caserver.node.overload import BURST, FULL, Overload
@@ -22,6 +21,7 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
 from caserver.state.model import CARoot, CAState, Index, RootID
+from caserver.state.sealed import Sealed
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 

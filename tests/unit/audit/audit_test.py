@@ -26,7 +26,6 @@ from caserver.audit.recent import RecentEvents
 from caserver.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
 from caserver.environment import InlineWorkers, SystemClock, ThreadWorkers
 from caserver.errors import CommitFailed, Unavailable
-from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.ca import (
     ChangeConfiguration,
     IssuedLeaf,
@@ -43,6 +42,7 @@ from caserver.operations.request import Answer, Request
 from caserver.state.acl import ACLMode, ACLState
 from caserver.state.apply import apply
 from caserver.state.commands import AddPartner, BeginChange, Command, DeleteToken, SetACLMode, SetAuthMethod, SetDenied
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.model import CAState
 from caserver.text.fields import Secret
 from tests.testkit.builders import jwts

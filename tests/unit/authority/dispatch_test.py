@@ -10,7 +10,6 @@ from caserver.authority.dispatch import Dispatcher
 from caserver.config.acl_settings import ACLSettings
 from caserver.errors import InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.internode.keyring import Keyring
-from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves, Terms
 from caserver.operations.cluster import LeadershipMoved, ReadAt, ReadIndex, ReadServers, ServersRead, TransferLeadership
 from caserver.operations.jwts import JWTSigned, SignJWT
@@ -20,6 +19,7 @@ from caserver.operations.table import OPERATIONS, Handlers
 from caserver.raft.ports import Leadership
 from caserver.raft.status import PeerStatus, RaftStatus
 from caserver.state.commands import RaiseLevel
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from tests.testkit.doubles.fake_raft import FakeRaft
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
 from tests.testkit.rigs.assembled import OFF, agent_settings, assembled

@@ -12,7 +12,7 @@ from caserver.client.feed import Feed
 from caserver.client.servers import Servers, TokenFile
 from caserver.client.state_file import read_state, write_state
 from caserver.pki.bundle_list import HEADER
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from tests.testkit.doubles.fake_ca import SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.partners import BUNDLES, Domain, Federation, TokenKey

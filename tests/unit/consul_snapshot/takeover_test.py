@@ -23,7 +23,7 @@ from caserver.pki.certificates import describe
 from caserver.providers.registry import config_formats
 from caserver.state.acl import ANONYMOUS_ID, ServiceIdentity
 from caserver.state.codec import encode_state
-from caserver.state.lifecycle import kept_until
+from caserver.state.expiry import kept_until
 from caserver.state.sealing import sealed_values
 from caserver.text.fields import Secret
 from tests.testkit.builders.acl_states import check_derived

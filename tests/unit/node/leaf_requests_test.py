@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from caserver.acl.permissions import Caller
 from caserver.errors import CaserverError, CSRRequired, NoLeader, PermissionDenied
-from caserver.internode.keyring import Sealed
 from caserver.node.channel import FRAME_MAX
 from caserver.node.frames import encode_request
 from caserver.node.leaf_requests import LOCAL_LEAVES, LOCAL_MESSAGES, MESSAGES_MAX, SHARED_MAX, LeafRequests, NewLeaf
@@ -20,6 +19,7 @@ from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.csr import make_csr, read_csr
 from caserver.pki.spiffe import ServiceID
 from caserver.raft.ports import Leadership
+from caserver.state.sealed import Sealed
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 from tests.testkit.keys import private_key

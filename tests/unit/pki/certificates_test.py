@@ -13,7 +13,8 @@ from cryptography.x509.oid import NameOID
 
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki import certificates, keys
-from caserver.pki.certificates import describe, load_certificate, serial_from
+from caserver.pki.certificates import describe, load_certificate
+from caserver.pki.serials import serial_from
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key
 

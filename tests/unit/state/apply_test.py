@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from caserver.internode.keyring import Sealed
 from caserver.state.apply import apply
 from caserver.state.codec import encode_state
 from caserver.state.commands import (
@@ -36,6 +35,7 @@ from caserver.state.model import (
     RootID,
 )
 from caserver.state.results import Applied, Reason, Refused
+from caserver.state.sealed import Sealed
 from caserver.state.sealing import sealed_values
 from tests.testkit.builders.states import (
     CLUSTER_ID,

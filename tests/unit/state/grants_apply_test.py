@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from caserver.audit.changes import described
 from caserver.state.apply import apply
+from caserver.state.claims import NO_GRANT
 from caserver.state.commands import ExpireLeaves, RaiseLevel, RenewService, SetHost, SetServiceGrant
-from caserver.state.grants import NO_GRANT
 from caserver.state.grants_apply import RENEWALS_MAX
 from caserver.state.login import Claim, Host
 from caserver.state.model import ServiceGrant

@@ -9,7 +9,8 @@ from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_state
 from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
 from caserver.state.holders import Census
-from caserver.state.hosts import find_host, host_title, member_of
+from caserver.state.hosts import find_host, host_title
+from caserver.state.join_groups import member_of
 from caserver.state.login import HOST_METHOD, Host
 from caserver.state.receipt import Receipt
 from caserver.state.restore_apply import restored_state

@@ -6,7 +6,7 @@ import pytest
 from immutables import Map
 from msgspec.structs import replace
 
-from caserver.internode.keyring import Keyring, Sealed
+from caserver.internode.keyring import Keyring
 from caserver.raft.ports import KeyReport, Leadership
 from caserver.state.acl import ACLState
 from caserver.state.key_change import (
@@ -20,6 +20,7 @@ from caserver.state.key_change import (
 )
 from caserver.state.login import Host
 from caserver.state.model import CAState
+from caserver.state.sealed import Sealed
 
 OLD, NEW = Keyring([b"o" * 32]), Keyring([b"n" * 32])
 A, B = OLD.key_ids[0], NEW.key_ids[0]

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from caserver.raft.ports import Leadership
 from caserver.state.commands import AbortChange, BeginChange, EndCleanup, ExpireLeaves, PruneRoots
+from caserver.state.expiry import kept_until, may_prune
 from caserver.state.lifecycle import (
     IDLE,
     CleanUp,
@@ -14,9 +15,7 @@ from caserver.state.lifecycle import (
     Prune,
     due,
     epoch,
-    kept_until,
     leader_of,
-    may_prune,
     next_due,
     renew_at,
     roots_index,

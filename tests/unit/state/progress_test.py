@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from caserver.state.expiry import kept_until
 from caserver.state.holders import Census
 from caserver.state.ledger import leaves
-from caserver.state.lifecycle import kept_because, kept_until
+from caserver.state.lifecycle import kept_because
 from caserver.state.model import HOUR, CAState
 from caserver.state.progress import Progress, progress
 from caserver.state.receipt import Receipt

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from caserver.internode.keyring import Sealed
 from caserver.state.acl import ACLMode
 from caserver.state.apply import apply
 from caserver.state.codec import decode_state, encode_command, encode_state
@@ -13,6 +12,7 @@ from caserver.state.commands import Command, DistrustRoot, RestoreAbort, Restore
 from caserver.state.lifecycle import GiveUpRestore, due, next_due
 from caserver.state.model import HOUR, RESTORE_IDLE, CAState, Index, RootID
 from caserver.state.results import Reason, Refused
+from caserver.state.sealed import Sealed
 from caserver.state.sealing import erases, keys_in_command, keys_in_state
 from tests.testkit.builders.states import (
     CLUSTER_ID,

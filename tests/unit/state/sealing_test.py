@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 
-from caserver.internode.keyring import Sealed, sealed_key_id
 from caserver.state.apply import apply
 from caserver.state.codec import encode_command
 from caserver.state.commands import (
@@ -26,6 +25,7 @@ from caserver.state.commands import (
     SetPendingKey,
 )
 from caserver.state.model import CAState, Index, RootID
+from caserver.state.sealed import Sealed, sealed_key_id
 from caserver.state.sealing import erases, keys_in_command
 from tests.testkit.builders.states import (
     DAY,

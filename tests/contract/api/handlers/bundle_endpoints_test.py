@@ -13,11 +13,11 @@ import pytest_asyncio
 from caserver.authority.download import SET_MAX
 from caserver.authority.federation.endpoints import FETCH_MAX, FETCH_MIN, over_network
 from caserver.authority.federation.refresh import FAILING_FOR, RESTLESS_EVERY
-from caserver.internode.releases import HIGHEST_LEVEL
 from caserver.pki import tls
 from caserver.state.commands import RefreshPartner
 from caserver.state.federation import PARTNERS_MAX
 from caserver.state.federation_apply import refresh_partner
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.model import CAState
 from caserver.state.restore_apply import restored_state
 from caserver.state.results import Refused

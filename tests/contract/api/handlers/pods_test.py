@@ -19,8 +19,8 @@ from caserver.node.pod_table import SIGNERS_MAX
 from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import load_certificate, public_key_der, uri_sans
 from caserver.pki.keys import public_key_der as der_of
+from caserver.pod_times import PROJECTION, REFRESH_DELAY
 from caserver.state.model import HOUR
-from caserver.state.pods import PROJECTION, REFRESH_DELAY
 from caserver.text.fields import Secret
 from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
 from tests.contract.revoking import Fleet, fleet_of, new_key, read

@@ -12,13 +12,14 @@ import pytest
 from immutables import Map
 from msgspec import structs
 
-from caserver.internode.keyring import Keyring, Sealed
+from caserver.internode.keyring import Keyring
 from caserver.node import archive
 from caserver.node.snapshots import SEAL_PURPOSE
 from caserver.state.codec import encode_state
 from caserver.state.commands import RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.state.log import submit
 from caserver.state.model import CAState
+from caserver.state.sealed import Sealed
 from tests.contract.world import KEYRING, START, Response, World, running
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import csr_for

@@ -7,12 +7,13 @@ import pytest
 from caserver.acl.permissions import Caller
 from caserver.environment import release
 from caserver.errors import Conflict, Corrupt, InvalidRequest
-from caserver.internode.releases import HIGHEST_LEVEL, Release
+from caserver.internode.releases import Release
 from caserver.node.to_leader import UNREADABLE_FOR
 from caserver.operations.acl import CreateToken, TokenFields
 from caserver.state.apply import apply
 from caserver.state.codec import decode_state
 from caserver.state.commands import ExpireLeaves, RaiseLevel
+from caserver.state.level_numbers import HIGHEST_LEVEL
 from caserver.state.log import submit
 from caserver.state.results import Refused
 from caserver.text.fields import Secret

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from caserver.client.client import ClientError
 from caserver.internode.keyring import Keyring
-from caserver.state.federation import FEDERATION_LEVEL
+from caserver.state.level_numbers import FEDERATION_LEVEL
 from caserver.state.sealing import keys_in_state
 from tests.sim.mesh.changes import revoke_service_without_force
 from tests.sim.mesh.operator import Operator

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from caserver.client.client import ClientError
 from caserver.errors import CaserverError
-from caserver.pki.jwt_svid import JWTKey
+from caserver.pki.jwt_key import JWTKey
 from tests.sim.mesh.host import Host
 from tests.sim.mesh.threads import in_thread
 

@@ -7,7 +7,7 @@ from caserver.client.leaf import Leaf
 from caserver.internode.https_ca import HttpsCA
 from caserver.kubernetes.objects import Bundle
 from caserver.kubernetes.published import read_published
-from caserver.state.pods import PROJECTION, REFRESH_DELAY
+from caserver.pod_times import PROJECTION, REFRESH_DELAY
 from caserver.text.fields import Secret
 from tests.sim.mesh import changes
 from tests.sim.mesh.clocks import HOUR

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from math import inf
 
-from caserver.state.pods import PROJECTION
+from caserver.pod_times import PROJECTION
 from caserver.state.receipt import Receipt
 from tests.sim.mesh import world
 from tests.sim.mesh.clocks import HOUR

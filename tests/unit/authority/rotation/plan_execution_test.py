@@ -30,7 +30,7 @@ from caserver.operations.ca import (
     UndoRotation,
 )
 from caserver.state.configuration import CAConfiguration
-from caserver.state.lifecycle import may_prune
+from caserver.state.expiry import may_prune
 from caserver.state.model import RootID
 from caserver.state.settings import changes
 from caserver.text.fields import Secret

@@ -10,13 +10,14 @@ from caserver.authority.rotation.bridge import CrossSign, Without, bridge
 from caserver.authority.rotation.intent import Intent
 from caserver.authority.rotation.plan import plan_change
 from caserver.errors import InvalidConfig
-from caserver.internode.keyring import Keyring, Sealed
+from caserver.internode.keyring import Keyring
 from caserver.operations.ca import Effect, Plan
 from caserver.pki.certificates import describe
 from caserver.providers.ports import Inspection
 from caserver.providers.vault.settings import VaultConfiguration
 from caserver.state.configuration import CAConfiguration, seal
 from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, RootID
+from caserver.state.sealed import Sealed
 from caserver.text.fields import Secret
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.keys import key_pem

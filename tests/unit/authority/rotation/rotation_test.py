@@ -17,12 +17,12 @@ from caserver.errors import (
     ProviderRefused,
     ProviderUnavailable,
 )
-from caserver.internode.keyring import Sealed
 from caserver.operations.ca import ChangeConfiguration, Effect, IssuedLeaf, RotateRoot
 from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX
 from caserver.pki.proof import Cell, Endpoint, prove
 from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
+from caserver.state.sealed import Sealed
 from caserver.text.fields import Secret
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.judges.leaks import leaks

@@ -5,9 +5,10 @@ from structlog.testing import capture_logs
 
 from caserver.authority.clock_guard import STEADY
 from caserver.authority.upkeep.maintenance import CHECK_AGAIN, RESEAL_RETRY
-from caserver.internode.keyring import Keyring, Sealed
+from caserver.internode.keyring import Keyring
 from caserver.raft.ports import KeyReport
 from caserver.state.commands import Reseal
+from caserver.state.sealed import Sealed
 from caserver.state.sealing import keys_in_state, sealed_values
 from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.rigs.nodes import Node, build_node, operator_root, running

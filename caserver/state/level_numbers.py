@@ -1,0 +1,18 @@
+"""The cluster levels, and the first level of each feature that ``apply`` knows.
+
+A level fixes the bytes of commands, states and messages, and the behaviour of ``apply``. A release knows every level up to
+its highest one, and works at the level of its cluster. So servers of two releases can run together.
+"""
+
+from __future__ import annotations
+
+FIRST_LEVEL = 1
+HIGHEST_LEVEL = 4  # that this release knows
+
+REMOVALS_LEVEL = 2  # the state remembers removed roots and hosts
+HOST_KEYS_LEVEL = 3  # it also remembers the keys of deleted hosts
+NAMES_LEVEL = 3  # hosts have names
+GRANTS_LEVEL = 3
+FEDERATION_LEVEL = 3
+JWT_LEVEL = 3
+HOLDERS_LEVEL = 4  # the ledger names the sender of each CSR
